@@ -25,7 +25,7 @@ from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
 from fakes.control_plane import FakeControlPlane
 from fakes.node_keys import NodeAuthority, NodeKey
 from fakes.sealed_values import encryption_config
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 SA_KEY, SA_PUB, CA = (f"/etc/kubernetes/pki/{name}" for name in ("sa.key", "sa.pub", "ca.crt"))
 ENC, MANIFEST = "/etc/kubernetes/enc/enc.yaml", "/etc/kubernetes/manifests/kube-apiserver.yaml"
@@ -48,7 +48,7 @@ class KubernetesNodes:
     """Three nodes with one key for service accounts, and one authority."""
 
     def __init__(self, directory: Path, *, nodes: tuple[str, ...] = NODES) -> None:
-        self.snapshots = SnapshotWorld(directory, keys=100)
+        self.snapshots = World(directory, keys=100)
         self.plane = FakeControlPlane.of(*nodes)
         self.key, self.authority = NodeKey(), NodeAuthority()
         for node in self.plane.nodes:

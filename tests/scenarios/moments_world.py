@@ -16,12 +16,12 @@ from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment
 from etcd_dr.workflows.changes.read import read_change_log
 from fakes.changes import RecordedLog
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 SECOND = timedelta(seconds=1)
 
 
-class RecordedWorld(SnapshotWorld):
+class RecordedWorld(World):
     """A snapshot, and behind it two segments: a key written, then deleted. `leases` keys of the snapshot have one each."""
 
     def __init__(self, directory: Path, *, leases: int = 0) -> None:

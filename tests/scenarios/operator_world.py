@@ -1,4 +1,4 @@
-"""The operator's controller of one cluster over the fakes of SnapshotWorld, with time in the test's hands."""
+"""The operator's controller of one cluster over the fakes of World, with time in the test's hands."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.health.observe_members import KeyCounter
 from fakes.clock import UnhurriedClock
 from fakes.toolset import GivenToolset
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 
 def prod_target(**settings: Any) -> Target:
@@ -31,7 +31,7 @@ def prod_target(**settings: Any) -> Target:
     return Target(name="prod", store=store, schedule=ScheduleSection(cron="0 * * * *"), **settings)
 
 
-class OperatorWorld(SnapshotWorld):
+class OperatorWorld(World):
     """`controller` works as `target` says; `looks` are the moments at which it wanted to look again."""
 
     def __init__(self, directory: Path, **retention: Any) -> None:

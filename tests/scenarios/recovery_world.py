@@ -47,7 +47,7 @@ from fakes.etcd_admin import FakeAdminConnector
 from fakes.etcd_database import EtcdDatabase
 from fakes.kubernetes import FakeKubernetes
 from fakes.restorer import FakeRestorer
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 ALICE, BOB = "alice@home", "bob@office"
 NODES = ("cp1", "cp2", "cp3")
@@ -124,7 +124,7 @@ class RecoveryWorld:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.snapshots = SnapshotWorld(directory, keys=_KEYS)
+        self.snapshots = World(directory, keys=_KEYS)
         self.snapshot = self.snapshots.take().snapshot
         self.clock, self.store = self.snapshots.clock, self.snapshots.store
         self.cluster = self.snapshots.cluster

@@ -34,7 +34,7 @@ from fakes.object_store import FakeObjectStore
 from fakes.toolset import GivenToolset
 from scenarios.lease_world import TIMINGS
 from scenarios.operator_world import prod_target
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 LIFE = timedelta(minutes=15)
 
@@ -119,7 +119,7 @@ class OperatorReplica:
         return replace(self.world.ports, context=self.context.stopped_by(stop), guard=self.guard)
 
 
-class ReplicaWorld(SnapshotWorld):
+class ReplicaWorld(World):
     """The cluster `prod` with an hourly schedule; replicas in the order in which they came."""
 
     def __init__(self, directory: Path, *, put_if_absent: bool = True) -> None:

@@ -17,7 +17,7 @@ from etcd_dr.workflows.snapshots.companions import CompanionOrder, check_compani
 from etcd_dr.workflows.snapshots.removal import delete_objects, line_of
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
 from fakes.codec import FakeDecoder, FakeEncoder
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 KEY = b"-----BEGIN EC PRIVATE KEY-----"
 
@@ -32,11 +32,11 @@ def pki(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path, keys=100)
+def world(tmp_path: Path) -> World:
+    return World(tmp_path, keys=100)
 
 
-def take(world: SnapshotWorld, *patterns: object, **settings: bool) -> SnapshotOutcome:
+def take(world: World, *patterns: object, **settings: bool) -> SnapshotOutcome:
     order = CompanionOrder(
         [LocalFiles([str(pattern) for pattern in patterns])], CompanionsSection.model_validate(settings)
     )
@@ -45,9 +45,7 @@ def take(world: SnapshotWorld, *patterns: object, **settings: bool) -> SnapshotO
     return take_snapshot(said, ports=ports)
 
 
-def test_companions_lie_encrypted_beside_the_data_and_come_back(
-    world: SnapshotWorld, pki: Path, tmp_path: Path
-) -> None:
+def test_companions_lie_encrypted_beside_the_data_and_come_back(world: World, pki: Path, tmp_path: Path) -> None:
     """The manifest names them without their content; extracted they are their owner's only."""
     snapshot = take(world, pki).snapshot
     facts = snapshot.manifest.companions
@@ -63,7 +61,7 @@ def test_companions_lie_encrypted_beside_the_data_and_come_back(
     assert {stat.S_IMODE(path.stat().st_mode) for path in written} == {0o600}
 
 
-def test_missing_file_is_a_warning_and_stands_in_the_manifest(world: SnapshotWorld, pki: Path) -> None:
+def test_missing_file_is_a_warning_and_stands_in_the_manifest(world: World, pki: Path) -> None:
     """The database is worth having without it."""
     outcome = take(world, pki / "ca.key", pki / "gone")
 
@@ -73,7 +71,7 @@ def test_missing_file_is_a_warning_and_stands_in_the_manifest(world: SnapshotWor
     assert any("gone" in warning for warning in outcome.warnings)
 
 
-def test_required_file_that_is_missing_costs_no_snapshot_half_made(world: SnapshotWorld, pki: Path) -> None:
+def test_required_file_that_is_missing_costs_no_snapshot_half_made(world: World, pki: Path) -> None:
     """It is known before the first byte is asked of a member."""
     with pytest.raises(FileUnreadable, match="required"):
         take(world, pki / "gone", required=True)
@@ -82,7 +80,7 @@ def test_required_file_that_is_missing_costs_no_snapshot_half_made(world: Snapsh
     assert world.cluster.calls == []
 
 
-def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: SnapshotWorld, pki: Path) -> None:
+def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: World, pki: Path) -> None:
     """Whoever reads the store would have the cluster."""
     world.encoder = FakeEncoder(recipients=())
 
@@ -91,7 +89,7 @@ def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: Snapshot
     assert take(world, pki, allow_unencrypted=True).snapshot.manifest.companions is not None
 
 
-def test_store_that_fails_at_the_companions_leaves_nothing(world: SnapshotWorld, pki: Path) -> None:
+def test_store_that_fails_at_the_companions_leaves_nothing(world: World, pki: Path) -> None:
     """Data without a manifest would only wait for the sweep."""
     world.store.fail("put", StoreFull("no room", subject="s3://bucket"), times=2)
 
@@ -101,7 +99,7 @@ def test_store_that_fails_at_the_companions_leaves_nothing(world: SnapshotWorld,
     assert list(world.store.list(world.layout.snapshots)) == []
 
 
-def test_changed_companions_are_found_and_refused(world: SnapshotWorld, pki: Path) -> None:
+def test_changed_companions_are_found_and_refused(world: World, pki: Path) -> None:
     """By the digest, with and without the key."""
     snapshot = take(world, pki).snapshot
     facts = snapshot.manifest.companions
@@ -119,7 +117,7 @@ def test_changed_companions_are_found_and_refused(world: SnapshotWorld, pki: Pat
     assert not verified.is_damaged
 
 
-def test_without_the_key_nothing_opens(world: SnapshotWorld, pki: Path) -> None:
+def test_without_the_key_nothing_opens(world: World, pki: Path) -> None:
     """The operator that wrote them cannot read them."""
     snapshot = take(world, pki).snapshot
     assert snapshot.manifest.companions is not None
@@ -128,7 +126,7 @@ def test_without_the_key_nothing_opens(world: SnapshotWorld, pki: Path) -> None:
         read_companions(world.archive, snapshot.id, snapshot.manifest.companions, decoder=FakeDecoder())
 
 
-def test_directory_that_is_in_use_is_never_written_into(world: SnapshotWorld, pki: Path) -> None:
+def test_directory_that_is_in_use_is_never_written_into(world: World, pki: Path) -> None:
     """Nothing is overwritten, and no link in it is followed."""
     snapshot = take(world, pki).snapshot
     assert snapshot.manifest.companions is not None
@@ -138,7 +136,7 @@ def test_directory_that_is_in_use_is_never_written_into(world: SnapshotWorld, pk
         extract_companions(files, pki, sink=PartFiles())
 
 
-def test_deleting_a_snapshot_takes_its_companions_along(world: SnapshotWorld, pki: Path) -> None:
+def test_deleting_a_snapshot_takes_its_companions_along(world: World, pki: Path) -> None:
     """They are part of it."""
     snapshot = take(world, pki).snapshot
 

@@ -14,12 +14,12 @@ from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome
 from fakes.clock import MORNING
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 SETTINGS, EVENT, LEASE = b"/registry/configmaps/shop/settings", b"/registry/events/shop/a", b"/registry/leases/node-1"
 
 
-class ComparedWorld(SnapshotWorld):
+class ComparedWorld(World):
     """A snapshot, and a recorder behind it. What is written is seen by both, unless a test says otherwise."""
 
     def __init__(self, directory: Path) -> None:

@@ -34,14 +34,14 @@ from fakes.codec import FakeDecoder
 from fakes.restorer import FakeRestorer
 from fakes.sealed_values import KEY, encryption_config, seal
 from fakes.throwaway_member import FakeMemberHost
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 
 class DrillWorld:
     """A snapshot in a store, and everything that a drill of it needs."""
 
     def __init__(self, directory: Path) -> None:
-        self.world = SnapshotWorld(directory, keys=500)
+        self.world = World(directory, keys=500)
         self.world.database.delete(b"/registry/pods/default/pod-000007")
         self.world.share(self.world.database)
         self.snapshot = self.world.take().snapshot

@@ -20,7 +20,7 @@ from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, tak
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.codec import FakeDecoder
 from fakes.sealed_values import encryption_config, seal
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 OLD, NEW = bytes(range(32)), bytes(32)
 NAME = "cp1/etc/kubernetes/enc/enc.yaml"
@@ -38,18 +38,18 @@ class Files:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path, keys=100)
+def world(tmp_path: Path) -> World:
+    return World(tmp_path, keys=100)
 
 
-def put(world: SnapshotWorld, *values: bytes) -> None:
+def put(world: World, *values: bytes) -> None:
     """Write Secrets, the oldest first."""
     for number, value in enumerate(values):
         world.database.put(f"/registry/secrets/shop/s{number}".encode(), value)
     world.share(world.database)
 
 
-def take(world: SnapshotWorld, *, named: Path | None = None, **bodies: bytes) -> SnapshotOutcome:
+def take(world: World, *, named: Path | None = None, **bodies: bytes) -> SnapshotOutcome:
     key_files = KeyFiles(read_keys, LocalFiles([str(named)]) if named else None)
     companions = CompanionOrder([Files(**bodies)]) if bodies else None
     order = SnapshotOrder(reason="on-demand", taken_by="test")
@@ -61,7 +61,7 @@ def found(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
     return {each.name.partition("/")[0]: (each.opened, each.tried) for each in outcome.snapshot.manifest.key_files}
 
 
-def test_overwritten_file_is_told_at_once_and_costs_no_snapshot(world: SnapshotWorld) -> None:
+def test_overwritten_file_is_told_at_once_and_costs_no_snapshot(world: World) -> None:
     """The API server still has the old key in memory, and the new file has another one of the same name."""
     put(world, *(seal("aescbc", OLD, nonce=number) for number in range(20)))
 
@@ -73,7 +73,7 @@ def test_overwritten_file_is_told_at_once_and_costs_no_snapshot(world: SnapshotW
     assert world.catalogue.snapshots[-1].manifest.key_files == outcome.snapshot.manifest.key_files
 
 
-def test_right_file_opens_all(world: SnapshotWorld) -> None:
+def test_right_file_opens_all(world: World) -> None:
     put(world, seal("aescbc", OLD), seal("aescbc", NEW, name="rotated-2026-03-09T09:46:54Z"))
 
     keys = ("aescbc", "rotated-2026-03-09T09:46:54Z", NEW), ("aescbc", "key1", OLD)
@@ -83,7 +83,7 @@ def test_right_file_opens_all(world: SnapshotWorld) -> None:
     assert outcome.warnings == ()
 
 
-def test_key_that_was_taken_out_too_early_is_missed(world: SnapshotWorld) -> None:
+def test_key_that_was_taken_out_too_early_is_missed(world: World) -> None:
     """After a rotation an old Secret that nobody wrote anew still needs the old key."""
     put(world, seal("aescbc", OLD), *(seal("aescbc", NEW, name="key2", nonce=number) for number in range(50)))
 
@@ -92,7 +92,7 @@ def test_key_that_was_taken_out_too_early_is_missed(world: SnapshotWorld) -> Non
     assert (trial.opened, trial.tried, trial.problem) == (5, 6, "has no key aescbc key1")
 
 
-def test_each_node_has_its_own_file(world: SnapshotWorld) -> None:
+def test_each_node_has_its_own_file(world: World) -> None:
     put(world, seal("secretbox", OLD))
 
     right, wrong = (encryption_config(("secretbox", "key1", secret)) for secret in (OLD, NEW))
@@ -106,13 +106,13 @@ def test_each_node_has_its_own_file(world: SnapshotWorld) -> None:
     [(), (b"k8s\0in clear",), (b"k8s:enc:kms:v2:vault:\x0a\x05bytes", b"k8s:enc:kms:v1:vault:\x00\x05bytes")],
     ids=["no Secret", "in clear", "kms"],
 )
-def test_nothing_is_claimed_where_no_file_has_the_key(values: tuple[bytes, ...], world: SnapshotWorld) -> None:
+def test_nothing_is_claimed_where_no_file_has_the_key(values: tuple[bytes, ...], world: World) -> None:
     put(world, *values)
 
     assert found(take(world, cp1=encryption_config(("aescbc", "key1", NEW)))) == {}
 
 
-def test_deleted_and_rewritten_secrets_need_no_key(world: SnapshotWorld) -> None:
+def test_deleted_and_rewritten_secrets_need_no_key(world: World) -> None:
     """Their old versions are there until the next compaction."""
     put(world, seal("aescbc", OLD), seal("aescbc", OLD))
     put(world, seal("aescbc", NEW, name="key2"))
@@ -122,7 +122,7 @@ def test_deleted_and_rewritten_secrets_need_no_key(world: SnapshotWorld) -> None
     assert found(take(world, cp1=encryption_config(("aescbc", "key2", NEW)))) == {"cp1": (1, 1)}
 
 
-def test_file_that_is_only_named_is_tried_and_not_stored(world: SnapshotWorld, tmp_path: Path) -> None:
+def test_file_that_is_only_named_is_tried_and_not_stored(world: World, tmp_path: Path) -> None:
     """Where that cannot be read, there is none for a recovery either."""
     put(world, seal("aescbc", OLD))
     file = tmp_path / "keys"
@@ -135,7 +135,7 @@ def test_file_that_is_only_named_is_tried_and_not_stored(world: SnapshotWorld, t
     assert found(gone) == {"local": (0, 1)}
 
 
-def test_verification_tries_the_stored_files_where_it_has_the_key(world: SnapshotWorld) -> None:
+def test_verification_tries_the_stored_files_where_it_has_the_key(world: World) -> None:
     """Also of a snapshot that was taken before they were tried; without the key it says what was found then."""
     put(world, seal("aescbc", OLD))
     order = SnapshotOrder(reason="on-demand", taken_by="test")

@@ -36,7 +36,7 @@ from fakes.throwaway_member import FakeMemberHost
 from real.peers.age_plugin import bech32
 from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 
 class FakeProgram:
@@ -65,7 +65,7 @@ class KitWorld:
     """A store with one proven snapshot, a kit of it, and everything that a check talks to."""
 
     def __init__(self, directory: Path) -> None:
-        self.world = SnapshotWorld(directory, keys=50)
+        self.world = World(directory, keys=50)
         self.snapshot = self.world.take().snapshot
         self.directory = directory / "kit"
         self.restorer, self.host = FakeRestorer(), FakeMemberHost()

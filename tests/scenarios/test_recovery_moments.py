@@ -35,7 +35,7 @@ from fakes.change_log import compared
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder
 from scenarios.recovery_world import BOB, NODES, RecoveryWorld
-from scenarios.snapshot_world import ALICE
+from scenarios.world import ALICE
 
 SECOND = timedelta(seconds=1)
 SETTINGS = b"/registry/configmaps/shop/settings"

@@ -19,19 +19,19 @@ from etcd_dr.workflows.snapshots.take import SnapshotOutcome
 from fakes.etcd import FakeEtcdMember, FakeSnapshotStream
 from fakes.etcd_database import EtcdDatabase
 from fakes.events import RecordingProgress
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path, keys=300)
+def world(tmp_path: Path) -> World:
+    return World(tmp_path, keys=300)
 
 
 def consistent(outcome: SnapshotOutcome) -> Proof:
     return outcome.snapshot.newest_proofs[ProofLevel.CONSISTENT]
 
 
-def after_reading(world: SnapshotWorld, change: object) -> None:
+def after_reading(world: World, change: object) -> None:
     """Do something to the cluster once the stream has been read: when the object is read back."""
 
     def once(operation: str, key: str) -> None:
@@ -42,14 +42,14 @@ def after_reading(world: SnapshotWorld, change: object) -> None:
     world.store.faults.on_chunk = once
 
 
-def test_writes_after_the_snapshot_do_not_matter(world: SnapshotWorld) -> None:
+def test_writes_after_the_snapshot_do_not_matter(world: World) -> None:
     """Members are asked at the file's revision, not at theirs."""
     after_reading(world, lambda: world.cluster.write(500))
 
     assert consistent(world.take()).passed
 
 
-def test_compaction_below_the_files_revision_is_followed(world: SnapshotWorld) -> None:
+def test_compaction_below_the_files_revision_is_followed(world: World) -> None:
     """The file is hashed with the compact revision that the member answers with."""
     after_reading(world, lambda: world.cluster.compact(world.database.revision - 50))
 
@@ -59,7 +59,7 @@ def test_compaction_below_the_files_revision_is_followed(world: SnapshotWorld) -
     assert any(w.compact_revision == world.database.revision - 50 for w in proof.witnesses)
 
 
-def test_compaction_past_the_files_revision_leaves_the_early_witness(world: SnapshotWorld) -> None:
+def test_compaction_past_the_files_revision_leaves_the_early_witness(world: World) -> None:
     """One follower is asked while the stream runs, so a compaction that overtakes the snapshot costs nothing."""
     revision = world.database.revision
     for member in world.cluster.members:
@@ -87,7 +87,7 @@ def test_compaction_past_the_files_revision_leaves_the_early_witness(world: Snap
 class CompactedAfterwards(RecordingProgress):
     """Compacts all members past the snapshot once its stream is over and one of them has answered."""
 
-    def __init__(self, world: SnapshotWorld, has_answered: threading.Event) -> None:
+    def __init__(self, world: World, has_answered: threading.Event) -> None:
         super().__init__()
         self._world = world
         self._has_answered = has_answered
@@ -100,7 +100,7 @@ class CompactedAfterwards(RecordingProgress):
             self._world.cluster.compact(self._world.cluster["m1"].revision)
 
 
-def test_early_witness_answers_through_an_election(world: SnapshotWorld) -> None:
+def test_early_witness_answers_through_an_election(world: World) -> None:
     """The read with which it catches up is cut off by a new leader, and asked once more: later nobody could answer."""
     has_answered = threading.Event()
 
@@ -123,7 +123,7 @@ def test_early_witness_answers_through_an_election(world: SnapshotWorld) -> None
     assert world.cluster["m3"].leader_changes == 0
 
 
-def test_everything_compacted_is_inconclusive_and_says_why(world: SnapshotWorld) -> None:
+def test_everything_compacted_is_inconclusive_and_says_why(world: World) -> None:
     """Where no member can answer any more the proof is open, not failed, and the snapshot stands."""
     for member in world.cluster.members:
         member.errors["hash_kv"] = MemberTimeout("no answer within 15 s", subject=member.endpoint)
@@ -135,7 +135,7 @@ def test_everything_compacted_is_inconclusive_and_says_why(world: SnapshotWorld)
     assert outcome.snapshot.is_proven
 
 
-def test_member_that_lags_is_made_to_catch_up(world: SnapshotWorld) -> None:
+def test_member_that_lags_is_made_to_catch_up(world: World) -> None:
     """A witness behind the file's revision serves a linearizable read, and then its hash."""
     lagging = world.cluster["m3"]
     behind = lagging.revision - 10
@@ -156,7 +156,7 @@ def test_member_that_lags_is_made_to_catch_up(world: SnapshotWorld) -> None:
     assert "m3" in {w.member for w in proof.witnesses}
 
 
-def test_hash_kept_from_a_compaction_is_asked_for_again(world: SnapshotWorld) -> None:
+def test_hash_kept_from_a_compaction_is_asked_for_again(world: World) -> None:
     """etcd 3.5.5+ answers at a compaction's revision with the hash made during it, one compaction too old to compare."""
     database = EtcdDatabase.of_keys(300)
     database.put(b"/registry/pods/default/pod-000001", b"changed")
@@ -177,7 +177,7 @@ def test_hash_kept_from_a_compaction_is_asked_for_again(world: SnapshotWorld) ->
     assert {w.compact_revision for w in proof.witnesses} == {database.compact_revision}
 
 
-def test_large_database_is_compared_with_one_other_follower(world: SnapshotWorld) -> None:
+def test_large_database_is_compared_with_one_other_follower(world: World) -> None:
     """HashKV holds up a member for seconds per GB: above the limit one is asked, and only once."""
     world.limits = SnapshotLimits(hash_max_bytes=1000)
 
@@ -188,7 +188,7 @@ def test_large_database_is_compared_with_one_other_follower(world: SnapshotWorld
     assert sum(method == "hash_kv" for _, method in world.cluster.calls) == 1
 
 
-def test_large_database_that_only_the_leader_could_vouch_for_names_the_setting(world: SnapshotWorld) -> None:
+def test_large_database_that_only_the_leader_could_vouch_for_names_the_setting(world: World) -> None:
     """A single member's snapshots never become `consistent` then, and nothing else would say why."""
     world.limits = SnapshotLimits(hash_max_bytes=1000)
     for name in ("m2", "m3"):
@@ -200,7 +200,7 @@ def test_large_database_that_only_the_leader_could_vouch_for_names_the_setting(w
     assert "snapshot.hash_max_bytes" in proof.detail
 
 
-def test_members_are_left_alone_on_request(world: SnapshotWorld) -> None:
+def test_members_are_left_alone_on_request(world: World) -> None:
     """With live hashes off nothing is asked and nothing claimed."""
     world.limits = SnapshotLimits(hash_live_members=False)
 
@@ -210,7 +210,7 @@ def test_members_are_left_alone_on_request(world: SnapshotWorld) -> None:
     assert not any(method == "hash_kv" for _, method in world.cluster.calls)
 
 
-def test_leader_witnesses_where_nobody_else_can(world: SnapshotWorld) -> None:
+def test_leader_witnesses_where_nobody_else_can(world: World) -> None:
     """With one follower left, the leader's word is needed for a second opinion."""
     world.cluster["m3"].stop()
 
@@ -220,7 +220,7 @@ def test_leader_witnesses_where_nobody_else_can(world: SnapshotWorld) -> None:
     assert {w.member for w in proof.witnesses} == {"m1", "m2"}
 
 
-def test_wish_to_stop_is_heard_while_the_file_is_hashed(world: SnapshotWorld, tmp_path: Path) -> None:
+def test_wish_to_stop_is_heard_while_the_file_is_hashed(world: World, tmp_path: Path) -> None:
     """Hashing a large file takes a while, and nobody waits for its end."""
     path = tmp_path / "plain.db"
     path.write_bytes(world.database.to_bytes())

@@ -36,7 +36,7 @@ from fakes.etcd import (
     WrongTrailer,
 )
 from fakes.object_store import FakeObjectStore
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 STREAM_FAULTS: dict[str, tuple[StreamFault, type[EtcdDrError]]] = {
     "member killed mid-stream": (DieAfter(100_000), MemberUnreachable),
@@ -53,12 +53,12 @@ STREAM_FAULTS: dict[str, tuple[StreamFault, type[EtcdDrError]]] = {
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path)
+def world(tmp_path: Path) -> World:
+    return World(tmp_path)
 
 
 @pytest.mark.parametrize("name", STREAM_FAULTS)
-def test_stream_fault_on_every_member_leaves_nothing_visible(world: SnapshotWorld, name: str) -> None:
+def test_stream_fault_on_every_member_leaves_nothing_visible(world: World, name: str) -> None:
     """No fault of a stream ever becomes a snapshot; the error counts the members that were tried."""
     fault, cause = STREAM_FAULTS[name]
     for member in world.cluster.members:
@@ -73,7 +73,7 @@ def test_stream_fault_on_every_member_leaves_nothing_visible(world: SnapshotWorl
 
 
 @pytest.mark.parametrize("name", STREAM_FAULTS)
-def test_next_member_serves_when_the_first_one_fails(world: SnapshotWorld, name: str) -> None:
+def test_next_member_serves_when_the_first_one_fails(world: World, name: str) -> None:
     """A fault of one member costs an attempt and is said; the snapshot comes from another one."""
     fault, cause = STREAM_FAULTS[name]
     world.cluster["m2"].stream_fault = fault
@@ -87,7 +87,7 @@ def test_next_member_serves_when_the_first_one_fails(world: SnapshotWorld, name:
     assert world.catalogue.uncommitted == ()
 
 
-def test_named_member_that_fails_is_not_replaced(world: SnapshotWorld) -> None:
+def test_named_member_that_fails_is_not_replaced(world: World) -> None:
     """Who asked for one member gets its error, not another member's data."""
     world.cluster["m2"].stream_fault = WrongTrailer()
 
@@ -98,7 +98,7 @@ def test_named_member_that_fails_is_not_replaced(world: SnapshotWorld) -> None:
     assert world.has_left_nothing
 
 
-def test_only_address_is_tried_anew_when_its_connection_breaks(world: SnapshotWorld) -> None:
+def test_only_address_is_tried_anew_when_its_connection_breaks(world: World) -> None:
     """The member may be back, or the address leads to another one; a member that stays away is told as it was lost."""
     endpoint = world.cluster["m2"].endpoint
     world.cluster["m2"].stream_fault = DieAfter(100_000, comes_back=True)
@@ -111,7 +111,7 @@ def test_only_address_is_tried_anew_when_its_connection_breaks(world: SnapshotWo
         world.take(endpoint=endpoint)
 
 
-def test_attempts_are_bounded(world: SnapshotWorld) -> None:
+def test_attempts_are_bounded(world: World) -> None:
     """A run does not go round for ever in a sick cluster."""
     world.limits = type(world.limits)(attempts=2)
     for member in world.cluster.members:
@@ -126,7 +126,7 @@ def test_attempts_are_bounded(world: SnapshotWorld) -> None:
 @pytest.mark.parametrize(
     "body", [b"", bytes(4096), b"not a database at all " * 4000], ids=["empty", "one empty page", "text"]
 )
-def test_what_is_no_database_is_refused_in_the_stream(world: SnapshotWorld, body: bytes) -> None:
+def test_what_is_no_database_is_refused_in_the_stream(world: World, body: bytes) -> None:
     """A whole stream with the right trailer is still no snapshot when it carries no database."""
     for member in world.cluster.members:
         member.database = body
@@ -139,7 +139,7 @@ def test_what_is_no_database_is_refused_in_the_stream(world: SnapshotWorld, body
 
 
 @pytest.mark.parametrize("size_bytes", [2 * 4096, 20 * 4096 + 512, 20 * 4096 + 1])
-def test_data_must_be_whole_pages_and_enough_of_them(world: SnapshotWorld, size_bytes: int) -> None:
+def test_data_must_be_whole_pages_and_enough_of_them(world: World, size_bytes: int) -> None:
     """A database is cut at page borders and has at least the four pages that bbolt creates."""
     for member in world.cluster.members:
         member.database = member.database[:size_bytes]
@@ -157,7 +157,7 @@ def damage(body: bytes) -> bytes:
     return body[:page] + bytes(4096) + body[page + 4096 :]
 
 
-def test_damaged_database_is_taken_from_another_member(world: SnapshotWorld) -> None:
+def test_damaged_database_is_taken_from_another_member(world: World) -> None:
     """A member whose disk is bad sends a right trailer; only the examination tells, and the next member serves."""
     world.cluster["m2"].database = damage(world.cluster["m2"].database)
 
@@ -168,7 +168,7 @@ def test_damaged_database_is_taken_from_another_member(world: SnapshotWorld) -> 
     assert world.catalogue.uncommitted == ()
 
 
-def test_two_damaged_members_end_the_run(world: SnapshotWorld) -> None:
+def test_two_damaged_members_end_the_run(world: World) -> None:
     """Damage on two members is a finding of its own; the third is not read for it, and nothing is stored."""
     for member in world.cluster.members:
         member.database = damage(member.database)
@@ -182,7 +182,7 @@ def test_two_damaged_members_end_the_run(world: SnapshotWorld) -> None:
     assert world.has_left_nothing
 
 
-def test_diverged_replica_is_stored_and_recorded_as_failed(world: SnapshotWorld) -> None:
+def test_diverged_replica_is_stored_and_recorded_as_failed(world: World) -> None:
     """A sound copy of a cluster that falls apart may be the last one: it is kept, and never taken for proven."""
     world.cluster["m3"].diverge()
 
@@ -198,34 +198,34 @@ def test_diverged_replica_is_stored_and_recorded_as_failed(world: SnapshotWorld)
     assert world.events.of("snapshot.committed")[0].level == "error"
 
 
-def _store_refuses_the_upload(world: SnapshotWorld) -> None:
+def _store_refuses_the_upload(world: World) -> None:
     world.store.fail("begin_upload", StoreDenied("no right to write"))
 
 
-def _store_refuses_a_write(world: SnapshotWorld) -> None:
+def _store_refuses_a_write(world: World) -> None:
     world.store.fail("write", StoreDenied("no right to write"))
 
 
-def _store_dies_mid_part(world: SnapshotWorld) -> None:
+def _store_dies_mid_part(world: World) -> None:
     world.store.faults.upload_dies_after_bytes = 10_000
 
 
-def _store_refuses_to_commit(world: SnapshotWorld) -> None:
+def _store_refuses_to_commit(world: World) -> None:
     world.store.fail("commit", StoreUnreachable("connection reset"))
 
 
-def _store_is_full(world: SnapshotWorld) -> None:
+def _store_is_full(world: World) -> None:
     world.store.faults.capacity_bytes = 10_000
 
 
-def _store_refuses_a_proof(world: SnapshotWorld) -> None:
+def _store_refuses_a_proof(world: World) -> None:
     world.take()
     for key in [k for k in world.store.keys if k.startswith(world.layout.snapshots)]:
         world.store.lose(key)
     world.store.fail("put", StoreDenied("no right to write"))
 
 
-def _disk_fills_up(world: SnapshotWorld) -> None:
+def _disk_fills_up(world: World) -> None:
     world.scratch.capacity_bytes = 100_000
 
 
@@ -242,7 +242,7 @@ def _disk_fills_up(world: SnapshotWorld) -> None:
     ],
 )
 def test_fault_of_store_or_disk_ends_the_run_and_leaves_nothing(
-    world: SnapshotWorld, bend: Callable[[SnapshotWorld], None], expected: type[EtcdDrError]
+    world: World, bend: Callable[[World], None], expected: type[EtcdDrError]
 ) -> None:
     """Another member would not change it, so none is tried; what was begun is taken back."""
     bend(world)
@@ -262,7 +262,7 @@ class CorruptingStore(FakeObjectStore):
         return super().read(key)
 
 
-def test_store_that_corrupts_what_it_holds_is_found_before_the_commit(world: SnapshotWorld) -> None:
+def test_store_that_corrupts_what_it_holds_is_found_before_the_commit(world: World) -> None:
     """The object is read back; what differs never becomes a snapshot, and no other member is tried for it."""
     world.store = CorruptingStore(now=world.clock.now)
 
@@ -274,7 +274,7 @@ def test_store_that_corrupts_what_it_holds_is_found_before_the_commit(world: Sna
     assert world.has_left_nothing
 
 
-def test_store_that_cannot_be_read_leaves_the_question_open(world: SnapshotWorld) -> None:
+def test_store_that_cannot_be_read_leaves_the_question_open(world: World) -> None:
     """Credentials that may write and not read are no damage: the snapshot exists and does not count as proven."""
     world.store.fail("read", StoreDenied("no right to read"))
 
@@ -285,7 +285,7 @@ def test_store_that_cannot_be_read_leaves_the_question_open(world: SnapshotWorld
     assert not outcome.snapshot.is_damaged
 
 
-def test_lost_answer_to_the_manifest_keeps_the_data(world: SnapshotWorld) -> None:
+def test_lost_answer_to_the_manifest_keeps_the_data(world: World) -> None:
     """Once the manifest was tried it may have arrived, so its data stays for the sweep to judge."""
     world.take()
     count_before = len(world.catalogue.snapshots)
@@ -307,7 +307,7 @@ def test_lost_answer_to_the_manifest_keeps_the_data(world: SnapshotWorld) -> Non
     assert left.object_count == 4
 
 
-def test_request_to_stop_while_receiving_takes_everything_back(world: SnapshotWorld) -> None:
+def test_request_to_stop_while_receiving_takes_everything_back(world: World) -> None:
     """SIGTERM in the middle of a stream ends in Cancelled, with nothing left behind."""
     first_write = threading.Event()
 
@@ -324,7 +324,7 @@ def test_request_to_stop_while_receiving_takes_everything_back(world: SnapshotWo
     assert world.has_left_nothing
 
 
-def test_request_to_stop_while_members_are_asked_is_no_failure_of_the_members(world: SnapshotWorld) -> None:
+def test_request_to_stop_while_members_are_asked_is_no_failure_of_the_members(world: World) -> None:
     """Nobody answered because nobody was waited for: that must not end as members that cannot serve."""
     for name in ("m1", "m2", "m3"):
         world.cluster[name].stop()
@@ -337,7 +337,7 @@ def test_request_to_stop_while_members_are_asked_is_no_failure_of_the_members(wo
     assert world.has_left_nothing
 
 
-def test_request_to_stop_while_reading_back_takes_the_object_back(world: SnapshotWorld) -> None:
+def test_request_to_stop_while_reading_back_takes_the_object_back(world: World) -> None:
     """Between the object's commit and the manifest there is no snapshot yet; a stop removes the object."""
 
     def stop_while_reading(operation: str, key: str) -> None:
@@ -354,7 +354,7 @@ def test_request_to_stop_while_reading_back_takes_the_object_back(world: Snapsho
     assert world.has_left_nothing
 
 
-def test_leftovers_of_killed_processes_are_swept_first(world: SnapshotWorld) -> None:
+def test_leftovers_of_killed_processes_are_swept_first(world: World) -> None:
     """A scratch copy is a database in clear: the next run removes what a killed one left."""
     world.scratch.stale = ("etcd-dr-scratch-0123456789abcdef",)
 

@@ -11,16 +11,16 @@ from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.errors import DecryptionFailed, EtcdDrError, FileExists, ObjectMissing, SnapshotDamaged, StoreUnreachable
 from fakes.codec import FakeDecoder
 from fakes.etcd import snapshot_file
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path, keys=500)
+def world(tmp_path: Path) -> World:
+    return World(tmp_path, keys=500)
 
 
 @pytest.fixture
-def taken(world: SnapshotWorld) -> Snapshot:
+def taken(world: World) -> Snapshot:
     return world.take().snapshot
 
 
@@ -30,7 +30,7 @@ def target(tmp_path: Path) -> Path:
     return tmp_path / "out" / "snapshot.db"
 
 
-def test_fetched_file_is_the_snapshot_with_its_trailer(world: SnapshotWorld, taken: Snapshot, target: Path) -> None:
+def test_fetched_file_is_the_snapshot_with_its_trailer(world: World, taken: Snapshot, target: Path) -> None:
     """It is what `etcdctl snapshot save` would have written, and nobody else may read it."""
     fetched = world.fetch(taken, target)
 
@@ -40,24 +40,24 @@ def test_fetched_file_is_the_snapshot_with_its_trailer(world: SnapshotWorld, tak
     assert [path.name for path in target.parent.iterdir()] == ["snapshot.db"]
 
 
-def _flip(world: SnapshotWorld, taken: Snapshot) -> None:
+def _flip(world: World, taken: Snapshot) -> None:
     world.store.flip_bit(world.layout.data(taken.id), offset=300)
 
 
-def _truncate(world: SnapshotWorld, taken: Snapshot) -> None:
+def _truncate(world: World, taken: Snapshot) -> None:
     world.store.truncate(world.layout.data(taken.id), size_bytes=300)
 
 
-def _lose(world: SnapshotWorld, taken: Snapshot) -> None:
+def _lose(world: World, taken: Snapshot) -> None:
     world.store.lose(world.layout.data(taken.id))
 
 
-def _break_off(world: SnapshotWorld, taken: Snapshot) -> None:
+def _break_off(world: World, taken: Snapshot) -> None:
     world.store._chunk_bytes = 1000
     world.store.faults.read_breaks_after_bytes = 2000
 
 
-def _take_the_key_away(world: SnapshotWorld, taken: Snapshot) -> None:
+def _take_the_key_away(world: World, taken: Snapshot) -> None:
     world.decoder = FakeDecoder(identities=("age1mallory",))
 
 
@@ -72,7 +72,7 @@ def _take_the_key_away(world: SnapshotWorld, taken: Snapshot) -> None:
     ],
 )
 def test_whatever_goes_wrong_no_file_appears(
-    world: SnapshotWorld, taken: Snapshot, target: Path, bend: object, expected: type[EtcdDrError]
+    world: World, taken: Snapshot, target: Path, bend: object, expected: type[EtcdDrError]
 ) -> None:
     """A file under the asked name is always a right one."""
     assert callable(bend)
@@ -84,7 +84,7 @@ def test_whatever_goes_wrong_no_file_appears(
     assert list(target.parent.iterdir()) == []
 
 
-def test_changed_bytes_are_blamed_on_the_store(world: SnapshotWorld, taken: Snapshot, target: Path) -> None:
+def test_changed_bytes_are_blamed_on_the_store(world: World, taken: Snapshot, target: Path) -> None:
     """When the stored digest differs, that is said, not that decryption failed."""
     _flip(world, taken)
 
@@ -94,9 +94,7 @@ def test_changed_bytes_are_blamed_on_the_store(world: SnapshotWorld, taken: Snap
     assert "was written" in raised.value.message
 
 
-def test_existing_file_is_kept_unless_overwriting_is_asked_for(
-    world: SnapshotWorld, taken: Snapshot, target: Path
-) -> None:
+def test_existing_file_is_kept_unless_overwriting_is_asked_for(world: World, taken: Snapshot, target: Path) -> None:
     """A fetch never takes an older file away by accident."""
     target.write_bytes(b"mine")
 

@@ -30,15 +30,15 @@ from fakes.codec import FakeEncoder
 from fakes.etcd import FakeEtcdMember, FakeSnapshotStream, snapshot_file
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person, signatures_of
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path)
+def world(tmp_path: Path) -> World:
+    return World(tmp_path)
 
 
-def test_snapshot_is_committed_with_three_proofs(world: SnapshotWorld) -> None:
+def test_snapshot_is_committed_with_three_proofs(world: World) -> None:
     """A sound cluster gives a snapshot that is stored, intact and consistent, and the catalogue says so."""
     outcome = world.take()
 
@@ -53,7 +53,7 @@ def test_snapshot_is_committed_with_three_proofs(world: SnapshotWorld) -> None:
     assert outcome.failed_proofs == ()
 
 
-def test_manifest_holds_what_recovery_needs(world: SnapshotWorld) -> None:
+def test_manifest_holds_what_recovery_needs(world: World) -> None:
     """Revision and hashes come from the file, digests tie both forms together, the topology is complete."""
     plain = snapshot_file(world.database.to_bytes())
 
@@ -76,7 +76,7 @@ def test_manifest_holds_what_recovery_needs(world: SnapshotWorld) -> None:
     assert manifest.commit == "conditional"
 
 
-def test_manifest_is_the_last_object_written(world: SnapshotWorld) -> None:
+def test_manifest_is_the_last_object_written(world: World) -> None:
     """Data, then proofs, then the manifest: before it nothing exists."""
     outcome = world.take()
 
@@ -87,7 +87,7 @@ def test_manifest_is_the_last_object_written(world: SnapshotWorld) -> None:
     assert len(writes) == 5
 
 
-def test_follower_serves_before_the_leader(world: SnapshotWorld) -> None:
+def test_follower_serves_before_the_leader(world: World) -> None:
     """The load of a snapshot is kept from the leader."""
     outcome = world.take()
 
@@ -95,7 +95,7 @@ def test_follower_serves_before_the_leader(world: SnapshotWorld) -> None:
     assert (world.cluster["m1"].endpoint, "snapshot") not in world.cluster.calls
 
 
-def test_learner_serves_before_followers(world: SnapshotWorld) -> None:
+def test_learner_serves_before_followers(world: World) -> None:
     """A learner carries no votes, so it carries the snapshot."""
     world.cluster.add_learner("l1")
     world.share(world.database)
@@ -107,7 +107,7 @@ def test_learner_serves_before_followers(world: SnapshotWorld) -> None:
     assert outcome.snapshot.newest_proofs[ProofLevel.CONSISTENT].passed
 
 
-def test_leader_is_not_asked_for_its_hash(world: SnapshotWorld) -> None:
+def test_leader_is_not_asked_for_its_hash(world: World) -> None:
     """HashKV blocks a member; two followers are witnesses enough."""
     outcome = world.take()
 
@@ -116,14 +116,14 @@ def test_leader_is_not_asked_for_its_hash(world: SnapshotWorld) -> None:
     assert (world.cluster["m1"].endpoint, "hash_kv") not in world.cluster.calls
 
 
-def test_named_endpoint_is_taken(world: SnapshotWorld) -> None:
+def test_named_endpoint_is_taken(world: World) -> None:
     """Who names a member gets that member, the leader included."""
     outcome = world.take(endpoint=world.cluster["m1"].endpoint)
 
     assert outcome.source.observed.label == "m1"
 
 
-def test_minority_survivor_is_saved_and_the_outcome_says_so(world: SnapshotWorld) -> None:
+def test_minority_survivor_is_saved_and_the_outcome_says_so(world: World) -> None:
     """Without quorum the survivor's data is what there is; nothing claims that it is the newest."""
     world.cluster["m1"].stop()
     world.cluster["m2"].stop()
@@ -138,7 +138,7 @@ def test_minority_survivor_is_saved_and_the_outcome_says_so(world: SnapshotWorld
     assert outcome.snapshot.is_proven
 
 
-def test_election_that_ends_meanwhile_costs_nothing(world: SnapshotWorld) -> None:
+def test_election_that_ends_meanwhile_costs_nothing(world: World) -> None:
     """Every member answers "leader changed" at once: there is a leader again, and a follower that has it all serves."""
     for member in world.cluster.members:
         member.leader_changes = 1
@@ -150,7 +150,7 @@ def test_election_that_ends_meanwhile_costs_nothing(world: SnapshotWorld) -> Non
     assert outcome.snapshot.newest_proofs[ProofLevel.CONSISTENT].passed
 
 
-def test_most_advanced_survivor_comes_first(world: SnapshotWorld) -> None:
+def test_most_advanced_survivor_comes_first(world: World) -> None:
     """Without quorum what was applied decides, not the configured order."""
     world.cluster["m1"].stop()
     world.cluster["m2"].raft_applied_index -= 5
@@ -164,7 +164,7 @@ def test_most_advanced_survivor_comes_first(world: SnapshotWorld) -> None:
 
 def test_single_member_is_its_own_witness(tmp_path: Path) -> None:
     """Where there is one member only, the comparison with it is the whole proof, leader or not."""
-    world = SnapshotWorld(tmp_path)
+    world = World(tmp_path)
     world.cluster.members = world.cluster.members[:1]
     world.connector = type(world.connector)(world.cluster)
 
@@ -175,7 +175,7 @@ def test_single_member_is_its_own_witness(tmp_path: Path) -> None:
     assert [w.member for w in proof.witnesses] == ["m1"]
 
 
-def test_members_that_nobody_configured_witness(world: SnapshotWorld) -> None:
+def test_members_that_nobody_configured_witness(world: World) -> None:
     """With one endpoint configured, the member list leads to a second opinion."""
     world.connector = type(world.connector)(world.cluster, endpoints=[world.cluster["m2"].endpoint])
 
@@ -186,7 +186,7 @@ def test_members_that_nobody_configured_witness(world: SnapshotWorld) -> None:
     assert {w.member for w in proof.witnesses} == {"m2", "m3"}
 
 
-def test_store_without_conditional_writes_is_named_in_the_manifest(world: SnapshotWorld) -> None:
+def test_store_without_conditional_writes_is_named_in_the_manifest(world: World) -> None:
     """Where two writers could both win, the manifest and an event say so."""
     world.store = FakeObjectStore(put_if_absent=False, now=world.clock.now)
 
@@ -196,7 +196,7 @@ def test_store_without_conditional_writes_is_named_in_the_manifest(world: Snapsh
     assert world.events.of("store.unconditional_commit")
 
 
-def test_first_snapshot_claims_the_prefix(world: SnapshotWorld) -> None:
+def test_first_snapshot_claims_the_prefix(world: World) -> None:
     """The marker names the cluster, so that no other one writes here."""
     world.take()
 
@@ -204,7 +204,7 @@ def test_first_snapshot_claims_the_prefix(world: SnapshotWorld) -> None:
     assert marker.etcd_cluster_ids == (id_text(world.cluster.cluster_id),)
 
 
-def test_marker_of_an_earlier_release_is_signed_by_the_next_save(world: SnapshotWorld, tmp_path: Path) -> None:
+def test_marker_of_an_earlier_release_is_signed_by_the_next_save(world: World, tmp_path: Path) -> None:
     """As it is; an event says so, and the save after that finds nothing to do."""
     world.take()
     owner = Person(tmp_path, "owner")
@@ -219,7 +219,7 @@ def test_marker_of_an_earlier_release_is_signed_by_the_next_save(world: Snapshot
     assert [event.fields["change"] for event in world.events.of("prefix.claimed")] == ["created", "signed"]
 
 
-def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: SnapshotWorld, tmp_path: Path) -> None:
+def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: World, tmp_path: Path) -> None:
     """It might be another cluster's in earnest; the error says that nobody vouches for it, and the way on signs it."""
     owner = Person(tmp_path, "owner")
     world.store.signatures = owner.signatures(trusting=[owner])
@@ -236,7 +236,7 @@ def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: Snapshot
     assert SignedRecord.of(world.store.body(world.layout.marker)).signature
 
 
-def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: SnapshotWorld, tmp_path: Path) -> None:
+def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: World, tmp_path: Path) -> None:
     """Saved by hand before an upgrade, it looks proven, and no recovery would take it."""
     owner = Person(tmp_path, "owner")
     world.store.signatures = signatures_of(tmp_path, trusting=[owner])
@@ -248,7 +248,7 @@ def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: Sn
     assert warning.endswith(f"snapshot sign --cluster prod {unsigned.snapshot.id}")
 
 
-def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: SnapshotWorld, tmp_path: Path) -> None:
+def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: World, tmp_path: Path) -> None:
     """That it may vanish unseen is an event."""
     owner = Person(tmp_path, "owner")
     world.store.signatures = owner.signatures(trusting=[owner])
@@ -260,7 +260,7 @@ def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: SnapshotWorld,
     assert world.events.of("snapshot.not_named")[0].fields["error_code"] == "store.denied"
 
 
-def test_old_cluster_after_a_recovery_is_warned_about(world: SnapshotWorld) -> None:
+def test_old_cluster_after_a_recovery_is_warned_about(world: World) -> None:
     """A straggler of the cluster before the recovery may still be running."""
     world.take()
     old = world.cluster.cluster_id
@@ -273,7 +273,7 @@ def test_old_cluster_after_a_recovery_is_warned_about(world: SnapshotWorld) -> N
     assert any("recovery" in warning for warning in outcome.warnings)
 
 
-def test_endpoints_of_two_clusters_are_refused(world: SnapshotWorld) -> None:
+def test_endpoints_of_two_clusters_are_refused(world: World) -> None:
     """A configuration that mixes clusters is an error, not a choice."""
     world.cluster["m3"].cluster_id = 0x9999
 
@@ -281,7 +281,7 @@ def test_endpoints_of_two_clusters_are_refused(world: SnapshotWorld) -> None:
         world.take()
 
 
-def test_named_cluster_is_saved_into_an_empty_store(world: SnapshotWorld) -> None:
+def test_named_cluster_is_saved_into_an_empty_store(world: World) -> None:
     """A recovery knows which of two clusters it works on, also where the other one has the majority of endpoints."""
     for name in ("m1", "m3"):
         world.cluster[name].cluster_id = 0x9999
@@ -291,7 +291,7 @@ def test_named_cluster_is_saved_into_an_empty_store(world: SnapshotWorld) -> Non
     assert outcome.source.observed.label == "m2"
 
 
-def test_marker_decides_between_endpoints_of_two_clusters(world: SnapshotWorld) -> None:
+def test_marker_decides_between_endpoints_of_two_clusters(world: World) -> None:
     """Once the prefix has an owner, members of another cluster are left out with a reason."""
     world.take()
     world.cluster["m2"].cluster_id = 0x9999
@@ -302,7 +302,7 @@ def test_marker_decides_between_endpoints_of_two_clusters(world: SnapshotWorld) 
     assert any("9999" in refused.reason for refused in outcome.choice.refused)
 
 
-def test_member_at_work_is_passed_over(world: SnapshotWorld) -> None:
+def test_member_at_work_is_passed_over(world: World) -> None:
     """A member that this process works on already is left alone, and the next one serves."""
     member = world.cluster["m2"]
 
@@ -313,7 +313,7 @@ def test_member_at_work_is_passed_over(world: SnapshotWorld) -> None:
     assert [failed.code for failed in outcome.failed_attempts] == [Busy.code]
 
 
-def test_nobody_to_serve_is_told_with_a_reason_for_each(world: SnapshotWorld) -> None:
+def test_nobody_to_serve_is_told_with_a_reason_for_each(world: World) -> None:
     """With every member down the error names each of them."""
     for member in world.cluster.members:
         member.stop()
@@ -325,7 +325,7 @@ def test_nobody_to_serve_is_told_with_a_reason_for_each(world: SnapshotWorld) ->
     assert world.has_left_nothing
 
 
-def test_refusal_that_all_members_share_is_told_as_such(world: SnapshotWorld) -> None:
+def test_refusal_that_all_members_share_is_told_as_such(world: World) -> None:
     """A client certificate that nobody accepts is a matter of TLS, with its own next step, not of sick members."""
     for member in world.cluster.members:
         member.errors["read"] = TlsRefused("unknown authority", next_step="Check the CA.")
@@ -337,7 +337,7 @@ def test_refusal_that_all_members_share_is_told_as_such(world: SnapshotWorld) ->
     assert set(raised.value.context) == set(world.cluster.endpoints)
 
 
-def test_plain_store_is_possible(world: SnapshotWorld) -> None:
+def test_plain_store_is_possible(world: World) -> None:
     """Without stages the object is the very file that etcdutl takes."""
     world.encoder = FakeEncoder(compress=False)
 
@@ -348,14 +348,14 @@ def test_plain_store_is_possible(world: SnapshotWorld) -> None:
     assert outcome.snapshot.manifest.stages == ()
 
 
-def test_without_a_scratch_directory_memory_serves(world: SnapshotWorld) -> None:
+def test_without_a_scratch_directory_memory_serves(world: World) -> None:
     """Where no disk may be used, a small database is proven all the same."""
     world.scratch = MemoryScratch(limit_bytes=1 << 20)
 
     assert world.take().snapshot.newest_proofs[ProofLevel.CONSISTENT].passed
 
 
-def test_database_that_does_not_fit_into_memory_is_refused(world: SnapshotWorld) -> None:
+def test_database_that_does_not_fit_into_memory_is_refused(world: World) -> None:
     """Above the limit nothing is streamed at all, and the error says what to set."""
     world.scratch = MemoryScratch(limit_bytes=1000)
 
@@ -366,7 +366,7 @@ def test_database_that_does_not_fit_into_memory_is_refused(world: SnapshotWorld)
     assert not any(method == "snapshot" for _, method in world.cluster.calls)
 
 
-def test_proofs_say_what_they_were_made_from(world: SnapshotWorld) -> None:
+def test_proofs_say_what_they_were_made_from(world: World) -> None:
     """`intact` and `consistent` come from the scratch copy, `stored` from the object."""
     proofs = world.take().snapshot.newest_proofs
 
@@ -375,7 +375,7 @@ def test_proofs_say_what_they_were_made_from(world: SnapshotWorld) -> None:
     assert proofs[ProofLevel.CONSISTENT].made_from is ProofOrigin.SCRATCH
 
 
-def test_everything_is_closed_afterwards(world: SnapshotWorld) -> None:
+def test_everything_is_closed_afterwards(world: World) -> None:
     """No connection, stream, upload or scratch file outlives the run."""
     world.take()
 
@@ -385,7 +385,7 @@ def test_everything_is_closed_afterwards(world: SnapshotWorld) -> None:
     assert list(world.store.unfinished_uploads("")) == []
 
 
-def test_slow_store_does_not_hold_the_stream_open(world: SnapshotWorld) -> None:
+def test_slow_store_does_not_hold_the_stream_open(world: World) -> None:
     """An open stream pins a transaction on its member, so it ends although the store takes nothing yet."""
     streams_open_at_first_write: list[int] = []
     stream_has_ended = threading.Event()
@@ -414,7 +414,7 @@ def test_slow_store_does_not_hold_the_stream_open(world: SnapshotWorld) -> None:
     assert streams_open_at_first_write == [0]
 
 
-def test_one_canonical_line_tells_how_it_went(world: SnapshotWorld) -> None:
+def test_one_canonical_line_tells_how_it_went(world: World) -> None:
     """`snapshot.committed` carries what an operator greps for."""
     outcome = world.take()
 
@@ -425,7 +425,7 @@ def test_one_canonical_line_tells_how_it_went(world: SnapshotWorld) -> None:
     assert line.fields["proven"] == "consistent"
 
 
-def test_a_damaged_marker_says_how_to_mend_it(world: SnapshotWorld) -> None:
+def test_a_damaged_marker_says_how_to_mend_it(world: World) -> None:
     """Nothing is saved below a prefix of unknown ownership, and the way out is one deletion."""
     world.store.plant(world.layout.marker, b"x")
 

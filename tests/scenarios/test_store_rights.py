@@ -10,7 +10,7 @@ from pathlib import Path
 from etcd_dr.workflows.snapshots.retention import sweep_uploads
 from fakes.object_store import FakeObjectStore
 from scenarios.recovery_world import RecoveryWorld
-from scenarios.snapshot_world import SnapshotWorld
+from scenarios.world import World
 
 PAGE = Path(__file__).parents[2] / "docs/security.md"
 
@@ -74,7 +74,7 @@ def test_recovery_writes_only_where_the_page_says(tmp_path: Path) -> None:
 
 def test_verifying_needs_the_documented_rights(tmp_path: Path) -> None:
     """And not one to write, where nothing is to be recorded."""
-    world = SnapshotWorld(tmp_path)
+    world = World(tmp_path)
     taken = world.take().snapshot
     world.store.calls.clear()
 
@@ -86,7 +86,7 @@ def test_verifying_needs_the_documented_rights(tmp_path: Path) -> None:
 
 def test_taking_snapshots_needs_the_published_policy(tmp_path: Path) -> None:
     """With the sweep of what was interrupted. Whether the bucket has Object Lock is asked where that is allowed."""
-    world = SnapshotWorld(tmp_path)
+    world = World(tmp_path)
 
     world.take()
     sweep_uploads(world.archive, grace=timedelta(0))

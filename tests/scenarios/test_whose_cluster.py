@@ -15,16 +15,16 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import ForeignCluster
 from fakes.codec import FakeDecoder
 from fakes.etcd_database import EtcdDatabase
-from scenarios.snapshot_world import ALICE, SnapshotWorld
+from scenarios.world import ALICE, World
 
 NEW_ID = 0x1234
 Change = Callable[[EtcdDatabase], EtcdDatabase]
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
+def world(tmp_path: Path) -> World:
     """An operator: it encrypts, and cannot decrypt."""
-    world = SnapshotWorld(tmp_path, keys=100)
+    world = World(tmp_path, keys=100)
     world.decoder = FakeDecoder(identities=())
     return world
 
@@ -79,7 +79,7 @@ def rewritten(database: EtcdDatabase) -> EtcdDatabase:
     ],
 )
 def test_cluster_is_known_by_its_content(
-    world: SnapshotWorld, before: EtcdDatabase | None, change: Change, cluster_id: int | None, why_not: str
+    world: World, before: EtcdDatabase | None, change: Change, cluster_id: int | None, why_not: str
 ) -> None:
     """The same one goes on by itself, and says so once; of another one nothing is kept, and a person can decide otherwise."""
     world.share(before or world.database)
@@ -104,7 +104,7 @@ def test_cluster_is_known_by_its_content(
     assert not again.warnings
 
 
-def test_nothing_of_an_unknown_cluster_is_uploaded_before_it_is_known(world: SnapshotWorld) -> None:
+def test_nothing_of_an_unknown_cluster_is_uploaded_before_it_is_known(world: World) -> None:
     """A bucket may keep for years what is put into it."""
     world.take()
     world.share(other(world.database))
@@ -117,7 +117,7 @@ def test_nothing_of_an_unknown_cluster_is_uploaded_before_it_is_known(world: Sna
     assert not {"put", "commit"} & {operation for operation, _ in world.store.calls}
 
 
-def test_older_moment_goes_on_under_its_revisions(world: SnapshotWorld) -> None:
+def test_older_moment_goes_on_under_its_revisions(world: World) -> None:
     """k3s restores without raising them: what the newest snapshot has there is another history."""
     then = deepcopy(world.database)
     world.take()
@@ -137,7 +137,7 @@ def test_older_moment_goes_on_under_its_revisions(world: SnapshotWorld) -> None:
 @pytest.mark.parametrize("can_open", [True, False])
 @pytest.mark.parametrize("change", [restored, other])
 def test_snapshot_of_an_earlier_release_is_opened_where_that_is_possible(
-    world: SnapshotWorld, can_open: bool, change: Change
+    world: World, can_open: bool, change: Change
 ) -> None:
     """Its manifest has nothing noted down. Where it cannot be opened, a person brings the key, or decides."""
     taken = world.take().snapshot.manifest
@@ -156,7 +156,7 @@ def test_snapshot_of_an_earlier_release_is_opened_where_that_is_possible(
         assert ("--identity" in refused.value.next_step) is not can_open
 
 
-def test_manifest_tells_no_key_and_confirms_no_guess(world: SnapshotWorld) -> None:
+def test_manifest_tells_no_key_and_confirms_no_guess(world: World) -> None:
     """Manifests are not encrypted: of a record there is one byte of a digest."""
     world.database.put(b"/app/password", b"hunter2")
     world.share(world.database)
