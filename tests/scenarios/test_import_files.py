@@ -1,655 +1,426 @@
-"""Stories about files of other tools that become snapshots."""
+"""Files of other tools are examined and become snapshots. A row is a file's name and bytes, then what comes of it."""
 
 from __future__ import annotations
 
 import bz2
 import gzip
 import hashlib
-import io
 import lzma
 import os
-import tarfile
-import zipfile
+import struct
 import zlib
-from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
 
 import pyrage
 import pytest
-import zstandard
+from zstandard import compress as zstd
 
-from etcd_dr.domain.records import Digest, canonical_json
+from etcd_dr import errors
+from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
+from etcd_dr.domain.records import Digest
+from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.selection import parse_moment, select
-from etcd_dr.errors import (
-    Cancelled,
-    DecryptionFailed,
-    FileUnreadable,
-    IdentityMissing,
-    LocalStorageFull,
-    ObjectMissing,
-    SnapshotDamaged,
-    StoreUnreachable,
-    TimeUnknown,
-    UnsupportedFormat,
-)
+from etcd_dr.domain.watched.file_kind import FileFormat, InspectedFile
+from etcd_dr.errors import SnapshotDamaged, UnsupportedFormat
+from etcd_dr.workflows.watched.import_file import ImportOrder, ImportOutcome, import_file, import_object
+from etcd_dr.workflows.watched.unwrap import inspect_file
+from fakes.backup_files import flipped, snapshot_bytes, tarred, zipped
 from fakes.catalogue import moment, snapshot
+from fakes.codec import FakeEncoder
 from fakes.etcd_database import EtcdDatabase
-from scenarios.import_world import NOON, ImportWorld
+from fakes.toolset import GivenToolset
+from rows import rows
+from scenarios.file_traces import file_traces
+from scenarios.world import World
 
-ALICE = pyrage.x25519.Identity.generate()
+NOON, COPIED, TAKEN = moment("2026-08-20 12:00"), moment("2026-08-01"), moment("2023-08-20 10:00")
+ISO, UNIX = "2023-08-20T10:00:00Z", 1692525600
+"""TAKEN, as names tell it."""
+K3S, GARDENER = f"etcd-snapshot-node-1-{UNIX}", f"Full-00000000-00000301-{UNIX}"
+DELTA = f"Incr-00000002-00000009-{UNIX}"
+KEY = pyrage.x25519.Identity.generate()
+PLAIN = snapshot_bytes(300)
+RAW, GZIPPED, MIDDLE = PLAIN[:-32], gzip.compress(PLAIN, mtime=0), len(PLAIN) // 2
+DIGEST = Digest.of_sha256(hashlib.sha256(PLAIN).digest())
+
+
+class ImportWorld(World):
+    """Files of other tools come in real envelopes, so the real decoder opens them, with `identities`."""
+
+    identities = (KEY,)
+
+    def file(self, body: bytes = PLAIN, name: str = "backup.db", *, changed_at: datetime = COPIED) -> Path:
+        path = self.directory / name
+        path.write_bytes(body)
+        os.utime(path, (changed_at.timestamp(),) * 2)
+        return path
+
+    def inspect(self, path: Path, **options: int) -> InspectedFile:
+        return inspect_file(path, ports=self._opening, **options)
+
+    def import_file(self, path: Path, **order: object) -> ImportOutcome:
+        return import_file(path, ImportOrder(taken_by="ops@test", **order), self.catalogue, ports=self._opening)
+
+    def import_object(self, key: str) -> ImportOutcome:
+        return import_object(key, ImportOrder(taken_by="ops@test"), self.catalogue, ports=self._opening)
+
+    def refuses(self, path: Path, error: type[errors.EtcdDrError], **order: object) -> errors.EtcdDrError:
+        """Return the error that an import ends with, which leaves nothing behind."""
+        with pytest.raises(error) as caught:
+            self.import_file(path, **order)
+        assert self.has_left_nothing
+        assert not self.store.keys
+        return caught.value
+
+    @property
+    def _opening(self) -> GivenToolset:
+        files = [self.file(str(key).encode(), "identity") for key in self.identities]
+        return replace(self.ports, decoder=EnvelopeDecoder(read_identity_files(files)))
 
 
 @pytest.fixture
 def world(tmp_path: Path) -> ImportWorld:
-    (tmp_path / "alice").write_text(str(ALICE))
-    return ImportWorld(tmp_path, identities=(tmp_path / "alice",))
-
-
-def zipped(*members: tuple[str, bytes]) -> bytes:
-    out = io.BytesIO()
-    with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED) as archive:
-        for name, body in members:
-            archive.writestr(name, body)
-    return out.getvalue()
+    return ImportWorld(tmp_path, keys=1, now=NOON)
 
 
 def encrypted(body: bytes) -> bytes:
-    return pyrage.encrypt(body, [ALICE.to_public()])
+    return pyrage.encrypt(body, [KEY.to_public()])
 
 
-def zstd(body: bytes) -> bytes:
-    return zstandard.ZstdCompressor().compress(body)
-
-
-OTHER_TOOLS: dict[str, tuple[str, Callable[[bytes], bytes], tuple[str, ...], str]] = {
-    "etcdctl": ("backup.db", lambda b: b, (), "etcd"),
-    "k3s": ("etcd-snapshot-node-1-1692525600", lambda b: b, (), "k3s"),
-    "k3s-zip": (
-        "on-demand-node-1-1692525600.zip",
-        lambda b: zipped(("on-demand-node-1-1692525600", b)),
-        ("zip",),
-        "k3s",
-    ),
-    "rke-zip": (
-        "2023-08-20T10:00:00Z_etcd.zip",
-        lambda b: zipped(("backup/2023-08-20T10:00:00Z_etcd", b), ("backup/2023-08-20T10:00:00Z_etcd.rkestate", b"{}")),
-        ("zip",),
-        "rke",
-    ),
-    "openshift": ("snapshot_2023-08-20_100000.db", lambda b: b, (), "openshift"),
-    "etcd-backup-restore": (
-        "Full-00000000-00000301-1692525600.gz",
-        gzip.compress,
-        ("gzip",),
-        "etcd-backup-restore",
-    ),
-    "etcd-backup-restore-zlib": (
-        "Full-00000000-00000301-1692525600.zlib",
-        zlib.compress,
-        ("zlib",),
-        "etcd-backup-restore",
-    ),
-    "talos": ("prod-2023-08-20T10:00:00Z.snap", lambda b: b, (), "talos"),
-    "talos-full": (
-        "prod-2023-08-20T10:00:00Z.snap.zst.age",
-        lambda b: encrypted(zstd(b)),
-        ("age", "zstd"),
-        "talos",
-    ),
-    "by-hand": ("x.gz.zst", lambda b: zstd(gzip.compress(b)), ("zstd", "gzip"), "etcd"),
+FORM = b'--f\r\nContent-Disposition: form-data; name="file"; filename="x"\r\nContent-Type: x/y\r\n\r\n%b\r\n--f--\r\n'
+WITH_CHECKSUM = {"etcd.db.sha256": b"0" * 64, "etcd.db": PLAIN}
+WITH_STATE = {f"backup/{ISO}_etcd": PLAIN, f"backup/{ISO}_etcd.rkestate": b"{}"}
+ENVELOPES = {
+    "etcdctl": ("backup.db", PLAIN, "", "etcd"),
+    "k3s": (K3S, PLAIN, "", "k3s"),
+    "k3s, compressed": (f"{K3S}.zip", zipped({K3S: PLAIN}), "zip", "k3s"),
+    "k3s, renamed": ("backup.zip", zipped({K3S: PLAIN}), "zip", "k3s"),
+    "rke": (f"{ISO}_etcd.zip", zipped(WITH_STATE), "zip", "rke"),
+    "OpenShift": ("snapshot_2023-08-20_100000.db", PLAIN, "", "openshift"),
+    "Gardener": (f"{GARDENER}.gz", GZIPPED, "gzip", "etcd-backup-restore"),
+    "Gardener with zlib": (f"{GARDENER}.zlib", zlib.compress(PLAIN), "zlib", "etcd-backup-restore"),
+    "talos-backup": (f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), "age,zstd", "talos"),
+    "packed twice by hand": ("x.gz.zst", zstd(GZIPPED), "zstd,gzip", "etcd"),
+    "the only database of a tar": ("x.gz", gzip.compress(tarred(WITH_CHECKSUM), mtime=0), "gzip,tar", "etcd"),
+    "the only database of a zip": ("x.gz", gzip.compress(zipped(WITH_CHECKSUM), mtime=0), "gzip,zip", "etcd"),
+    "a newline behind it": (K3S, PLAIN + b"\n", "padded", "k3s"),
+    "a line end of Windows behind it": (K3S, PLAIN + b"\r\n", "padded", "k3s"),
+    "Ctrl-Z behind it": (K3S, PLAIN + b"\x1a", "padded", "k3s"),
+    "a message behind it": (K3S, PLAIN + b"Snapshot saved at etcd.db\n", "padded", "k3s"),
+    "a block of zeros behind it": (K3S, PLAIN + bytes(512), "padded", "k3s"),
+    "filled up by a tape": (K3S, PLAIN + bytes(2 << 20), "padded", "k3s"),
+    "filled up by flash memory": (K3S, PLAIN + b"\xff" * 4064, "padded", "k3s"),
+    "in an uploaded form": (K3S, FORM % PLAIN, "framed", "k3s"),
+    "compressed in a form": (K3S, FORM % GZIPPED, "framed,gzip", "k3s"),
+    "in an HTTP answer": (K3S, b"HTTP/1.1 200 OK\r\nServer: x\r\n\r\n" + GZIPPED, "framed,gzip", "k3s"),
+    "behind a note of kubectl": (K3S, b'Defaulted container "etcd"\n' + PLAIN, "framed", "k3s"),
+    "a newline behind gzip": (K3S, GZIPPED + b"\r\n", "gzip", "k3s"),
+    "a newline behind bzip2": (K3S, bz2.compress(PLAIN) + b"\r\n", "bzip2", "k3s"),
+    "a newline behind xz": (K3S, lzma.compress(PLAIN, preset=0) + b"\r\n", "xz", "k3s"),
+    "a newline behind zlib": (K3S, zlib.compress(PLAIN) + b"\r\n", "zlib", "k3s"),
+    "a newline behind zstd": (K3S, zstd(PLAIN) + b"\r\n", "zstd", "k3s"),
 }
 
 
-@pytest.mark.parametrize("tool", OTHER_TOOLS)
-def test_snapshots_of_other_tools_become_proven_snapshots(world: ImportWorld, tool: str) -> None:
-    """Whatever the envelope, the same database arrives: with its facts, its origin and two proofs."""
-    name, wrap, layers, platform = OTHER_TOOLS[tool]
+@rows("name, body, layers, platform", ENVELOPES)
+def test_same_database_arrives_proven(world: ImportWorld, name: str, body: bytes, layers: str, platform: str) -> None:
+    """The file is only read: Rancher once truncated the backup that it restored from (rancher #18599)."""
+    file = world.file(body, name)
+    file.chmod(0o400)
+    before = file_traces(file)
 
-    outcome = world.import_file(world.file(name, wrap(world.snapshot_bytes)))
+    outcome = world.import_file(file)
 
-    (found,) = world.catalogue.snapshots
-    manifest = found.manifest
-    assert outcome.is_new
-    assert outcome.layers == layers
-    assert found.is_proven
+    [found] = world.catalogue.snapshots
+    manifest, source = found.manifest, found.manifest.source
+    assert (outcome.is_new, found.is_proven) == (True, True)
+    assert ",".join(outcome.layers) == manifest.labels["import.layers"] == layers
     assert {proof.level for proof in found.proofs} == {ProofLevel.STORED, ProofLevel.INTACT}
-    assert manifest.plain_digest == Digest.of_sha256(hashlib.sha256(world.snapshot_bytes).digest())
-    assert manifest.trailer_digest == Digest.of_sha256(world.snapshot_bytes[-32:])
-    assert (manifest.source.kind, manifest.source.platform, manifest.source.original_name) == ("import", platform, name)
+    assert (manifest.plain_digest, manifest.trailer_digest) == (DIGEST, Digest.of_sha256(PLAIN[-32:]))
+    assert (source.kind, source.platform, source.original_name) == ("import", platform, name)
     assert (manifest.database.revision, manifest.database.live_keys) == (301, 300)
     assert [member.name for member in manifest.topology] == ["m1"]
-    assert manifest.labels["import.layers"] == ",".join(layers)
     assert manifest.labels["import.trailer"] == "original"
-    assert world.scratch.left_behind == []
+    assert (world.scratch.left_behind, file_traces(file)) == ([], before)
 
 
-@pytest.mark.parametrize("tool", ["k3s", "openshift", "etcd-backup-restore", "talos-full"])
-def test_the_time_in_a_name_becomes_the_snapshots(world: ImportWorld, tool: str) -> None:
-    """So that it takes its place in the history."""
-    name, wrap, _, _ = OTHER_TOOLS[tool]
-
-    outcome = world.import_file(world.file(name, wrap(world.snapshot_bytes)))
-
-    assert outcome.snapshot.taken_at == moment("2023-08-20 10:00")
-    assert outcome.snapshot.manifest.labels["import.taken_at"] == "name"
+def with_lease() -> bytes:
+    database = EtcdDatabase.of_keys(30)
+    database.put(b"/registry/leases/kube-node-lease/cp1", b'{"spec":{"renewTime":"2023-08-20T10:00:00.000000Z"}}')
+    return database.to_bytes()
 
 
-def test_a_file_whose_name_tells_nothing_gets_its_own_time_and_a_warning(world: ImportWorld) -> None:
-    """The time of the last change is the best there is."""
-    outcome = world.import_file(world.file("backup.db", world.snapshot_bytes))
+TIMES = {
+    "Unix seconds in the name": (K3S, PLAIN, TAKEN, "name", ""),
+    "a name with suffixes": (f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), TAKEN, "name", ""),
+    "a name without a zone": ("snapshot_2023-08-20_100000.db", PLAIN, TAKEN, "name", "UTC"),
+    "a name that warns": ("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", PLAIN, TAKEN, "name", "forced"),
+    "the name inside a renamed archive": ("backup.zip", zipped({K3S: PLAIN}), TAKEN, "name", ""),
+    "not the day of packing": ("for-2026-08-20T11:00:00Z.tar", tarred({f"etcd-{ISO}.db": PLAIN}), TAKEN, "name", ""),
+    "the newest Lease": ("backup.db", with_lease(), TAKEN, "database", ""),
+    "what tar remembers": ("backup.tar", tarred({"etcd.db": PLAIN}, written_at=UNIX), TAKEN, "file", ""),
+    "what gzip remembers": ("backup.gz", gzip.compress(PLAIN, mtime=UNIX), TAKEN, "file", ""),
+    "else the date of the file": ("backup.db", PLAIN, COPIED, "file", "last change"),
+}
 
-    assert outcome.snapshot.taken_at == moment("2026-08-01")
-    assert outcome.snapshot.manifest.labels["import.taken_at"] == "file"
-    assert any("last change" in warning for warning in outcome.warnings)
+
+@rows("name, body, at, origin, warning", TIMES)
+def test_time_is_told_by(world: ImportWorld, name: str, body: bytes, at: datetime, origin: str, warning: str) -> None:
+    outcome = world.import_file(world.file(body, name))
+
+    assert (outcome.snapshot.taken_at, outcome.snapshot.manifest.labels["import.taken_at"]) == (at, origin)
+    assert warning in "".join(outcome.warnings)
 
 
-def test_an_old_backup_never_becomes_the_newest(world: ImportWorld) -> None:
+def test_time_in_the_future_becomes_the_present(world: ImportWorld) -> None:
+    """A snapshot from the future would stand outside every rule of retention."""
+    outcome = world.import_file(world.file(changed_at=moment("2036-01-01")))
+
+    assert outcome.snapshot.taken_at == NOON
+    assert "future" in "".join(outcome.warnings)
+
+
+def test_what_is_said_counts_more_than_names(world: ImportWorld) -> None:
+    outcome = world.import_file(world.file(name=K3S), taken_at=COPIED, platform="rke2", labels={"team": "blue"})
+
+    manifest = outcome.snapshot.manifest
+    assert (manifest.taken_at, manifest.source.platform, manifest.labels["team"]) == (COPIED, "rke2", "blue")
+
+
+def test_old_backup_never_becomes_the_newest(world: ImportWorld) -> None:
     """Copied today, without a time in its name: it is refused with the line to write, and imported with it."""
-    world.store.plant(*world.stored_snapshot("2026-08-20 03:00", revision=900))
-    file = world.file("old backup.db", world.snapshot_bytes, changed_at=NOON)
+    world.plant(snapshot("2026-08-20 03:00", revision=900))
+    file = world.file(name="old backup.db", changed_at=NOON)
 
-    with pytest.raises(TimeUnknown) as caught:
+    with pytest.raises(errors.TimeUnknown) as caught:
         world.import_file(file)
 
     assert caught.value.subject == "old backup.db"
     assert f"etcd-dr snapshot import --taken-at TIME '{file}'" in caught.value.next_step
     assert len(world.catalogue.snapshots) == 1
-    assert world.import_file(file, taken_at=moment("2020-10-15")).is_new
+    assert world.import_file(file, taken_at=TAKEN).is_new
     assert world.catalogue.newest.manifest.database.revision == 900
 
 
-def test_an_old_backup_that_came_first_is_overtaken(world: ImportWorld) -> None:
+def test_old_backup_that_came_first_is_overtaken(world: ImportWorld) -> None:
     """Into an empty store it went with the date of its copy; a newer state with an older date shows the truth."""
-    old = world.import_file(world.file("backup.db", world.snapshot_bytes, changed_at=NOON)).snapshot
-    world.store.plant(*world.stored_snapshot("2026-08-20 03:00", revision=900))
+    old = world.import_file(world.file(changed_at=NOON)).snapshot
+    newer = world.plant(snapshot("2026-08-20 03:00", revision=900))
 
-    catalogue = world.catalogue
-
-    assert catalogue.newest.manifest.database.revision == 900
-    assert select(catalogue, parse_moment("2026-08-20T12:00Z")).snapshot == catalogue.newest
-    assert catalogue.snapshots[0].id == old.id
+    assert [each.id for each in world.catalogue.snapshots] == [old.id, newer.id]
+    assert select(world.catalogue, parse_moment("2026-08-20T12:00Z")).snapshot == world.catalogue.newest
 
 
-def test_a_kubernetes_database_tells_its_own_time(world: ImportWorld) -> None:
-    """Its newest Lease is no copy's."""
-    database = EtcdDatabase.of_keys(30)
-    database.put(b"/registry/leases/kube-node-lease/cp1", b'{"spec":{"renewTime":"2020-10-15T15:35:35.000000Z"}}')
+def test_same_database_is_imported_once_unless_its_copy_is_damaged(world: ImportWorld) -> None:
+    """In whatever envelope it comes again. The time is part of its id, so another one needs a new import."""
+    first = world.import_file(world.file()).snapshot
 
-    outcome = world.import_file(world.file("backup.db", database.to_bytes()))
+    again = [world.import_file(world.file(GZIPPED, f"{GARDENER}.gz")), world.import_file(world.file(RAW, "db"))]
+    dated = world.import_file(world.file(), taken_at=TAKEN)
+    assert [(each.is_new, each.snapshot.id) for each in (*again, dated)] == [(False, first.id)] * 3
+    assert f"etcd-dr snapshot delete {first.id}" in dated.warnings[-1]
+    assert len(world.catalogue.snapshots) == 1
 
-    assert outcome.snapshot.taken_at == moment("2020-10-15 15:35:35")
-    assert outcome.snapshot.manifest.labels["import.taken_at"] == "database"
-
-
-def test_the_time_of_a_kops_backup_is_its_folders(world: ImportWorld) -> None:
-    """Every file is called etcd.backup.gz; in a bucket too."""
-    key = "backups/etcd/main/2019-08-27T16:44:23Z-001038/etcd.backup.gz"
-    world.store.plant(key, gzip.compress(world.snapshot_bytes))
-
-    manifest = world.import_object(key).snapshot.manifest
-
-    assert (manifest.taken_at, manifest.source.platform) == (moment("2019-08-27 16:44:23"), "kops")
+    world.store.flip_bit(world.layout.data(first.id), offset=100)
+    world.verify(first)
+    repaired = world.import_file(world.file())
+    assert (repaired.is_new, repaired.snapshot.id) == (True, world.catalogue.newest_proven.id)
 
 
-def test_a_renamed_archive_has_the_time_of_what_is_in_it(world: ImportWorld) -> None:
-    """k3s and rke pack a file under its own name."""
-    packed = zipped(("on-demand-node-1-1692525600", world.snapshot_bytes))
-
-    manifest = world.import_file(world.file("backup.zip", packed)).snapshot.manifest
-
-    assert (manifest.taken_at, manifest.source.platform) == (moment("2023-08-20 10:00"), "k3s")
-
-
-def test_another_time_for_a_known_snapshot_is_answered(world: ImportWorld) -> None:
-    """The time is part of its id, so it is imported anew."""
-    file = world.file("backup.db", world.snapshot_bytes)
-    first = world.import_file(file).snapshot
-
-    again = world.import_file(file, taken_at=moment("2020-10-15"))
-
-    assert not again.is_new
-    assert f"etcd-dr snapshot delete {first.id}" in again.warnings[-1]
-
-
-def test_a_time_that_is_said_counts_more_than_names(world: ImportWorld) -> None:
-    """Whoever imports knows better."""
-    file = world.file("etcd-snapshot-node-1-1692525600", world.snapshot_bytes)
-
-    outcome = world.import_file(file, taken_at=moment("2022-02-02 02:02"), platform="rke2", labels={"team": "blue"})
-
-    assert outcome.snapshot.taken_at == moment("2022-02-02 02:02")
-    assert outcome.snapshot.manifest.source.platform == "rke2"
-    assert outcome.snapshot.manifest.labels["team"] == "blue"
-
-
-def test_a_time_in_the_future_becomes_the_present(world: ImportWorld) -> None:
-    """A snapshot from the future would stand outside every rule of retention."""
-    file = world.file("backup.db", world.snapshot_bytes, changed_at=moment("2036-01-01"))
-
-    outcome = world.import_file(file)
-
-    assert outcome.snapshot.taken_at == NOON
-    assert any("future" in warning for warning in outcome.warnings)
-
-
-def test_a_database_without_a_trailer_gets_one_when_it_is_intact(world: ImportWorld) -> None:
+def test_database_without_a_trailer_gets_one(world: ImportWorld) -> None:
     """What is stored then is what etcd would have sent, so it restores without --skip-hash-check."""
-    outcome = world.import_file(world.file("db", world.database_bytes))
+    outcome = world.import_file(world.file(RAW, "db"))
 
     manifest = outcome.snapshot.manifest
-    assert manifest.plain_digest == Digest.of_sha256(hashlib.sha256(world.snapshot_bytes).digest())
-    assert manifest.database.size_bytes == len(world.snapshot_bytes)
+    assert (manifest.plain_digest, manifest.database.size_bytes) == (DIGEST, len(PLAIN))
     assert manifest.labels["import.trailer"] == "appended"
-    assert any("trailer" in warning for warning in outcome.warnings)
+    assert "trailer" in "".join(outcome.warnings)
     assert "appended" in outcome.snapshot.proofs[1].detail
 
 
-@pytest.mark.parametrize("has_trailer", [True, False])
-def test_an_imported_snapshot_verifies_from_the_store(world: ImportWorld, has_trailer: bool) -> None:
-    """The manifest says the truth about the stored bytes, for an appended trailer too."""
-    body = world.snapshot_bytes if has_trailer else world.database_bytes
-    outcome = world.import_file(world.file("backup.db", body))
+@rows("body", {"a snapshot": PLAIN, "a database": RAW, "one that grew ahead of its pages": RAW + bytes(16 << 10)})
+def test_what_was_imported_verifies_from_the_store(world: ImportWorld, body: bytes) -> None:
+    outcome = world.import_file(world.file(body))
 
+    assert (outcome.layers, world.progress.phases[:1]) == ((), ["hashing"])
+    assert world.progress.count_bytes >= len(body)
     verified = world.verify(outcome.snapshot)
-
-    assert not verified.is_damaged
-    assert not verified.not_made
+    assert not any((verified.is_damaged, verified.not_made))
     assert verified.snapshot.level is ProofLevel.INTACT
 
 
-def test_the_same_database_is_imported_once(world: ImportWorld) -> None:
-    """In whatever envelope and under whatever name it comes again."""
-    first = world.import_file(world.file("backup.db", world.snapshot_bytes))
-
-    again = world.import_file(world.file("Full-00000000-00000301-1692525600.gz", gzip.compress(world.snapshot_bytes)))
-    raw = world.import_file(world.file("db", world.database_bytes))
-
-    assert [again.is_new, raw.is_new] == [False, False]
-    assert again.snapshot.id == raw.snapshot.id == first.snapshot.id
-    assert len(world.catalogue.snapshots) == 1
+OBJECTS = {
+    "the name tells the time": (f"talos/prod-{ISO}.snap.zst", zstd(PLAIN), "talos"),
+    "the folder tells the time": (f"backups/etcd/main/{ISO}-001038/etcd.backup.gz", GZIPPED, "kops"),
+}
 
 
-def test_a_damaged_copy_in_the_store_does_not_stop_a_good_one(world: ImportWorld) -> None:
-    """Importing again is how it is repaired."""
-    first = world.import_file(world.file("backup.db", world.snapshot_bytes))
-    world.store.flip_bit(world.layout.data(first.snapshot.id), offset=100)
-    world.verify(first.snapshot)
+@rows("key, body, platform", OBJECTS)
+def test_object_of_the_store_is_imported_and_stays(world: ImportWorld, key: str, body: bytes, platform: str) -> None:
+    with pytest.raises(errors.ObjectMissing):
+        world.import_object(key)
+    world.store.plant(key, body)
 
-    again = world.import_file(world.file("backup.db", world.snapshot_bytes))
+    manifest = world.import_object(key).snapshot.manifest
 
-    assert again.is_new
-    assert world.catalogue.newest_proven.id == again.snapshot.id
-
-
-def test_an_object_of_the_store_is_imported_by_its_key(world: ImportWorld) -> None:
-    """Where another tool wrote into the same bucket, nothing has to be downloaded by hand."""
-    key = "talos/prod-2023-08-20T10:00:00Z.snap.zst"
-    world.store.plant(key, zstd(world.snapshot_bytes))
-
-    outcome = world.import_object(key)
-
-    assert outcome.snapshot.taken_at == moment("2023-08-20 10:00")
-    assert outcome.snapshot.manifest.source.original_name == "prod-2023-08-20T10:00:00Z.snap.zst"
-    assert key in world.store.keys
-    assert world.scratch.left_behind == []
+    source = manifest.source
+    assert (manifest.taken_at, source.platform, source.original_name) == (TAKEN, platform, Path(key).name)
+    assert (world.store.body(key), world.scratch.left_behind) == (body, [])
 
 
 def test_members_that_the_cluster_never_had_are_a_warning(world: ImportWorld) -> None:
     """The cluster id is not in the file, so this is the only hint at a file from elsewhere."""
     stranger = TopologyMember(id="1", name="z9", peer_urls=("https://z9.example:2380",), client_urls=())
-    known = snapshot("2026-08-19")
-    manifest = known.manifest.but(topology=(stranger,))
-    world.store.plant(world.layout.manifest(known.id), canonical_json(manifest))
+    world.plant(Snapshot(snapshot("2026-08-19").manifest.but(topology=(stranger,))))
 
-    outcome = world.import_file(world.file("backup.db", world.snapshot_bytes))
-
-    assert any("(m1)" in warning and "right cluster" in warning for warning in outcome.warnings)
+    assert any("(m1)" in each and "right cluster" in each for each in world.import_file(world.file()).warnings)
 
 
-def test_warnings_of_a_name_are_passed_on(world: ImportWorld) -> None:
-    """A forced OpenShift backup is imported, with a word about it."""
-    outcome = world.import_file(world.file("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", world.snapshot_bytes))
+WRAPPED = {"gzip": GZIPPED, "zstd": zstd(PLAIN), "age": encrypted(PLAIN), "zip": zipped({"db": PLAIN})}
+DAMAGED = {
+    "a bit in a page": flipped(PLAIN, MIDDLE),
+    "a bit in the trailer": flipped(PLAIN, -1),
+    "a page is missing": PLAIN[:-4096],
+    "half is missing": PLAIN[:MIDDLE],
+    "the trailer is cut": PLAIN[:-31],
+    "the first page is zeros": bytes(4096) + PLAIN[4096:],
+    "all but the first pages are zeros": PLAIN[:8192].ljust(len(PLAIN), b"\0"),
+    "a script appended a second snapshot": PLAIN * 2,
+    "zeros fill up the page of a wrong trailer": flipped(PLAIN, -40) + bytes(4064),
+    "ones fill up the page of a wrong trailer": flipped(PLAIN, -40) + b"\xff" * 4064,
+    "a zip lies about its size": struct.pack("<I", 4096).join(WRAPPED["zip"].rsplit(struct.pack("<I", len(PLAIN)), 1)),
+    **{f"{layer} was cut": body[:-100] for layer, body in WRAPPED.items()},
+}
 
-    assert any("forced" in warning for warning in outcome.warnings)
-    assert any("UTC" in warning for warning in outcome.warnings)
+
+@rows("body", DAMAGED)
+def test_damaged_file_is_refused(world: ImportWorld, body: bytes) -> None:
+    world.refuses(world.file(body), SnapshotDamaged)
 
 
-# What is refused, with nothing left behind.
+NO_DATABASES = {
+    "nothing": ("empty.db", b"", "empty"),
+    "an error page": ("page.html", b"<html><body>404</body></html>", "web page"),
+    "a delta, compressed": (f"{DELTA}.gz", gzip.compress(b'[{"etcdEvent":{}}]'), "delta snapshot"),
+    "a delta, by its name": (DELTA, b"\1\2\3\4", "delta snapshot"),
+    "LZW, by its name": (f"{GARDENER}.Z", b"\1\2\3\4\5" * 99, "LZW"),
+    "a raft snapshot": ("0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot"),
+    "a write-ahead log": ("wal", b"\4" + bytes(6) + b"\x84\x08\x04\x10\0", "write-ahead log"),
+    "SQLite": ("state.db", b"SQLite format 3\0" + bytes(99), "SQLite"),
+    "a zip of other files": ("two.zip", zipped({"a": b"1", "b": b"2"}), "2 files"),
+    "a zip of two databases": ("two.zip", zipped({"a.db": PLAIN, "b.db": PLAIN}), "2 files"),
+    "a tar of two databases": ("two.tar", tarred({"a.db": PLAIN, "b.db": PLAIN}), "2 files"),
+    "an empty zip": ("none.zip", zipped({}), "0 files"),
+    "too many envelopes": ("deep.zst", zstd(zstd(zstd(zstd(zstd(b"x"))))), "layers"),
+    "a text in an envelope": ("inside.zst", zstd(b"nothing but a text"), "inside zstd"),
+}
 
 
-def flipped(body: bytes, place: int) -> bytes:
-    return body[:place] + bytes([body[place] ^ 1]) + body[place + 1 :]
+@rows("name, body, words", NO_DATABASES)
+def test_other_file_is_refused_with_its_name_and_advice(world: ImportWorld, name: str, body: bytes, words: str) -> None:
+    error = world.refuses(world.file(body, name), UnsupportedFormat)
+
+    assert (words in str(error), name in str(error), bool(error.next_step)) == (True, True, True), error
+    with pytest.raises(UnsupportedFormat):
+        world.inspect(world.file(body, name))
 
 
-@pytest.mark.parametrize(
-    "spoil",
-    [
-        lambda b: flipped(b, len(b) // 2),
-        lambda b: flipped(b, len(b) - 1),
-        lambda b: b[:-4096],
-        lambda b: b[: len(b) // 2],
-        lambda b: b[:-31],
-        lambda b: bytes(4096) + b[4096:],
-        lambda b: b[:8192] + bytes(len(b) - 8192),
-    ],
-    ids=["bit", "trailer-bit", "page-missing", "half", "cut-trailer", "first-page", "zeros"],
-)
-def test_a_damaged_file_is_not_imported(world: ImportWorld, spoil: Callable[[bytes], bytes]) -> None:
-    """The store holds nothing that is known to be bad."""
+@rows("body", {**WRAPPED, "a bomb": zstd(bytes(8 << 20))})
+def test_nothing_is_unpacked_beyond_the_limit(world: ImportWorld, body: bytes) -> None:
+    limit = len(PLAIN) - 1
+
     with pytest.raises(SnapshotDamaged):
-        world.import_file(world.file("backup.db", spoil(world.snapshot_bytes)))
-
-    assert world.has_left_nothing
-
-
-@pytest.mark.parametrize(
-    ("name", "body", "words"),
-    [
-        ("empty.db", b"", "empty"),
-        ("page.html", b"<html><body>404</body></html>", "web page"),
-        ("Incr-00000002-00000009-1692525600.gz", gzip.compress(b'[{"etcdEvent":{}}]'), "delta snapshot"),
-        ("Incr-00000002-00000009-1692525600", b"\x01\x02\x03\x04", "delta snapshot"),
-        ("Full-00000000-00000301-1692525600.Z", b"\x01\x02\x03\x04\x05" * 99, "LZW"),
-        ("0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot"),
-        ("state.db", b"SQLite format 3\0" + bytes(99), "SQLite"),
-        ("two.zip", zipped(("a", b"1"), ("b", b"2")), "2 files"),
-        ("none.zip", zipped(), "0 files"),
-        ("deep.gz", gzip.compress(gzip.compress(gzip.compress(gzip.compress(gzip.compress(b"x"))))), "layers"),
-        ("inside.zst", zstd(b"nothing but a text"), "inside zstd"),
-    ],
-    ids=lambda value: "" if isinstance(value, bytes) else None,  # bytes with a time in them make no stable name
-)
-def test_what_is_no_database_is_refused_with_its_name_and_advice(
-    world: ImportWorld, name: str, body: bytes, words: str
-) -> None:
-    """The error says what it is instead, and what to do."""
-    with pytest.raises(UnsupportedFormat) as caught:
-        world.import_file(world.file(name, body))
-
-    assert words in str(caught.value)
-    assert name in str(caught.value)
-    assert caught.value.next_step
-    assert world.has_left_nothing
+        world.inspect(world.file(body), limit_bytes=limit)
+    assert world.refuses(world.file(body), SnapshotDamaged, limit_bytes=limit).context["limit_bytes"] == limit
 
 
-@pytest.mark.parametrize("wrap", [gzip.compress, zstd, encrypted, lambda b: zipped(("db", b))])
-def test_an_envelope_that_was_cut_is_damaged(world: ImportWorld, wrap: Callable[[bytes], bytes]) -> None:
-    """What is inside is not looked at."""
-    with pytest.raises(SnapshotDamaged):
-        world.import_file(world.file("backup", wrap(world.snapshot_bytes)[:-100]))
+def test_without_the_right_identity_nothing_is_imported(world: ImportWorld) -> None:
+    world.identities = ()
+    world.refuses(world.file(WRAPPED["age"]), errors.IdentityMissing)
 
-    assert world.has_left_nothing
-
-
-@pytest.mark.parametrize("wrap", [gzip.compress, zstd, encrypted, lambda b: zipped(("db", b))])
-def test_a_file_that_unpacks_beyond_the_limit_is_refused(world: ImportWorld, wrap: Callable[[bytes], bytes]) -> None:
-    """Disk is spent up to the limit and no further."""
-    limit = len(world.snapshot_bytes) - 1
-
-    with pytest.raises(SnapshotDamaged) as caught:
-        world.import_file(world.file("backup", wrap(world.snapshot_bytes)), limit_bytes=limit)
-
-    assert caught.value.context["limit_bytes"] == limit
-    assert world.has_left_nothing
+    world.identities = (pyrage.x25519.Identity.generate(),)
+    world.refuses(world.file(WRAPPED["age"]), errors.DecryptionFailed)
 
 
-def test_a_zip_that_lies_about_its_size_is_damaged(world: ImportWorld) -> None:
-    """The announced size bounds what is read, and the checksum tells that it was not all."""
-    body = bytearray(zipped(("db", world.snapshot_bytes)))
-    size = len(world.snapshot_bytes).to_bytes(4, "little")
-    directory = body.rindex(size)
-    body[directory : directory + 4] = (4096).to_bytes(4, "little")
+def test_what_is_no_regular_file_is_unreadable(world: ImportWorld) -> None:
+    """Opening a pipe would wait for a writer that may never come."""
+    os.mkfifo(world.directory / "pipe")
 
-    with pytest.raises((SnapshotDamaged, UnsupportedFormat)):
-        world.import_file(world.file("lying.zip", bytes(body)))
-
-    assert world.has_left_nothing
+    world.refuses(world.directory / "none.db", errors.FileUnreadable)
+    assert "member/snap/db" in world.refuses(world.directory, errors.FileUnreadable).next_step
+    assert "not a regular file" in world.refuses(world.directory / "pipe", errors.FileUnreadable).message
 
 
-def test_without_the_right_identity_nothing_is_imported(world: ImportWorld, tmp_path: Path) -> None:
-    """None, or another one than the file was encrypted to."""
-    (tmp_path / "bob").write_text(str(pyrage.x25519.Identity.generate()))
-    for folder, identities, error in (
-        ("none", (), IdentityMissing),
-        ("wrong", (tmp_path / "bob",), DecryptionFailed),
-    ):
-        (tmp_path / folder).mkdir()
-        stranger = ImportWorld(tmp_path / folder, identities=identities)
-        file = stranger.file("prod.snap.age", encrypted(world.snapshot_bytes))
-
-        with pytest.raises(error):
-            stranger.import_file(file)
-
-        assert stranger.has_left_nothing
-
-
-def test_a_missing_file_and_a_directory_are_unreadable(world: ImportWorld) -> None:
-    """A data directory is answered with the place of its database."""
-    with pytest.raises(FileUnreadable):
-        world.import_file(world.files / "none.db")
-    with pytest.raises(FileUnreadable) as caught:
-        world.import_file(world.files)
-
-    assert "member/snap/db" in caught.value.next_step
-
-
-def test_a_pipe_is_refused_at_once(world: ImportWorld) -> None:
-    """Opening one would wait for a writer that may never come."""
-    pipe = world.files / "pipe"
-    os.mkfifo(pipe)
-
-    with pytest.raises(FileUnreadable, match="not a regular file"):
-        world.import_file(pipe)
-
-
-def test_a_missing_object_is_missing(world: ImportWorld) -> None:
-    """The store's own error."""
-    with pytest.raises(ObjectMissing):
-        world.import_object("talos/none.snap")
-
-
-def test_a_full_scratch_disk_ends_the_import(world: ImportWorld) -> None:
-    """With the place that is full."""
+def test_full_scratch_disk_ends_the_import(world: ImportWorld) -> None:
     world.scratch.capacity_bytes = 10_000
 
-    with pytest.raises(LocalStorageFull):
-        world.import_file(world.file("backup.gz", gzip.compress(world.snapshot_bytes)))
-
-    assert world.has_left_nothing
+    world.refuses(world.file(GZIPPED), errors.LocalStorageFull)
 
 
-@pytest.mark.parametrize("operation", ["begin_upload", "write", "commit"])
-def test_a_store_that_fails_during_the_upload_leaves_nothing(world: ImportWorld, operation: str) -> None:
-    """Neither an object nor an upload under way."""
-    world.store.fail(operation, StoreUnreachable("connection reset", subject="fake://store"))
+@pytest.mark.parametrize("operation", ["begin_upload", "write", "commit", "put"])
+def test_store_that_fails_at_the_data_or_a_proof_is_left_empty(world: ImportWorld, operation: str) -> None:
+    world.store.fail(operation, errors.StoreUnreachable("connection reset"))
 
-    with pytest.raises(StoreUnreachable):
-        world.import_file(world.file("backup.db", world.snapshot_bytes))
-
-    assert world.has_left_nothing
+    world.refuses(world.file(), errors.StoreUnreachable)
 
 
-def test_a_proof_that_cannot_be_written_leaves_nothing(world: ImportWorld) -> None:
-    """A snapshot is never visible with less than is known of it."""
-    world.store.fail("put", StoreUnreachable("connection reset", subject="fake://store"))
-
-    with pytest.raises(StoreUnreachable):
-        world.import_file(world.file("backup.db", world.snapshot_bytes))
-
-    assert world.has_left_nothing
-
-
-def test_a_file_that_changes_while_it_is_imported_is_refused(world: ImportWorld) -> None:
+def test_file_that_changes_while_it_is_imported_is_refused(world: ImportWorld) -> None:
     """A copy in progress, or a live database: what was examined is not what would be stored."""
-    file = world.file("backup.db", world.snapshot_bytes)
 
     def change(operation: str, key: str) -> None:
         world.store.faults.on_chunk = None
-        file.write_bytes(flipped(world.snapshot_bytes, len(world.snapshot_bytes) // 2))
+        world.file(flipped(PLAIN, MIDDLE))
 
     world.store.faults.on_chunk = change
-    # The first piece leaves the encoder before the file is read to its end.
-    world.encoder = type(world.encoder)(compress=False, recipients=("age1alice",))
+    # The first piece leaves this encoder before the file is read to its end.
+    world.encoder = FakeEncoder(compress=False, recipients=("age1alice",))
 
-    with pytest.raises(SnapshotDamaged) as caught:
-        world.import_file(file)
-
-    assert "changed while" in str(caught.value)
-    assert world.has_left_nothing
+    assert "changed while" in world.refuses(world.file(), SnapshotDamaged).message
 
 
-def test_a_stop_leaves_nothing(world: ImportWorld) -> None:
-    """Wherever it comes."""
-    file = world.file("backup.gz", gzip.compress(world.snapshot_bytes))
+def test_stop_ends_unpacking_and_examining(world: ImportWorld) -> None:
     world.cancellation.cancel("SIGTERM")
 
-    with pytest.raises(Cancelled):
-        world.import_file(file)
-
-    assert world.has_left_nothing
-
-
-def test_the_file_itself_is_only_read(world: ImportWorld) -> None:
-    """Rancher once truncated the backup that it restored from (rancher #18599)."""
-    for body in (world.snapshot_bytes, world.database_bytes, zipped(("db", world.snapshot_bytes))):
-        file = world.file("backup.db", body)
-        before = file.stat().st_mtime_ns
-        file.chmod(0o400)
-
-        world.import_file(file)
-
-        assert file.read_bytes() == body
-        assert file.stat().st_mtime_ns == before
-        file.unlink()
+    world.refuses(world.file(GZIPPED), errors.Cancelled)
+    with pytest.raises(errors.Cancelled):
+        world.inspect(world.file())
 
 
-def test_progress_is_shown_while_a_file_is_hashed(world: ImportWorld) -> None:
-    """Before anything is stored a large file is read once, and whoever waits sees how far that is."""
-    plain = world.file("etcd.db", world.snapshot_bytes)
+def test_status_describes_a_snapshot_in_any_envelope(world: ImportWorld) -> None:
+    plain = world.inspect(world.file())
+    assert world.scratch.expected == []
+    wrapped = world.inspect(world.file(zstd(GZIPPED)))
 
-    world.import_file(plain)
-
-    assert world.progress.phases[:1] == ["hashing"]
-    assert world.progress.count_bytes >= len(world.snapshot_bytes)
-
-
-def test_examination_of_a_file_stops_on_request(world: ImportWorld) -> None:
-    """A wish to stop ends the examination itself, not only what comes after it."""
-    plain = world.file("etcd.db", world.snapshot_bytes)
-    world.cancellation.cancel("SIGTERM")
-
-    with pytest.raises(Cancelled):
-        world.inspect(plain)
+    found = plain.examination
+    assert (plain.layers, plain.plain_bytes) == ((), len(PLAIN))
+    assert (found.status.revision, found.status.live_key_count) == (301, 300)
+    assert (found.trailer.matches, found.trailer.digest) == (True, PLAIN[-32:].hex())
+    assert (wrapped.layers, wrapped.examination, world.scratch.left_behind) == (("zstd", "gzip"), found, [])
 
 
-@pytest.mark.parametrize(
-    "behind",
-    [b"\n", b"\r\n", bytes(512), bytes(2 << 20), b"\x1a", b"\xff" * 4064, b"Snapshot saved at etcd.db\n"],
-    ids=["newline", "windows", "block", "tape", "ctrl-z", "flash", "message"],
-)
-def test_what_was_added_behind_a_snapshot_is_left_out(world: ImportWorld, behind: bytes) -> None:
-    """Its own trailer is found and checked, so the copy in the store is the snapshot itself."""
-    outcome = world.import_file(world.file("etcd-snapshot-n-1692525600", world.snapshot_bytes + behind))
-
-    assert outcome.layers == ("padded",)
-    assert outcome.snapshot.manifest.plain_digest == Digest.of_sha256(hashlib.sha256(world.snapshot_bytes).digest())
+STATES = {
+    "a part file may be whole": ("backup.db.part", PLAIN, FileFormat.SNAPSHOT, True, True),
+    "a name of a log is not believed": (f"{0:016}-{0:016}.wal", PLAIN, FileFormat.SNAPSHOT, True, True),
+    "nor one of gzip": ("backup.db.gz", PLAIN, FileFormat.SNAPSHOT, True, True),
+    "nor one of a delta": (DELTA, PLAIN, FileFormat.SNAPSHOT, True, True),
+    "a raw database needs --skip-hash-check": ("db", RAW, FileFormat.DATABASE, True, False),
+    "a bit flipped": ("backup.db", flipped(PLAIN, MIDDLE), FileFormat.SNAPSHOT, False, False),
+    "a part of the trailer is lost": ("backup.db", PLAIN[:-5], FileFormat.CUT_DATABASE, False, False),
+}
 
 
-FORM = (
-    b'--f00\r\nContent-Disposition: form-data; name="file"; filename="x"\r\nContent-Type: x/y\r\n\r\n%b\r\n--f00--\r\n'
-)
+@rows("name, body, kind, intact, restorable", STATES)
+def test_status(world: ImportWorld, name: str, body: bytes, kind: FileFormat, intact: bool, restorable: bool) -> None:
+    found = world.inspect(world.file(body, name))
+
+    assert (found.kind.format, found.examination.is_intact, found.is_restorable) == (kind, intact, restorable)
 
 
-@pytest.mark.parametrize(
-    ("frame", "packed"),
-    [
-        (FORM, False),
-        (FORM, True),
-        (b"HTTP/1.1 200 OK\r\nServer: x\r\n\r\n%b", True),
-        (b'Defaulted container "etcd"\n%b', False),
-    ],
-    ids=["form", "gzip-in-a-form", "answer", "kubectl"],
-)
-def test_text_around_a_snapshot_is_left_out(world: ImportWorld, frame: bytes, packed: bool) -> None:
-    """Of an upload or an answer that was kept as it came, or of a program that wrote to the same output."""
-    body = gzip.compress(world.snapshot_bytes) if packed else world.snapshot_bytes
-
-    outcome = world.import_file(world.file("etcd-snapshot-n-1692525600", frame % body))
-
-    assert outcome.layers[0] == "framed"
-    assert outcome.snapshot.manifest.plain_digest == Digest.of_sha256(hashlib.sha256(world.snapshot_bytes).digest())
-
-
-@pytest.mark.parametrize("pack", [gzip.compress, bz2.compress, lzma.compress, zlib.compress, zstd])
-def test_a_newline_behind_an_envelope_is_no_damage(world: ImportWorld, pack: Callable[[bytes], bytes]) -> None:
-    """An editor or a form has put it there."""
-    assert world.import_file(world.file("etcd-snapshot-n-1692525600", pack(world.snapshot_bytes) + b"\r\n")).is_new
-
-
-def test_two_snapshots_in_one_file_are_refused(world: ImportWorld) -> None:
-    """A script that appends: the first one would be the oldest."""
-    with pytest.raises(SnapshotDamaged):
-        world.import_file(world.file("etcd-snapshot-n-1692525600", world.snapshot_bytes * 2))
-
-
-def tarred(*members: tuple[str, bytes]) -> bytes:
-    out = io.BytesIO()
-    with tarfile.open(fileobj=out, mode="w") as archive:
-        for name, body in members:
-            member = tarfile.TarInfo(name)
-            member.size, member.mtime = len(body), moment("2023-08-20 10:00").timestamp()
-            archive.addfile(member, io.BytesIO(body))
-    return out.getvalue()
-
-
-@pytest.mark.parametrize("pack", [tarred, zipped])
-def test_the_only_database_of_an_archive_is_taken(
-    world: ImportWorld, pack: Callable[[tuple[str, bytes], tuple[str, bytes]], bytes]
-) -> None:
-    """Its checksum, or the certificates of the cluster, lie beside it."""
-    packed = pack(("etcd.db.sha256", b"0" * 64), ("etcd.db", world.snapshot_bytes))
-    twice = pack(("a.db", world.snapshot_bytes), ("b.db", world.snapshot_bytes))
-
-    assert world.import_file(world.file("backup.gz", gzip.compress(packed))).is_new
-    with pytest.raises(UnsupportedFormat, match="2 files"):
-        world.import_file(world.file("two", twice))
-
-
-def test_the_date_of_packing_is_not_that_of_the_snapshot(world: ImportWorld) -> None:
-    """Somebody packed an old backup today, and said so in the name."""
-    packed = tarred(("etcd-2023-08-20T10:00:00Z.db", world.snapshot_bytes))
-
-    outcome = world.import_file(world.file("for-support-2026-08-20T11:00:00Z.tar", packed))
-
-    assert outcome.snapshot.taken_at == moment("2023-08-20 10:00")
-
-
-def test_an_archive_remembers_when_its_file_was_written(world: ImportWorld) -> None:
-    """Its own date is that of the packing, or of the copying."""
-    in_tar = world.file("backup.tar", tarred(("etcd.db", world.snapshot_bytes)), changed_at=NOON)
-    in_gzip = gzip.compress(ImportWorld(in_tar.parent, keys=9).snapshot_bytes, mtime=moment("2023-08-19").timestamp())
-
-    assert world.import_file(in_tar).snapshot.taken_at == moment("2023-08-20 10:00")
-    assert world.import_file(world.file("backup.gz", in_gzip, changed_at=NOON)).snapshot.taken_at == moment(
-        "2023-08-19"
-    )
-
-
-@pytest.mark.parametrize("filler", [b"\0", b"\xff"])
-def test_padding_does_not_hide_that_the_trailer_is_wrong(world: ImportWorld, filler: bytes) -> None:
-    """Filled up to whole pages, it would pass for a database that never had a trailer."""
-    damaged = bytearray(world.snapshot_bytes)
-    damaged[-40] ^= 1
-    padding = filler * (-len(damaged) % 4096)
-
-    with pytest.raises(SnapshotDamaged):
-        world.import_file(world.file("etcd-snapshot-n-1692525600", bytes(damaged) + padding))
-
-
-def test_database_of_a_data_directory_may_be_longer_than_its_pages(world: ImportWorld) -> None:
-    """bbolt lets a file grow ahead of what it writes."""
-    outcome = world.import_file(world.file("etcd-snapshot-n-1692525600", world.database_bytes + bytes(16 << 10)))
-
-    assert outcome.layers == ()
+def test_status_shows_how_broken_a_file_is(world: ImportWorld) -> None:
+    assert world.inspect(world.file(flipped(PLAIN, MIDDLE))).examination.trailer.matches is False
+    assert [each.code for each in world.inspect(world.file(PLAIN[:-5])).examination.errors] == ["file.cut"]
+    assert len(world.inspect(world.file(PLAIN[: MIDDLE + 7])).examination.errors) > 1

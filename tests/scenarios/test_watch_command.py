@@ -1,16 +1,20 @@
-"""`etcd-dr watch`: are the backups of another tool any good? Asked of a directory, and of a configuration."""
+"""`watch` and `snapshot import` as they are typed, on the files that people have."""
 
 from __future__ import annotations
 
 import os
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from scenarios.command_line import CommandLine
+from fakes.backup_files import flipped, snapshot_bytes, zipped
+from real.peers.age_plugin import install
+from rows import rows
+from scenarios.command_line import CommandLine, Done
 from scenarios.documented_json import differences, examples
-from scenarios.watch_world import WatchWorld, zipped
+from scenarios.file_traces import file_traces
 
 HOUR = 3600
 NIGHT = 1_787_194_800  # 2026-08-20 03:00 UTC
@@ -24,21 +28,22 @@ class Place:
         self.path = directory / "snapshots"
         self.path.mkdir()
         self._now = int(time.time())
-        (directory / "world").mkdir()
-        self._world = WatchWorld(directory / "world")
 
     def write(self, *, hours_ago: int, is_empty: bool = False) -> None:
         at = self._now - hours_ago * HOUR
-        file = self.path / f"etcd-snapshot-node-1-{at}.zip"
-        file.write_bytes(b"" if is_empty else zipped(self._world.snapshot(keys=200 - hours_ago)))
-        os.utime(file, (at, at))
+        body = b"" if is_empty else zipped({"etcd-snapshot": snapshot_bytes(60 - hours_ago)})
+        self.lay(f"etcd-snapshot-node-1-{at}.zip", body, at=at)
 
     def configure(self, text: str) -> None:
         (self.cli.directory / "etcd-dr.yaml").write_text(text)
 
-    @property
-    def state(self) -> list[tuple[str, int, int]]:
-        return [(each.name, each.stat().st_size, each.stat().st_mtime_ns) for each in sorted(self.path.iterdir())]
+    def lay(self, name: str, body: bytes, *, at: int = NIGHT) -> Path:
+        (self.path / name).write_bytes(body)
+        os.utime(self.path / name, (at, at))
+        return self.path / name
+
+    def imports(self, *files: Path) -> Done:
+        return self.cli("-o", "json", "snapshot", "import", "--store", self.cli.store, "--no-encryption", *files)
 
 
 @pytest.fixture
@@ -51,13 +56,13 @@ def test_place_alone_is_enough(place: Place) -> None:
     for hours in (48, 36, 24, 12):
         place.write(hours_ago=hours)
     place.path.chmod(0o555)
-    before = place.state
+    before = file_traces(place.path)
 
     told, document = place.cli("watch", place.path), place.cli("watch", place.path, "-o", "json").document
 
     assert told.status == 0, told.err
     assert told.out.startswith("GOOD: the newest good backup is 12.0 hours old; 4 of 4 that were read are whole\n")
-    assert place.state == before
+    assert file_traces(place.path) == before
     assert [each["proven"] for each in document["files"]] == ["intact"] * 4
     assert list(differences(examples()["watch"], document)) == []
 
@@ -77,10 +82,9 @@ def test_empty_files_are_told_with_the_last_good_one(place: Place) -> None:
 
 def test_backups_that_no_key_here_opens_are_neither_good_nor_bad(place: Place) -> None:
     """The answer is not known, as for what is still being written; the next step names the place, to be pasted."""
+    sealed = b"age-encryption.org/v1\n-> X25519 x\n" + bytes(400)
     for day in (20, 21):
-        (place.path / f"prod-2026-08-{day}T03:00:00Z.snap.age").write_bytes(
-            b"age-encryption.org/v1\n-> X25519 x\n" + bytes(400)
-        )
+        place.lay(f"prod-2026-08-{day}T03:00:00Z.snap.age", sealed).touch()
 
     fresh = place.cli("watch", place.path)
     for file in place.path.iterdir():
@@ -103,12 +107,8 @@ def test_configured_cluster_keeps_its_proofs(place: Place) -> None:
         f"stores: [{{name: theirs, directory: {{path: {place.path}}}}}, {{name: own, directory: {{path: {place.cli.store}}}}}]\n"
     )
 
-    looked, listed, saved = (
-        place.cli("watch"),
-        place.cli("snapshot", "list", "-o", "json"),
-        place.cli("snapshot", "save"),
-    )
-    health = place.cli("health")
+    looked, listed = place.cli("watch"), place.cli("snapshot", "list", "-o", "json")
+    saved, health = place.cli("snapshot", "save"), place.cli("health")
 
     assert looked.status == 0, looked.err
     assert [each["level"] for each in listed.document["snapshots"]] == ["intact"]
@@ -116,20 +116,17 @@ def test_configured_cluster_keeps_its_proofs(place: Place) -> None:
     assert health.out.startswith("OK edge: no members are configured, only backups")
 
 
-@pytest.mark.parametrize(
-    ("clusters", "complaint"),
-    [
-        ("{name: a, watch: {store: theirs}}", "its proofs need another one, and there is none beside the watched one"),
-        ("{name: a, store: theirs, watch: {store: theirs}}", "nothing is written to the store that is watched"),
-        ("{name: a, watch: {store: nowhere}}", "store 'nowhere' is not under stores (theirs)"),
-        ("{name: a, etcd: {endpoints: ['http://h:2379']}}", "store is missing"),
-    ],
-)
-def test_configuration_that_cannot_be_is_refused_with_what_to_write(
-    place: Place, clusters: str, complaint: str
-) -> None:
-    """Nothing is ever written to the watched store by mistake."""
-    place.configure(f"clusters: [{clusters}]\nstores: [{{name: theirs, directory: {{path: /x}}}}]\n")
+MISTAKES = {
+    "no store for proofs": ("watch: {store: theirs}", "need another one, and there is none beside the watched one"),
+    "proofs among theirs": ("store: theirs, watch: {store: theirs}", "nothing is written to the store that is watched"),
+    "an unknown store": ("watch: {store: nowhere}", "store 'nowhere' is not under stores (theirs)"),
+    "no store at all": ("etcd: {endpoints: ['http://h:2379']}", "store is missing"),
+}
+
+
+@rows("cluster, complaint", MISTAKES)
+def test_nothing_is_written_to_a_watched_store_by_mistake(place: Place, cluster: str, complaint: str) -> None:
+    place.configure(f"clusters: [{{name: a, {cluster}}}]\nstores: [{{name: theirs, directory: {{path: /x}}}}]\n")
 
     done = place.cli("config", "check")
 
@@ -159,8 +156,7 @@ def test_own_store_is_named_as_that_and_judged_where_it_is_plain(place: Place) -
     """Its log of changes is no damaged backup, and what is encrypted is not bad."""
     place.write(hours_ago=3)
     [file], store = place.path.iterdir(), place.cli.directory / "store"
-    stored = place.cli("snapshot", "import", file, "--no-encryption", "--store", store, "-o", "json").document
-    snapshot_id = stored["imported"][0]["snapshot"]["id"]
+    snapshot_id = place.imports(file).document["imported"][0]["snapshot"]["id"]
     changes = store / "v1" / "default" / "changes" / snapshot_id
     changes.mkdir(parents=True)
     (changes / "segment").write_bytes(bytes(range(256)))
@@ -176,3 +172,45 @@ def test_own_store_is_named_as_that_and_judged_where_it_is_plain(place: Place) -
     assert f"etcd-dr snapshot list --store {store}" in done.out
     assert kept.status == 0, kept.out
     assert [each["id"] for each in listed] == [snapshot_id], "a look adds none to our own"
+
+
+def test_one_file_that_is_refused_does_not_end_an_import(place: Place) -> None:
+    """`import backups/*`: a checksum lies among them, and a day that can be read in two ways."""
+    refused = [place.lay("a.sha256", b"0" * 64), place.lay("etcd-04-05-2024.db", snapshot_bytes())]
+
+    done = place.imports(*refused, place.lay("etcd-31-01-2024.db", snapshot_bytes()))
+
+    assert [each["snapshot"]["taken_at"][:10] for each in done.document["imported"]] == ["2024-01-31"]
+    assert [each["file"] for each in done.document["refused"]] == list(map(str, refused))
+    assert done.status != 0
+
+
+def test_status_and_import_agree_on_a_wrong_trailer(place: Place) -> None:
+    """Only the trailer tells of a bit that flipped in a value."""
+    file = place.lay("etcd-1602776135.db", flipped(snapshot_bytes(), -1))
+
+    assert place.cli("snapshot", "status", file).status == place.imports(file).status == 65
+
+
+def test_files_that_were_named_in_local_time_tell_their_zone_together(place: Place) -> None:
+    """One file alone could as well have been copied later."""
+    first = place.lay("etcd-2026-08-19_0830.db", snapshot_bytes(10), at=NIGHT - 24 * HOUR + 20)
+    second = place.lay("etcd-2026-08-20_0830.db", snapshot_bytes(11), at=NIGHT + 20)
+
+    imported = place.imports(first, second).document["imported"]
+
+    assert [each["snapshot"]["taken_at"] for each in imported] == ["2026-08-19T03:00:00Z", "2026-08-20T03:00:00Z"]
+
+
+def test_key_in_hardware_stores_and_fetches(place: Place, tmp_path: Path, stock_program: Callable[[str], Path]) -> None:
+    """The programs are found where the configuration says; nothing else has to be set."""
+    (tmp_path / "age").symlink_to(stock_program("age"))
+    key, store = install(tmp_path, "software"), ("--store", place.cli.store)
+    place.configure(f"tools: {{directories: [{tmp_path}]}}\nencryption: {{recipients: [{key.recipient}]}}\n")
+    identity, back = place.lay("key", key.identity.encode()), tmp_path / "back.db"
+
+    imported = place.cli("snapshot", "import", *store, place.lay("etcd-31-01-2024.db", snapshot_bytes()))
+    fetched = place.cli("snapshot", "fetch", *store, "latest", "--identity", identity, "--to", back)
+
+    assert imported.status == fetched.status == 0, imported.err + fetched.err
+    assert back.read_bytes() == snapshot_bytes()

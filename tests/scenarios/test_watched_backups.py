@@ -3,26 +3,150 @@
 from __future__ import annotations
 
 import gzip
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 import zstandard
 
-from etcd_dr.config.cluster import ObjectivesSection
+from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
+from etcd_dr.config import Target
+from etcd_dr.config.cluster import ObjectivesSection, WatchSection
+from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.readiness.report import Month
 from etcd_dr.domain.readiness.report_rules import judge_month
-from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.watched.files import WatchLedger
 from etcd_dr.domain.watched.judgement import judge_files
-from etcd_dr.errors import EtcdDrError, LocalStorageFull, StoreDenied, StoreError, StoreUnreachable, UsageError
+from etcd_dr.errors import EtcdDrError, LocalStorageFull, StoreDenied, StoreError, StoreUnreachable
+from etcd_dr.operator.controller import ClusterController, first_state
+from etcd_dr.operator.leadership import SoleLeadership
+from etcd_dr.operator.metrics import OperatorMetrics
+from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.operator.status import StatusBoard
+from etcd_dr.ports.object_store import StoreEntry
+from etcd_dr.wiring.members import NoMembers
+from etcd_dr.workflows.health.check_health import HealthWatch
 from etcd_dr.workflows.readiness.report import read_month
 from etcd_dr.workflows.readiness.terms import report_terms
 from etcd_dr.workflows.snapshots.removal import delete_snapshot
-from etcd_dr.workflows.snapshots.verify import verify_snapshot
-from scenarios.watch_world import NOON, WatchWorld, tarred, zipped
+from etcd_dr.workflows.watched.store import WatchedFiles, WatchedStore
+from fakes.backup_files import snapshot_bytes, tarred, zipped
+from fakes.catalogue import moment
+from fakes.object_store import FakeObjectStore
+from fakes.toolset import GivenToolset
+from rows import rows
+from scenarios.world import World
 
-HOUR = timedelta(hours=1)
+NOON, HOUR = moment("2026-08-20 12:00"), timedelta(hours=1)
+PLAIN = snapshot_bytes()
+
+
+class StoreOfAnotherTool:
+    """Has the rights to list and to get. Anything else that is asked of it fails the test."""
+
+    def __init__(self, held: FakeObjectStore) -> None:
+        self._held = held
+        self.reads: Counter[str] = Counter()
+
+    def url(self, key: str = "") -> str:
+        return f"s3://rke2-backups/{key}"
+
+    def list(self, prefix: str) -> Iterator[StoreEntry]:
+        return self._held.list(prefix)
+
+    def head(self, key: str) -> StoreEntry:
+        return self._held.head(key)
+
+    def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
+        self.reads[key] += 1
+        return self._held.read(key)
+
+    def close(self) -> None: ...
+
+    def __getattr__(self, name: str) -> Any:
+        raise AssertionError(f"{name} was asked of a store that is only watched")
+
+
+class WatchWorld(World):
+    """The operator over the `backups` of another tool; proofs are kept in the `own` store."""
+
+    layout = ClusterLayout(prefix="proofs", cluster="edge")
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, now=NOON)
+        self.own, self.backups = self.store, FakeObjectStore(now=self.clock.now)
+        self.other = StoreOfAnotherTool(self.backups)
+        store = StoreSection.model_validate({"name": "proofs", "directory": {"path": "/unused"}, "prefix": "proofs"})
+        self.target = Target(name="edge", store=store, watch=WatchSection(store="rke2-backups"))
+        self.restart()
+
+    def restart(self, **settings: object) -> None:
+        """Forget everything that a new process would not know."""
+        self.target = self.target.but(**settings)
+        files = WatchedFiles(self.other, prefix="rke2", may_grow=True)
+        self.store = WatchedStore(self.own, files, self.layout)
+        self.board = StatusBoard([first_state(self.target, now=self.clock.now(), reading_interval=HOUR / 12)])
+        leadership = SoleLeadership(["edge"], self.cancellation)
+        scope = ClusterScope(
+            target=self.target,
+            archive=self.archive,
+            watch=HealthWatch(cluster="edge", observer=NoMembers(self.clock), events=self.events),
+            context=self.context,
+            board=self.board,
+            metrics=OperatorMetrics(self.board, leadership=leadership, clock=self.clock),
+            leadership=leadership,
+            tools=lambda stop: replace(self.ports, context=self.context.stopped_by(stop)),
+        )
+        self.controller = ClusterController(scope, files)
+
+    @property
+    def ports(self) -> GivenToolset:
+        """Neither members nor an encoder: nothing has to be configured for them."""
+        known = {"context": self.context, "store": self.store, "layout": self.layout, "scratch": self.scratch}
+        return GivenToolset(**known, decoder=EnvelopeDecoder(read_identity_files(())))
+
+    def write(self, name: str, body: bytes | None = None, *, hours_ago: int = 0) -> None:
+        """Let the other tool write a file. Without a body it is a snapshot, with a lower revision the older it is."""
+        at = self.clock.now() - hours_ago * HOUR
+        body = snapshot_bytes(max(1, 100 + (at - NOON) // HOUR)) if body is None else body
+        self.backups.plant(f"rke2/{name}", body, modified_at=at)
+
+    def remove(self, name: str) -> None:
+        self.backups.lose(f"rke2/{name}")
+
+    def look(self, minutes_later: float = 0) -> None:
+        """Do what the operator does every five minutes."""
+        self.clock.advance(minutes_later * 60)
+        self.controller.watch_files()
+        self.controller.refresh()
+        self.controller.check_health()
+
+    @property
+    def findings(self) -> dict[str, str]:
+        """What health finds, worse than a note: codes with their severities."""
+        found = self.board.of("edge").report.findings
+        return {each.code: each.severity.value for each in found if each.severity is not Severity.INFO}
+
+    @property
+    def catalogue(self) -> Catalogue:
+        return self.board.of("edge").catalogue
+
+    @property
+    def ledger(self) -> WatchLedger:
+        return self.board.of("edge").watched
+
+    @property
+    def names(self) -> list[str]:
+        """The files behind the snapshots of the catalogue, oldest first."""
+        return [each.manifest.watched.name for each in self.catalogue.snapshots]
 
 
 @pytest.fixture
@@ -30,25 +154,21 @@ def world(tmp_path: Path) -> WatchWorld:
     return WatchWorld(tmp_path)
 
 
-def k3s_name(world: WatchWorld, *, node: str = "node-1") -> str:
-    return f"etcd-snapshot-{node}-{int(world.clock.now().timestamp())}.zip"
-
-
 def test_growing_bucket_is_watched_for_hours(world: WatchWorld) -> None:
-    """Each file is read once, nothing is written, old ones go calmly, and findings come when the job fails and end when it works."""
+    """Each file is read once, old ones go calmly, and findings come when the job fails and end when it works."""
     written: list[str] = []
     said: list[dict[str, str]] = []
     for hour in range(12):
-        for _ in range(11):
-            world.pass_minutes(5)
-        name, is_broken = k3s_name(world), hour in (6, 7, 8)
+        world.look(5)
+        world.look(50)
+        name, is_broken = f"etcd-snapshot-node-1-{world.clock.now().timestamp():.0f}.zip", hour in (6, 7, 8)
         written.append(name)
-        world.write(name, b"" if is_broken else zipped(world.snapshot(keys=50 + hour)))
+        world.write(name, b"" if is_broken else zipped({"db": snapshot_bytes(50 + hour)}))
         world.look()  # it was written to just now, and is left until it rests
         assert name not in world.names
         if len(written) > 5:  # what retention of the other tool keeps
             world.remove(written[-6])
-        world.pass_minutes(5)
+        world.look(5)
         said.append(world.findings)
 
     reads = world.other.reads
@@ -63,27 +183,17 @@ def test_growing_bucket_is_watched_for_hours(world: WatchWorld) -> None:
 
 
 def test_restart_reads_nothing_twice(world: WatchWorld) -> None:
-    """What was read is known by our own store, good or bad."""
-    world.write("good.db", world.snapshot(), at=NOON - HOUR)
-    world.write("etcd-cut.db.gz", gzip.compress(world.snapshot())[:-2000], at=NOON - 2 * HOUR)
+    """What was read is known by our own store, good or bad, also where a newer release wrote the records."""
+    for hour in range(1, 8):
+        world.write(f"backup-{hour}.db", hours_ago=hour)
+    world.write("etcd-cut.db.gz", gzip.compress(PLAIN)[:-2000], hours_ago=2)
     world.look()
 
     world.restart()
-    world.pass_minutes(5)
-
-    assert set(world.other.reads.values()) == {1}
-    assert world.names == ["good.db"]
-
-
-def test_records_of_a_newer_release_do_not_make_it_read_their_files_again(world: WatchWorld) -> None:
-    """After a way back to an older release there may be many, and each file is as large as a database."""
-    for hour in range(1, 8):
-        world.write(f"backup-{hour}.db", world.snapshot(keys=60 - hour), at=NOON - hour * HOUR)
-    world.look()
-    for key in world.own.keys:
-        if key.endswith("manifest.json"):
-            world.own.plant(key, world.own.body(key).replace(b'"version":1', b'"version":2'))
-
+    world.look(5)
+    assert world.names == [f"backup-{hour}.db" for hour in range(7, 0, -1)]
+    for key in [key for key in world.own.keys if key.endswith("manifest.json")]:
+        world.own.plant(key, world.own.body(key).replace(b'"version":1', b'"version":2'))
     world.restart()
     world.look()
 
@@ -91,89 +201,76 @@ def test_records_of_a_newer_release_do_not_make_it_read_their_files_again(world:
 
 
 FORMATS = {
-    "etcd-snapshot-node-1-1787180400": lambda body: body,
-    "on-demand-node-2-1787180400.zip": zipped,
-    "2026-08-20T03:00:00Z_etcd.zip": zipped,
-    "snapshot_2026-08-20_030000.db": lambda body: body,
-    "edge-2026-08-20T03:00:00Z.snap.zst": zstandard.compress,
-    "etcd/main/2026-08-20T03:00:00Z-000001/etcd.backup.gz": gzip.compress,
-    "v2/Full-00000000-00000050-1787194800.gz": gzip.compress,
-    "nightly.tar.gz": tarred,
-    "db": lambda body: body[:-32],  # copied from a data directory: without etcd's trailer
+    "k3s": ("etcd-snapshot-node-1-1787180400", PLAIN),
+    "k3s, compressed": ("on-demand-node-2-1787180400.zip", zipped({"etcd-snapshot": PLAIN})),
+    "rke": ("2026-08-20T03:00:00Z_etcd.zip", zipped({"etcd-snapshot": PLAIN})),
+    "OpenShift": ("snapshot_2026-08-20_030000.db", PLAIN),
+    "talos-backup": ("edge-2026-08-20T03:00:00Z.snap.zst", zstandard.compress(PLAIN)),
+    "kops": ("etcd/main/2026-08-20T03:00:00Z-000001/etcd.backup.gz", gzip.compress(PLAIN)),
+    "Gardener": ("v2/Full-00000000-00000050-1787194800.gz", gzip.compress(PLAIN)),
+    "tar czf": ("nightly.tar.gz", gzip.compress(tarred({"backup/README": b"from cron\n", "backup/etcd.db": PLAIN}))),
+    "copied from a data directory": ("db", PLAIN[:-32]),
 }
 
 
-@pytest.mark.parametrize("name", FORMATS)
-def test_file_of_each_tool_is_proven_and_opened_where_it_lies(world: WatchWorld, name: str) -> None:
+@rows("name, body", FORMATS)
+def test_file_is_proven_and_opened_where_it_lies(world: WatchWorld, name: str, body: bytes) -> None:
     """Whatever the envelope is, a later reader undoes it from the stored object alone."""
-    world.write(name, FORMATS[name](world.snapshot()), at=NOON - 2 * HOUR)  # type: ignore[no-untyped-call]
+    world.write(name, body, hours_ago=2)
     world.look()
 
-    (snapshot,) = world.catalogue.snapshots
-    again = verify_snapshot(
-        snapshot, up_to=ProofLevel.INTACT, ports=world.tools(world.context.cancellation), record=False
-    )
-
-    assert snapshot.is_proven
-    assert world.names == [name]
-    assert [proof.passed for proof in again.proofs] == [True, True]
+    [snapshot] = world.catalogue.snapshots
+    assert (snapshot.is_proven, world.names) == (True, [name])
+    assert [proof.passed for proof in world.verify(snapshot, record=False).proofs] == [True, True]
 
 
 def test_what_is_no_backup_is_passed_over_and_counted(world: WatchWorld) -> None:
-    """Archives beside snapshots, unfinished files, notes and the backups of others are no faults; large ones are not fetched."""
-    for name in (
-        "static_kuberesources_2026-08-20_030000.tar.gz", "a.db.part", "x/_etcd_backup.meta", "x/control/etcd-cluster-created",
-        "v2/Incr-00000051-00000060-1787194800.gz", "good.db.sha256", "v1/prod/snapshots/20260820T030000Z-9f2c41d07b6a/data",
-    ):  # fmt: skip
-        world.write(name, b"x", at=NOON - HOUR)
-    world.write("postgres.gz", gzip.compress(bytes(range(256)) * 4096, compresslevel=0), at=NOON - HOUR)
+    """Archives beside snapshots, unfinished files, notes and the backups of others are no faults."""
+    beside = ("static_kuberesources_2026-08-20_030000.tar.gz", "x/_etcd_backup.meta", "x/control/etcd-cluster-created")
+    others = ("v2/Incr-00000051-00000060-1787194800.gz", "v1/prod/snapshots/20260820T030000Z-9f2c41d07b6a/data")
+    for name in (*beside, *others, "a.db.part", "good.db.sha256"):
+        world.write(name, b"x", hours_ago=1)
+    world.write("postgres.gz", gzip.compress(bytes(range(256)) * 4096, compresslevel=0), hours_ago=1)
     world.look()
 
-    ledger = world.board.of("edge").watched
-    assert ledger is not None
-    assert sum(ledger.passed_over.values()) == 7
-    assert [(file.name, file.is_backup) for file in ledger.bad] == [("postgres.gz", False)]
+    assert sum(world.ledger.passed_over.values()) == 7
+    assert [(file.name, file.is_backup) for file in world.ledger.bad] == [("postgres.gz", False)]
     assert list(world.other.reads) == ["rke2/postgres.gz"]
     assert "watch.bad_files" not in world.findings
 
 
 def test_bad_file_that_is_named_as_good_ones_is_a_bad_backup(world: WatchWorld) -> None:
     """`etcdctl snapshot save $(date +%a).db` in a cron job: no name says etcd, and a full disk must not go unseen."""
-    world.write("mon.db", world.snapshot(), at=NOON - 72 * HOUR)
-    world.write("tue.db", world.snapshot()[:9000], at=NOON - 48 * HOUR)
-    world.write("wed.db", b"", at=NOON - 24 * HOUR)
-    world.write("notes", b"", at=NOON - HOUR)
+    world.write("mon.db", hours_ago=72)
+    world.write("tue.db", PLAIN[:9000], hours_ago=48)
+    world.write("wed.db", b"", hours_ago=24)
+    world.write("notes", b"", hours_ago=1)
     world.look()
 
-    ledger = world.board.of("edge").watched
-    assert ledger is not None
-    assert [(file.name, file.fault) for file in ledger.faulty] == [("wed.db", "EMPTY"), ("tue.db", "DAMAGED")]
+    assert [(file.name, file.fault) for file in world.ledger.faulty] == [("wed.db", "EMPTY"), ("tue.db", "DAMAGED")]
     assert "watch.bad_files" in world.findings
 
 
-def test_only_the_newest_of_many_are_read(tmp_path: Path) -> None:
+def test_only_the_newest_of_many_are_read(world: WatchWorld) -> None:
     """Ten thousand old files do not cost a week, and what is left out is said."""
-    world = WatchWorld(tmp_path, newest=3)
-    body = world.snapshot()
+    world.restart(watch=WatchSection(store="rke2-backups", newest=3))
     for day in range(1, 21):
-        world.write(f"snapshot_2026-08-{20 - day // 2:02}_{day % 2}30000.db", body, at=NOON - day * timedelta(hours=12))
+        world.write(f"snapshot_2026-08-{20 - day // 2:02}_{day % 2}30000.db", PLAIN, hours_ago=12 * day)
     world.look()
 
-    ledger = world.board.of("edge").watched
-    assert ledger is not None
-    assert (len(world.other.reads), ledger.beyond_limit) == (3, 17)
+    assert (len(world.other.reads), world.ledger.beyond_limit) == (3, 17)
 
 
 def test_loss_of_the_newest_file_is_news_and_of_an_old_one_is_not(world: WatchWorld) -> None:
     """The other tool removes old files as it likes. Nobody removes the newest on purpose."""
     for day in (3, 2, 1):
-        world.write(f"backup-{day}.db", world.snapshot(keys=100 - day), at=NOON - day * timedelta(days=1))
+        world.write(f"backup-{day}.db", hours_ago=24 * day)
     world.look()
     world.remove("backup-3.db")
-    world.pass_minutes(5)
+    world.look(5)
     after_old = world.findings
     world.remove("backup-1.db")
-    world.pass_minutes(5)
+    world.look(5)
 
     assert after_old == {}
     assert "snapshot.damaged_newest" in world.findings
@@ -183,22 +280,8 @@ def test_loss_of_the_newest_file_is_news_and_of_an_old_one_is_not(world: WatchWo
 
 def test_job_that_rests_on_weekends_is_not_late_on_sunday(world: WatchWorld) -> None:
     """How often the other tool writes is learned from its files; without enough of them nothing is late."""
-    for day in (
-        2,
-        3,
-        6,
-        7,
-        8,
-        9,
-        10,
-        13,
-        14,
-        15,
-        16,
-        17,
-    ):  # NOON is a Thursday; two weeks of working days before a weekend
-        at = NOON - timedelta(days=day)
-        world.write(f"snapshot_{at:%Y-%m-%d_%H%M%S}.db", world.snapshot(keys=100 - day), at=at)
+    for day in (2, 3, *range(6, 11), *range(13, 18)):  # NOON is a Thursday
+        world.write(f"snapshot_2026-08-{20 - day:02}_120000.db", snapshot_bytes(30 - day), hours_ago=24 * day)
     world.look()
 
     assert world.board.of("edge").schedule_gap == timedelta(days=3)
@@ -207,34 +290,30 @@ def test_job_that_rests_on_weekends_is_not_late_on_sunday(world: WatchWorld) -> 
 
 def test_file_that_nobody_here_can_open_is_told_as_that(world: WatchWorld) -> None:
     """An encrypted zip, and what age encrypted for another key, are not damaged: their key is elsewhere."""
-    packed = bytearray(zipped(world.snapshot()))
+    packed = bytearray(zipped({"db": PLAIN}))
     for header, flags in ((b"PK\x03\x04", 6), (b"PK\x01\x02", 8)):
         packed[packed.index(header) + flags] |= 1
-    world.write("2026-08-20T03:00:00Z_etcd.zip", bytes(packed), at=NOON - 2 * HOUR)
-    world.write(
-        "edge-2026-08-20T11:00:00Z.snap.age", b"age-encryption.org/v1\n-> X25519 x\n" + bytes(400), at=NOON - HOUR
-    )
+    world.write("2026-08-20T03:00:00Z_etcd.zip", bytes(packed), hours_ago=2)
+    world.write("edge-2026-08-20T11:00:00Z.snap.age", b"age-encryption.org/v1\n-> X25519 x\n" + bytes(400), hours_ago=1)
     world.look()
 
-    ledger = world.board.of("edge").watched
-    assert ledger is not None
-    assert [file.fault for file in ledger.bad] == ["NO KEY", "NO KEY"]
+    assert [file.fault for file in world.ledger.bad] == ["NO KEY", "NO KEY"]
     assert world.findings["watch.bad_files"] == "warning"
 
 
 def test_one_file_that_may_not_be_read_hides_no_other(world: WatchWorld) -> None:
     """It is told, and read as soon as somebody gives the right; where not one file may be read, that is the answer."""
     denied = StoreDenied("permission denied", subject="rke2/etcd-2026-08-20.db", next_step="Give it the right to read.")
-    world.write("a.db", world.snapshot(keys=50), at=NOON - 2 * HOUR)
+    world.write("a.db", hours_ago=2)
     world.backups.fail("read", denied)
     world.look()
-    when_all_are_denied = world.board.of("edge").watched
+    when_all_are_denied = world.ledger
     world.look()
-    world.write("etcd-2026-08-20.db", world.snapshot(keys=51), at=NOON - HOUR)
+    world.write("etcd-2026-08-20.db", hours_ago=1)
     world.backups.fail("read", denied)
-    world.pass_minutes(5)
+    world.look(5)
     meanwhile, findings = world.names, world.findings
-    world.pass_minutes(5)
+    world.look(5)
 
     assert when_all_are_denied is None
     assert (meanwhile, findings) == (["a.db"], {"watch.bad_files": "warning"})
@@ -242,33 +321,29 @@ def test_one_file_that_may_not_be_read_hides_no_other(world: WatchWorld) -> None
     assert world.findings == {}
 
 
-@pytest.mark.parametrize(
-    ("refusal", "operations"),
-    [
-        (StoreError("lies in an archive tier", next_step="Bring it back: aws s3api …"), ["read"]),
-        (StoreError("the file system failed (EIO)", next_step="Look for errors: dmesg"), ["read", "head"]),
-        (StoreUnreachable("no answer in time", next_step="Try again."), ["read"]),
-        (EtcdDrError("unexpected ValueError: of a library", next_step="This is a bug: report it."), ["read"]),
-        (LocalStorageFull("36 MB free, a scratch copy needs 8000 MB", next_step="Free some space."), ["read"]),
-    ],
-)
-def test_one_file_that_cannot_be_read_ends_no_round(
-    world: WatchWorld, refusal: EtcdDrError, operations: list[str]
-) -> None:
+REFUSALS = {
+    "an archive tier": (StoreError("lies in an archive tier", next_step="Bring it back."), ["read"]),
+    "a failing disk": (StoreError("the file system failed (EIO)", next_step="See dmesg."), ["read", "head"]),
+    "no answer": (StoreUnreachable("no answer in time", next_step="Try again."), ["read"]),
+    "a bug": (EtcdDrError("unexpected ValueError", next_step="Report it."), ["read"]),
+    "no room": (LocalStorageFull("36 MB free, a scratch copy needs 8000 MB", next_step="Free some space."), ["read"]),
+}
+
+
+@rows("refusal, operations", REFUSALS)
+def test_one_unreadable_file_ends_no_round(world: WatchWorld, refusal: EtcdDrError, operations: list[str]) -> None:
     """Whatever the reason: it is told, with what to do, and the file is read when that is over."""
-    world.write("etcd-2.db", world.snapshot(keys=52), at=NOON - HOUR)
-    world.write("etcd-1.db", world.snapshot(keys=51), at=NOON - 2 * HOUR)
+    world.write("etcd-2.db", hours_ago=1)
+    world.write("etcd-1.db", hours_ago=2)
     for operation in operations:
         world.backups.fail(operation, refusal)
 
     world.look()
-    found = world.board.of("edge").watched
-    finding = next(judge_files(found, good_at=NOON - 2 * HOUR)) if found is not None else None
+    finding = next(judge_files(world.ledger, good_at=NOON - 2 * HOUR))
     meanwhile = world.names
-    world.pass_minutes(5)
+    world.look(5)
 
     assert meanwhile == ["etcd-1.db"]
-    assert finding is not None
     assert (finding.severity, finding.next_step) == (Severity.WARNING, refusal.next_step)
     assert f"etcd-2.db: {refusal.message}" in finding.summary
     assert world.names == ["etcd-1.db", "etcd-2.db"]
@@ -277,29 +352,24 @@ def test_one_file_that_cannot_be_read_ends_no_round(
 
 def test_objectives_and_report_go_by_when_files_were_written(world: WatchWorld) -> None:
     """Not by when they were read; and what the other tool removed in its own time is no time without a backup."""
-    world.target = world.target.but(objectives=ObjectivesSection(rpo=13 * HOUR))
-    world.restart()
+    world.restart(objectives=ObjectivesSection(rpo=13 * HOUR))
     written: list[str] = []
     for hours in (48, 36, 24):
-        at = NOON - hours * HOUR
-        written.append(f"snapshot_{at:%Y-%m-%d_%H%M%S}.db")
-        world.write(written[-1], world.snapshot(keys=100 - hours), at=at)
+        written.append(f"snapshot_{NOON - hours * HOUR:%Y-%m-%d_%H%M%S}.db")
+        world.write(written[-1], hours_ago=hours)
     for run in range(16):
-        world.pass_minutes(12 * 60 - 1)
+        world.look(12 * 60 - 1)
         if run != 12:  # the one run that fails
             written.append(f"snapshot_{world.clock.now():%Y-%m-%d_%H%M%S}.db")
-            world.write(written[-1], world.snapshot(keys=100 + run))
+            world.write(written[-1], snapshot_bytes(100 + run))
             if len(written) > 4:
                 world.remove(written[-5])
-        world.pass_minutes(1)
+        world.look(1)
 
-    now = world.clock.now()
-    objectives = world.board.of("edge").objectives_report(now)
+    objectives = world.board.of("edge").objectives_report(world.clock.now())
     month = read_month(world.archive, Month(2026, 8))
     report = judge_month(month, report_terms(world.target, month, is_described=True))
 
-    assert objectives is not None
-    assert objectives.history is not None
     assert objectives.history.breaches == 1
     assert timedelta(hours=10) < objectives.history.missed < timedelta(hours=12)
     assert (report.taken, report.proven, len(report.gaps)) == (18, 18, 1)
@@ -309,12 +379,12 @@ def test_objectives_and_report_go_by_when_files_were_written(world: WatchWorld) 
 
 def test_store_that_is_gone_is_said_and_loses_nothing(world: WatchWorld) -> None:
     """A bucket that does not answer says nothing about its files."""
-    world.write("backup.db", world.snapshot(), at=NOON - HOUR)
+    world.write("backup.db", hours_ago=1)
     world.look()
     world.backups.fail("list", StoreUnreachable("connection refused"), times=2)
-    world.pass_minutes(5)
+    world.look(5)
     while_gone = world.findings
-    world.pass_minutes(5)
+    world.look(5)
 
     assert while_gone == {"store.unreachable": "warning"}
     assert world.names == ["backup.db"]
@@ -324,10 +394,10 @@ def test_store_that_is_gone_is_said_and_loses_nothing(world: WatchWorld) -> None
 def test_record_goes_and_the_file_stays(world: WatchWorld) -> None:
     """Who removes a watched snapshot removes what we know of it; it is not read again."""
     for hour in (2, 1):
-        world.write(f"backup-{hour}.db", world.snapshot(keys=60 - hour), at=NOON - hour * HOUR)
+        world.write(f"backup-{hour}.db", hours_ago=hour)
     world.look()
     delete_snapshot(world.archive, world.catalogue.snapshots[0], world.catalogue, force=False)
-    world.pass_minutes(5)
+    world.look(5)
 
     assert "rke2/backup-2.db" in world.backups.keys
     assert world.names == ["backup-1.db"]
@@ -337,18 +407,15 @@ def test_record_goes_and_the_file_stays(world: WatchWorld) -> None:
 def test_own_store_that_keeps_its_records_stops_no_look(world: WatchWorld) -> None:
     """Credentials that may only add are wise where proofs are kept."""
     for hour in (3, 2):
-        world.write(f"backup-{hour}.db", world.snapshot(keys=60 - hour), at=NOON - hour * HOUR)
+        world.write(f"backup-{hour}.db", hours_ago=hour)
     world.look()
     world.own.fail("delete", StoreDenied("not allowed"), times=9)
     world.remove("backup-3.db")
-    world.write("backup-1.db", world.snapshot(), at=NOON - HOUR)
-    world.pass_minutes(5)
+    world.write("backup-1.db", hours_ago=1)
+    world.look(5)
 
     assert world.names == ["backup-2.db", "backup-1.db"]
 
 
-def test_no_snapshot_is_taken_of_a_watched_cluster(world: WatchWorld) -> None:
-    """Neither on request nor on schedule."""
-    with pytest.raises(UsageError, match="takes none itself"):
-        world.target.need_own_snapshots()
+def test_no_snapshot_of_a_watched_cluster_is_scheduled(world: WatchWorld) -> None:
     assert world.controller.look_at_schedule() is None

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 import bz2
 import gzip
-import io
 import lzma
 import struct
-import tarfile
-import zipfile
 import zlib
 
 import pyrage
@@ -18,6 +15,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, recognise
+from fakes.backup_files import zipped
 
 PAGE = 4096
 
@@ -35,32 +33,17 @@ def database(pages: int = 6, page_size: int = PAGE) -> bytes:
     return meta_page(0, page_size) + meta_page(1, page_size) + b"\7" * page_size * (pages - 2)
 
 
-def tar(name: str, body: bytes) -> bytes:
-    out = io.BytesIO()
-    with tarfile.open(fileobj=out, mode="w") as archive:
-        member = tarfile.TarInfo(name)
-        member.size = len(body)
-        archive.addfile(member, io.BytesIO(body))
-    return out.getvalue()
-
-
-def zipped(name: str, body: bytes) -> bytes:
-    out = io.BytesIO()
-    with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED) as archive:
-        archive.writestr(name, body)
-    return out.getvalue()
-
-
 @pytest.mark.parametrize("page_size", [512, 4096, 16_384, 65_536])
-def test_a_database_with_a_trailer_is_a_snapshot(page_size: int) -> None:
+def test_whole_pages_are_a_database_and_with_a_trailer_a_snapshot(page_size: int) -> None:
     """Judged by size as etcd judges it, whatever the page size of the machine it came from."""
+    assert recognised(database(page_size=page_size)).format is FileFormat.DATABASE
     assert recognised(database(page_size=page_size) + bytes(32)).format is FileFormat.SNAPSHOT
 
 
-@pytest.mark.parametrize("page_size", [512, 4096, 16_384, 65_536])
-def test_whole_pages_without_a_trailer_are_a_raw_database(page_size: int) -> None:
-    """What was copied out of a data directory."""
-    assert recognised(database(page_size=page_size)).format is FileFormat.DATABASE
+def test_first_page_alone_does_not_decide() -> None:
+    """The second is as good a sign; and zstd holds what does not compress in clear, 16 bytes in."""
+    assert recognised(bytes(PAGE) + database()[PAGE:] + bytes(32)).format is FileFormat.SNAPSHOT
+    assert recognised(b"\x28\xb5\x2f\xfd" + bytes(12) + meta_page(0)[16:]).format is FileFormat.ZSTD
 
 
 @pytest.mark.parametrize("cut", [1, 31, 33, 100, 4000])
@@ -73,36 +56,22 @@ def test_a_database_that_was_cut_off_is_named_as_that(cut: int) -> None:
     assert kind.advice
 
 
-def test_a_damaged_first_page_does_not_hide_a_database() -> None:
-    """The second meta page is as good a sign; the examination will tell what is wrong."""
-    assert recognised(bytes(PAGE) + database()[PAGE:] + bytes(32)).format is FileFormat.SNAPSHOT
+SKIPPABLE, KEY = struct.pack("<II", 0x184D2A50, 4) + b"skip", pyrage.x25519.Identity.generate().to_public()
+LAYERS = {
+    FileFormat.ZSTD: [zstandard.compress(b"x" * 99), SKIPPABLE + zstandard.compress(b"x")],
+    FileFormat.GZIP: [gzip.compress(b"x" * 99)],
+    FileFormat.ZLIB: [zlib.compress(b"x" * 99, level) for level in (1, 6, 9)],
+    FileFormat.XZ: [lzma.compress(b"x" * 99, preset=0)],
+    FileFormat.BZIP2: [bz2.compress(b"x" * 99), bz2.compress(b"")],
+    FileFormat.ZIP: [zipped({"db": b"x"})],
+    FileFormat.AGE: [pyrage.encrypt(b"x", [KEY]), pyrage.encrypt(b"x", [KEY], armored=True)],
+}
 
 
-@pytest.mark.parametrize(
-    ("body", "expected"),
-    [
-        (zstandard.ZstdCompressor().compress(b"x" * 99), FileFormat.ZSTD),
-        (struct.pack("<II", 0x184D2A50, 4) + b"skip" + zstandard.ZstdCompressor().compress(b"x"), FileFormat.ZSTD),
-        (gzip.compress(b"x" * 99, mtime=0), FileFormat.GZIP),
-        (zlib.compress(b"x" * 99), FileFormat.ZLIB),
-        (zlib.compress(b"x" * 99, 9), FileFormat.ZLIB),
-        (zlib.compress(b"x" * 99, 1), FileFormat.ZLIB),
-        (lzma.compress(b"x" * 99), FileFormat.XZ),
-        (bz2.compress(b"x" * 99), FileFormat.BZIP2),
-        (bz2.compress(b""), FileFormat.BZIP2),
-        (zipped("db", b"x"), FileFormat.ZIP),
-        (pyrage.encrypt(b"x", [pyrage.x25519.Identity.generate().to_public()]), FileFormat.AGE),
-        (pyrage.encrypt(b"x", [pyrage.x25519.Identity.generate().to_public()], armored=True), FileFormat.AGE),
-    ],
-    ids=lambda value: value if isinstance(value, FileFormat) else "",
-)
-def test_layers_are_recognised_and_named_as_stages_are(body: bytes, expected: FileFormat) -> None:
-    """So that the decoder can be asked to undo them."""
-    kind = recognised(body)
-
-    assert kind.format is expected
-    assert kind.is_layer
-    assert not kind.is_database
+@pytest.mark.parametrize("layer", LAYERS)
+def test_layers_are_named_as_the_decoder_knows_them(layer: FileFormat) -> None:
+    for kind in map(recognised, LAYERS[layer]):
+        assert (kind.format, kind.is_layer, kind.is_database) == (layer, True, False)
 
 
 @pytest.mark.parametrize(
@@ -143,8 +112,7 @@ def test_what_is_no_database_is_named_with_advice(body: bytes, words: str) -> No
 
     assert words in kind.description
     assert kind.advice
-    assert not kind.is_database
-    assert not kind.is_layer
+    assert (kind.is_database, kind.is_layer) == (False, False)
 
 
 @pytest.mark.parametrize(
@@ -171,17 +139,4 @@ def test_binary_file_that_was_copied_as_text_is_named_as_that(body: bytes) -> No
 @example(b"\x00" * 16 + struct.pack("<II", 0xED0CDAED, 2), 24)
 @example(b"\xc3", 1)
 def test_any_bytes_have_an_answer(head: bytes, more: int) -> None:
-    """No file makes the recognition fail."""
-    kind = recognise(head=head, tail=head, size_bytes=len(head) + more)
-
-    assert kind.description
-
-
-def test_a_compressed_database_is_not_taken_for_a_plain_one() -> None:
-    """A zstd frame of data that does not compress holds the database's first page in clear, 16 bytes in."""
-    page_header = struct.pack("<IIII", 0xED0CDAED, 2, 4096, 0)
-    head = b"\x28\xb5\x2f\xfd" + bytes(12) + page_header + bytes(4096)
-
-    kind = recognise(head=head[:HEAD_BYTES], tail=head[-TAIL_BYTES:], size_bytes=12_345)
-
-    assert kind.format is FileFormat.ZSTD
+    assert recognise(head=head, tail=head, size_bytes=len(head) + more).description

@@ -1,0 +1,117 @@
+"""What is decided about a snapshot that another tool made."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import datetime, timedelta
+
+import pytest
+
+from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.manifest import TopologyMember
+from etcd_dr.domain.watched.imported_time import TimeClues, imported_time
+from etcd_dr.domain.watched.names import NameFacts, half_date_in_name
+from etcd_dr.errors import TimeUnknown
+from fakes.catalogue import catalogue_of, moment, snapshot
+from rows import rows
+
+NOW = moment("2026-08-20 12:00")
+EXACT = NameFacts(taken_at=moment("2023-08-20 10:00"))
+ASSUMED = NameFacts(taken_at=moment("2023-08-20 10:00"), assumption="the node's clock is UTC")
+FOLDER = NameFacts(taken_at=moment("2026-08-20"), assumption="it were that of its folder", is_rough=True)
+SILENT, HALF = NameFacts(), NameFacts(half_date=half_date_in_name("etcd-04-05-2024.db"))
+AHEAD, MAY = NOW + timedelta(seconds=1), moment("2024-05-04 03:00")
+WRITTEN = moment("2023-08-20 09:59")
+CHANGED = moment("2026-08-20 11:59")
+
+
+def clues(name: NameFacts = SILENT, database: datetime | None = None, changed_at: datetime = CHANGED) -> TimeClues:
+    """Return what is known of a file of revision 100."""
+    return TimeClues(None, name, database, changed_at, 100)
+
+
+def known(revisions: dict[str, int]) -> Catalogue:
+    return catalogue_of(*(snapshot(at, revision=revision) for at, revision in revisions.items()))
+
+
+TIMES = {
+    "what is said goes first": (TimeClues(MAY, EXACT, WRITTEN, CHANGED, 100), {}, MAY, "option"),
+    "then an exact name": (clues(EXACT, WRITTEN), {}, EXACT.taken_at, "name"),
+    "the database before an assumption": (clues(ASSUMED, WRITTEN), {}, WRITTEN, "database"),
+    "the database before the file": (clues(SILENT, WRITTEN), {}, WRITTEN, "database"),
+    "an assumption before the file": (clues(ASSUMED), {}, ASSUMED.taken_at, "name"),
+    "a folder before the file": (clues(FOLDER), {}, FOLDER.taken_at, "name"),
+    "at last the file": (clues(), {}, CHANGED, "file"),
+    "the file, where half a date agrees": (clues(HALF, changed_at=MAY), {}, MAY, "file"),
+    "the file of a nightly script": (clues(), {"2026-08-19 03:00": 90, "2026-08-20 03:00": 100}, CHANGED, "file"),
+    "a name, though a cluster began anew": (clues(EXACT, WRITTEN), {"2020-08-18": 900}, EXACT.taken_at, "name"),
+    "no name from the far future": (clues(NameFacts(taken_at=moment("2036-01-01")), WRITTEN), {}, WRITTEN, "database"),
+    "what is said is not ahead": (TimeClues(AHEAD, EXACT, WRITTEN, CHANGED, 100), {}, NOW, "present"),
+    "a name is not ahead": (clues(NameFacts(taken_at=AHEAD), WRITTEN), {}, NOW, "present"),
+    "a file is not ahead": (clues(changed_at=AHEAD), {}, NOW, "present"),
+}
+
+
+@rows("told, stored, taken_at, origin", TIMES)
+def test_best_clue_counts(told: TimeClues, stored: dict[str, int], taken_at: datetime, origin: str) -> None:
+    """With its origin for the manifest, and a word about it unless it is exact."""
+    time = imported_time(told, known(stored), now=NOW)
+
+    assert (time.moment, time.origin) == (taken_at, origin)
+    assert bool(time.warnings) == (origin not in ("option", "name") or bool(told.name.assumption))
+    assert origin != "present" or "future" in time.warnings[-1]
+
+
+CONTRADICTED = {
+    "a copy of an older state": (SILENT, {"2026-08-18 03:00": 900}, "revision is 100"),
+    "a folder of an older state": (FOLDER, {"2026-08-18 03:00": 900}, "revision is 100"),
+    "a date before that of an older state": (SILENT, {"2026-08-20 11:59:30": 50}, "revision is 100"),
+    "half a date in the name": (HALF, {}, "2024-04-05 or 2024-05-04"),
+}
+
+
+@rows("name, stored, words", CONTRADICTED)
+def test_date_that_is_contradicted_is_refused(name: NameFacts, stored: dict[str, int], words: str) -> None:
+    """An older state with a newer date would be fetched as the latest, and the true newest one pruned."""
+    catalogue = known(stored)
+
+    with pytest.raises(TimeUnknown, match=words) as caught:
+        imported_time(clues(name), catalogue, now=NOW)
+
+    assert all(caught.value.context["snapshot_id"] == str(each.id) for each in catalogue.snapshots)
+
+
+@pytest.mark.parametrize("name", [replace(ASSUMED, taken_at=FOLDER.taken_at), FOLDER], ids=["zone", "day"])
+def test_a_time_that_may_be_a_day_off_goes_where_the_revision_says(name: NameFacts) -> None:
+    """A script in Tokyo writes 03:00, nine hours before UTC comes to it."""
+    catalogue = known({"2026-08-19 22:00": 90, "2026-08-19 23:00": 900})
+
+    time = imported_time(clues(name), catalogue, now=NOW)
+
+    assert (time.moment, time.origin) == (moment("2026-08-19 22:59:59"), "name")
+    assert str(catalogue.snapshots[1].id) in time.warnings[0]
+
+
+def member(member_id: str = "1", name: str = "m1", url: str = "https://10.0.0.1:2380") -> TopologyMember:
+    return TopologyMember(id=member_id, name=name, peer_urls=(url,), client_urls=())
+
+
+def having(*topology: TopologyMember) -> Snapshot:
+    plain = snapshot("2026-08-19")
+    return Snapshot(plain.manifest.but(topology=topology))
+
+
+def test_one_shared_mark_is_enough_to_belong() -> None:
+    """A recovery gives new ids and leaves names or addresses; a move changes addresses and leaves names."""
+    catalogue = catalogue_of(having(member(), member("5", "", "https://10.0.0.5:2380")))
+    sharing = [member(), member("1", "z", "https://z:2380"), member("2", "m1", "https://z:2380"), member("2", "z")]
+    strangers = [member("2", "z", "https://z:2380"), member("2", "", "https://z:2380")]
+
+    assert [each for each in (*sharing, *strangers) if catalogue.knows_none_of((each,))] == strangers
+
+
+def test_where_nothing_is_known_nobody_is_a_stranger() -> None:
+    """The first import of a cluster, and a file without members."""
+    assert not catalogue_of().knows_none_of((member(),))
+    assert not catalogue_of(having()).knows_none_of((member(),))
+    assert not catalogue_of(having(member())).knows_none_of(())

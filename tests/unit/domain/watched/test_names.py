@@ -1,0 +1,181 @@
+"""What the names of backups tell. Most rows are the names that have one thing in common."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from etcd_dr.domain.watched.names import half_date_in_name, original_name, read_file_name, time_in_folders, time_in_name
+from fakes.catalogue import moment
+from rows import rows
+
+ISO, UNIX = "2023-08-20T10:00:00Z", 1692525600
+GARDENER = f"Full-00000000-00030009-{UNIX}"
+TOOLS = {
+    "k3s": [f"etcd-snapshot-a.example.com-{UNIX}.zip", f"on-demand-node1-{UNIX}", f"etcd-snapshot-cp1-{UNIX} (1).zip"],
+    "openshift": ["snapshot_2023-08-20_100000.db", "snapshot_2023-08-20_100000.db.gz"],
+    "etcd-backup-restore": [f"{GARDENER}.zlib", f"{GARDENER}.gz.final", f"Full-00000000-12345678901-{UNIX}"],
+    "talos": [f"a-b-{ISO}.snap.zst.age", "c-2023-08-20T12:00:00+02:00.snap", "c-2023-08-20T10%3A00%3A00Z.snap.age"],
+    "rke": [f"{ISO}_etcd", "2023-08-20T10_00_00Z_etcd (1).zip"],
+    "kops": [f"backups/etcd/main/{ISO}-001038/etcd.backup.gz", f"s3://bucket/main/{ISO}-001038/etcd.backup.gz"],
+    "etcd": [f"my-backup-{UNIX}.db"],
+}
+
+
+@pytest.mark.parametrize("platform", TOOLS)
+def test_time_and_platform_are_read_from_the_names_of_known_tools(platform: str) -> None:
+    for facts in map(read_file_name, TOOLS[platform]):
+        assert (facts.platform, facts.taken_at, facts.unusable) == (platform, moment("2023-08-20 10:00"), "")
+
+
+def test_details_that_a_name_carries_are_kept() -> None:
+    assert read_file_name(f"etcd-snapshot-ip-10-0-0-7-{UNIX}").node == "ip-10-0-0-7"
+    assert read_file_name(f"{GARDENER}.gz").last_revision == 30_009
+    assert "UTC" in read_file_name("snapshot_2023-08-20_100000.db").assumption
+    for name in ("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", "a.db.part", f"etcd-snapshot-node-{UNIX}.part"):
+        assert (bool(read_file_name(name).warning), read_file_name(name).unusable) == (True, ""), name
+
+
+def test_folder_tells_less_than_a_name() -> None:
+    """It may be about something else, so what contradicts it counts more."""
+    in_folder, in_name = map(read_file_name, ("/backups/2023-08-20/etcd.db", "/2020-01-01/2023-08-20_100000.db"))
+
+    assert (in_folder.taken_at, in_folder.is_rough) == (moment("2023-08-20"), True)
+    assert "folder" in in_folder.assumption
+    assert (in_name.taken_at, in_name.is_rough) == (moment("2023-08-20 10:00"), False)
+
+
+UNUSABLE = {
+    "parts of Gardener": [f"Incr-00030010-00030020-{UNIX}.gz", f"Chunk-00000000-00030009-{UNIX}", f"{GARDENER}.Z"],
+    "files of a member": ["0000000000000002-00000000000186a1.snap", "0000000000000000-0000000000000000.wal"],
+    "resources of OpenShift": ["static_kuberesources_2023-08-20_100000.tar.gz"],
+}
+
+
+@rows("names", UNUSABLE)
+def test_what_is_no_whole_snapshot_says_why_and_what_to_take_instead(names: list[str]) -> None:
+    assert all(facts.unusable and facts.advice for facts in map(read_file_name, names))
+
+
+EXACT = {
+    "with a zone": ["c-m5k2v-rl-8tq7x_2020-10-15T15:35:35Z.zip", "2020-10-15T17:35:35+02:00_etcd"],
+    "colons that were escaped": ["2020-10-15T15%3A35%3A35Z_etcd", "2020-10-15T15\uf03a35\uf03a35Z_etcd"],
+    "no colons": ["2020-10-15T10_35_35-05_00_etcd", "2020-10-15T15-35-35Z (2).db", "etcd-2020-10-15t15-35-35z.db"],
+    "parts of a second": ["2020-10-15T15:35:35.123456Z.db", "backup-1602776135123.db", "backup1602776135123456789.db"],
+    "Unix seconds": ["pre-upgrade-cp1-1602776135.zip"],
+    "as date prints it": ["etcd-Thu Oct 15 15:35:35 UTC 2020.db", "etcd-Thu Oct 15 03:35:35 PM UTC 2020.db"],
+    "the day first": ["etcd-Do 15. Okt 17:35:35 CEST 2020.db", "15-10-2020_15-35-35_GMT.db"],
+    "the earlier of two": ["2020-10-15T15:35:35Z_etcd-copied-2026-12-20T03:00:00Z.db"],
+}
+
+
+@rows("names", EXACT)
+def test_exact_time_is_read_however_the_name_travelled(names: list[str]) -> None:
+    for found in map(time_in_name, names):
+        assert (found.moment, found.assumption) == (moment("2020-10-15 15:35:35"), "")
+
+
+def test_job_of_a_cron_job_is_named_by_its_minute() -> None:
+    found = time_in_name("etcd-backup-26712935-x7k2p.db")
+
+    assert (found.moment, found.assumption) == (moment("2020-10-15 15:35"), "")
+
+
+ASSUMED = {
+    "digits alone": (["20240131-0300", "nightly-20240131030000"], False),
+    "year first": (["etcd-2024-01-31_030000.db", "etcd_2024.01.31-03h00.db", "etcd-2024-01-31_030000-0001.db"], False),
+    "year last": (["etcd-31-01-2024_0300.db", "etcd-01.31.2024 03.00.db"], False),
+    "as macOS writes": (["etcd 2024-01-31 at 03.00.00 - Copy.db", "etcd-2024-01-31 at 3.00.00 AM.db"], False),
+    "a day, year first": (["etcd-20240131.db", "etcd-2024-1-31.db", "etcd-2024-01-31-99999.db"], True),
+    "a day, year last": (["etcd-31012024.db", "etcd-31.01.2024.db", "etcd_31Jan2024.db", "January-31-2024.db"], True),
+    "a day, with other signs": (["etcd-2024年1月31日.db", "etcd\u20132024\u201301\u201331.db"], True),
+}
+
+
+@rows("names, is_day", ASSUMED)
+def test_time_without_a_zone_is_read_as_utc_and_said_to_be(names: list[str], is_day: bool) -> None:
+    for found in map(time_in_name, names):
+        assert (found.moment, found.is_day) == (moment("2024-01-31" if is_day else "2024-01-31 03:00"), is_day)
+        assert "UTC" in found.assumption
+
+
+NO_TIMES = {
+    "no number": ["", "db", "backup.db"],
+    "two readings, or too little": ["03-04-2024.db", "240131.db", "2024-01.db"],
+    "versions and addresses": ["etcd-v3.5.16.db", "ip-10-0-0-7.db"],
+    "before etcd": ["1999-12-31.db", "2012-01-01T00:00:00Z.db", "0000000001.db", "etcd-snapshot-node-0000000001"],
+    "no such day": ["2024-13-31.db", "snapshot_2023-13-40_996099.db", "x-2023-99-20T10:00:00Z.snap"],
+    "identifiers": ["9f2c20240131aabb.db", "20240131-1234-4abc-8def-1234567890ab.db", "202401310300001.db"],
+}
+
+
+@rows("names", NO_TIMES)
+def test_other_numbers_are_no_time(names: list[str]) -> None:
+    """A guess would move a backup in history."""
+    assert [name for name in names if time_in_name(name) or read_file_name(name).taken_at] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "allowed", "refused"),
+    [
+        ("etcd-04-05-2024.db", ["2024-05-04", "2024-04-05"], "2024-06-04"),
+        ("etcd-240131.db", ["2024-01-31"], "2024-02-02"),
+        ("etcd-31-01-24_0300.db", ["2024-01-31"], "2024-02-02"),
+        ("etcd-2024-01.db", ["2024-01-17", "2024-02-01"], "2024-03-01"),
+        ("etcd-2024.db", ["2024-07-01"], "2025-07-01"),
+        ("etcd-2024W05.db", ["2024-07-01"], "2025-07-01"),
+        ("backup2024-031.db", ["2024-07-01"], "2025-07-01"),
+        ("etcd-January.db", ["2024-01-31"], "2025-03-31"),
+        ("etcd-Jan31.db", ["2024-01-31", "2025-01-31"], "2025-03-31"),
+        ("etcd-Wednesday.db", ["2024-01-31"], "2024-02-03"),
+    ],
+)
+def test_half_a_date_allows_some_days(name: str, allowed: list[str], refused: str) -> None:
+    """So that the date of a copy can be told from that of the backup."""
+    half = half_date_in_name(name)
+
+    assert all(half.allows(moment(day)) for day in allowed)
+    assert not half.allows(moment(refused))
+
+
+def test_other_names_tell_no_half_date() -> None:
+    """A script that saves the same name each night must not be asked."""
+    for name in ("backup", "ip-10-12-16-20", "etcd-v20.10.17", "node-2379", "mon1", "sunrise", "may-be"):
+        assert half_date_in_name(f"{name}.db") is None, name
+
+
+FOLDERS = {
+    "the one above the file": ("backups/main/2019-08-27T16:44:23Z-001038", "2019-08-27 16:44:23"),
+    "the one above that": ("nightly-20240131030000/cp1", "2024-01-31 03:00"),
+    "the one above a data directory": ("kubeadm-backup-etcd-2024-01-31-03-00-00/etcd/member/snap", "2024-01-31 03:00"),
+    "none further up": ("project-2024-01-31/etcd/backups", None),
+    "none at all": ("", None),
+    "a calendar": ("backups/2024/01/31", "2024-01-31"),
+    "a calendar with hours": ("backups/2024/01/31/03", "2024-01-31 03:00"),
+    "a calendar of months": ("backups/2024-01/31", "2024-01-31"),
+    "a calendar with names": ("year=2024/month=01/day=31", "2024-01-31"),
+}
+
+
+@rows("path, taken_at", FOLDERS)
+def test_folders_tell_a_time(path: str, taken_at: str | None) -> None:
+    found = time_in_folders(path.split("/") if path else [])
+
+    assert (found and found.moment) == (taken_at and moment(taken_at))
+
+
+def test_marks_of_copies_are_taken_off() -> None:
+    """Browsers, Windows, macOS and GNOME each have their own."""
+    marked = [f"a{mark}.db" for mark in (" (1)", "(1)", " - Copy", " - Copy (2)", " copy 2", " (copy)")]
+
+    assert set(map(original_name, [*marked, "Copy of a.db", "a.db (1)"])) == {"a.db"}
+
+
+@given(st.text(max_size=300) | st.from_regex(r"(20|Full-|Incr-|etcd-snapshot-|x-)[0-9T:.Z_ +%-]{0,60}", fullmatch=True))
+def test_no_name_makes_the_reading_fail(name: str) -> None:
+    read_file_name(name)
+    read_file_name(f"{name}.snap")
+    time_in_name(name)
+    time_in_folders([name, name])
+    half_date_in_name(name)
