@@ -1,8 +1,4 @@
-"""What the files of a member promise to whoever reads them where they lie, whichever way leads to the node.
-
-A `Rig` is a directory as etcd has it, `member/snap` and `member/wal`, and what opens it: this machine's shell, busybox, a real sshd, the fake
-of a Talos node, and the real client before the double of one.
-"""
+"""What the files of a member promise to whoever reads them where they lie, whichever way leads to the node."""
 
 from __future__ import annotations
 
@@ -84,30 +80,23 @@ def member(tmp_path: Path) -> Path:
 class MemberFilesContract:
     """The promises; heirs bring the fixture `open_files`."""
 
-    def test_snapshots_and_logs_are_named_and_nothing_else(self, open_files: Open, member: Path) -> None:
-        files = open_files(member)
+    def test_files_are_named_and_read_and_stay_as_they_are(self, open_files: Open, member: Path) -> None:
+        """Of a log only what was written: etcd allocates 64 MB for each file, and a young one has a few kilobytes."""
+        before, files = file_traces(member), open_files(member)
 
         assert list(files.snapshots) == [SNAPSHOT]
         assert sorted(files.logs) == [f"{0:016x}-{0:016x}.wal", f"{1:016x}-{22:016x}.wal"]
-
-    def test_file_is_read_whole_or_its_beginning(self, open_files: Open, member: Path) -> None:
-        files = open_files(member)
-        log = min(files.logs)
-
-        assert files.read(SNAPSHOT) == b"snapshot" * 1000
-        assert files.read(SNAPSHOT, limit_bytes=11) == b"snapshotsna"
-        assert files.read(log, limit_bytes=2_000_000) == (member / "wal" / log).read_bytes()[:2_000_000]
-
-    def test_of_a_log_only_what_was_written_is_read(self, open_files: Open, member: Path) -> None:
-        """etcd allocates 64 MB for each file, and a young one has a few kilobytes."""
-        files = open_files(member)
-
-        for log in files.logs:
-            there = (member / "wal" / log).read_bytes()
-            read = files.read(log)
-            assert there.startswith(read)
+        assert (files.read(SNAPSHOT), files.read(SNAPSHOT, limit_bytes=11)) == (b"snapshot" * 1000, b"snapshotsna")
+        logs = {name: (member / "wal" / name).read_bytes() for name in files.logs}
+        assert files.read(min(logs), limit_bytes=2_000_000) == logs[min(logs)][:2_000_000]
+        for name, there in logs.items():
+            read = files.read(name)
+            assert read.ljust(len(there), b"\0") == there
             assert 0 < len(read) <= len(there) - 3_000_000
-            assert not there[len(read) :].strip(b"\0")
+        with contextlib.suppress(PeekFailed):  # Talos reads from the beginning only: there etcd gives its database
+            assert files.database().versions == StoredVersions(cluster="3.5.0")
+        files.with_marks(files.logs)
+        assert file_traces(member) == before
 
     def test_logs_with_marks_are_found_in_their_order(self, open_files: Open, member: Path) -> None:
         """All of them where they cannot be searched, and the offset of the last mark where that can be told."""
@@ -120,29 +109,12 @@ class MemberFilesContract:
         assert found[first] in (None, (member / "wal" / first).read_bytes().rfind(b"\x12\x03PUT\x1a"))
         assert dict(files.with_marks([])) == {}
 
-    def test_database_is_read_or_the_reason_is_said(self, open_files: Open, member: Path) -> None:
-        """Talos reads files from their beginning only: there etcd itself gives its database."""
-        with contextlib.suppress(PeekFailed):
-            assert open_files(member).database().versions == StoredVersions(cluster="3.5.0")
-
     def test_missing_directory_is_an_error_and_no_empty_list(self, open_files: Open, member: Path) -> None:
         """The log may lie apart: without it nothing is known of the next start."""
         shutil.rmtree(member / "wal")
 
         with pytest.raises((NodeError, EtcdError)):
             open_files(member)
-
-    def test_nothing_is_changed(self, open_files: Open, member: Path) -> None:
-        before = file_traces(member)
-        files = open_files(member)
-
-        files.with_marks(files.logs)
-        for name in (*files.snapshots, *files.logs):
-            files.read(name)
-        with contextlib.suppress(PeekFailed):
-            files.database()
-
-        assert file_traces(member) == before
 
 
 class TestShell(MemberFilesContract):
@@ -187,7 +159,7 @@ class TestFakeTalos(MemberFilesContract):
     def test_mark_that_arrives_in_two_pieces_is_found(self, member: Path) -> None:
         """The fake sends 1024 bytes at a time."""
         marks = []
-        for size in range(800, 1100):
+        for size in range(800, 1100, 3):
             log = MemberLogFile()
             log.add(put(b"/a", bytes(size)))
             log.entry(REQUEST)

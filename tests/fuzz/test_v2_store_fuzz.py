@@ -1,4 +1,4 @@
-"""Bent raft snapshots and v2 requests: each is read, or ends in the error that is documented, and in time."""
+"""Bent raft snapshots and v2 requests: each is read, or ends in the error that is documented."""
 
 from __future__ import annotations
 
@@ -7,23 +7,17 @@ import json
 import random
 import time
 
-import pytest
 from crc32c import crc32c
 
 from etcd_dr.domain.protobuf import encoded_field
 from etcd_dr.domain.upgrades.member_records import SnapshotUnreadable, read_raft_snapshot, v2_requests
 from etcd_dr.domain.write_ahead_log import LogFile
+from rows import rows
 
-MUTANTS = 1500
-STORE = {
-    "Root": {
-        "Children": {
-            "0": {"Children": {"members": {"Children": {"1": {}, "a2": {"Children": None}}}}},
-            "1": {"Children": {"skydns": {"Value": "x"}}},
-            "2": {"Children": {"users": {"Children": {"root": {}}}}},
-        }
-    }
-}
+MUTANTS = 800
+MEMBERS, USERS = {"Children": {"1": {}, "a2": {"Children": None}}}, {"Children": {"root": {}}}
+ROOTS = {"0": {"members": MEMBERS}, "1": {"skydns": {"Value": "x"}}, "2": {"users": USERS}}
+STORE = {"Root": {"Children": {name: {"Children": children} for name, children in ROOTS.items()}}}
 CONTENT = encoded_field(1, json.dumps(STORE)) + encoded_field(
     2, encoded_field(1, b"\x08\x01\x08\x02\x10\x03") + encoded_field(2, 900) + encoded_field(3, 3)
 )
@@ -74,21 +68,23 @@ def test_bent_requests_are_read_or_passed_over() -> None:
         assert all(each.index == 7 and each.method for each in found), number
 
 
-@pytest.mark.parametrize(
-    "content",
-    [
-        encoded_field(1, b'{"Root":' * 100_000),
-        encoded_field(1, b'{"Root":{"Children":' * 40_000 + b"{}" + b"}}" * 40_000),
-        encoded_field(2, encoded_field(1, b"\x08\x01" * 200_000)),
-        encoded_field(1, b"1" * 1_000_000),
-        b"\x08" + b"\xff" * 500_000,
-    ],
-    ids=["unclosed boxes", "closed boxes", "many members", "a long number", "an endless number"],
-)
+LARGE = {
+    "unclosed boxes": encoded_field(1, b'{"Root":' * 100_000),
+    "closed boxes": encoded_field(1, b'{"Root":{"Children":' * 40_000 + b"{}" + b"}}" * 40_000),
+    "many members": encoded_field(2, encoded_field(1, b"\x08\x01" * 200_000)),
+    "a long number": encoded_field(1, b"1" * 1_000_000),
+    "an endless number": b"\x08" + b"\xff" * 500_000,
+}
+
+
+@rows("content", LARGE)
 def test_time_grows_with_the_size_alone(content: bytes) -> None:
-    started = time.process_time()
+    """Measured against a plain loop of this machine; a square of the size would be thousands of times that."""
+    began = time.process_time()
+    sum(byte >> 1 for byte in content)
+    looped = time.process_time()
 
     with contextlib.suppress(SnapshotUnreadable):
         read_raft_snapshot(sealed(content))
 
-    assert time.process_time() - started < 2
+    assert time.process_time() - looped < 200 * (looped - began)

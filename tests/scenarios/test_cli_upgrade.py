@@ -1,11 +1,7 @@
-"""`etcd-dr upgrade` as somebody types it, right and wrong: over members in memory behind real sockets, and a directory store.
-
-Whatever comes out of it, each command that an answer or an error names exists, with its options, and is tried here.
-"""
+"""`etcd-dr upgrade` as it is typed, over members in memory. Each command that an answer names is tried as well."""
 
 from __future__ import annotations
 
-import hashlib
 import os
 import re
 import shlex
@@ -16,46 +12,40 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr import boltdb
-from etcd_dr.domain.cluster import Alarm
+from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.errors import EtcdError
+from fakes.backup_files import snapshot_bytes
 from fakes.data_directory import FakeDataDirectory
-from fakes.etcd import FakeCluster
-from fakes.etcd_database import EtcdDatabase
 from fakes.observations import row
 from fakes.served_etcd import served
+from rows import rows
 from scenarios.command_line import CommandLine, Done
 from scenarios.documented_json import differences, examples
+from scenarios.world import World
 
 NEW, HELD = ("3.6.17", "3.6.0"), ("3.6.17", "3.5.0")
 """A release, and the version of a member's storage, by which the cluster is known to go."""
 _COMMAND = re.compile(r"\betcd-dr ([a-z]+[^;()\"\n]*?)(?=\.?\s*$|\.?[;()\"\n]|\. [A-Z])")
 
 
-class Shell:
-    """A command line, and a cluster of three that it is given, until `alone` is called."""
+class Shell(World):
+    """A command line that is given the cluster, behind real sockets, unless it is called `alone`."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
+        super().__init__(directory, keys=20)
         self.cli = CommandLine(directory)
-        self.directory = directory
-        self.cluster = FakeCluster.of_three()
         self._stack = stack
         self._tried: set[tuple[str, ...]] = set()
         self._is_served = False
-        self.share(EtcdDatabase.of_keys(20))
-
-    def share(self, database: EtcdDatabase) -> None:
-        """Give every member this database, with the cluster's member list unless it has one of its own."""
-        database = replace(database, members=database.members or tuple(each.row for each in self.cluster.members))
-        body = database.to_bytes()
-        path = self.directory / "member.db"
-        path.write_bytes(body)
-        self.cluster.hash_of = lambda revision, compacted: (
-            boltdb.hash_kv(path, revision=revision, compact_revision=max(compacted, 0) or None).hash
-        )
-        self.cluster.live_keys = {b"/registry/pods/": database.live_keys}
+        self.list_in_database()
         for member in self.cluster.members:
-            member.version, member.database, member.revision = "3.5.36", body, database.revision
+            member.version = "3.5.36"
+
+    def list_in_database(self, *more: Member) -> None:
+        self.share(replace(self.database, members=(*(each.row for each in self.cluster.members), *more)))
+
+    def keep(self) -> Done:
+        return self("check", "--to", "3.6", "--keep", "--no-encryption", "-o", "json")
 
     def run(self, release: tuple[str, str], *names: str) -> None:
         """Give members, or all of them, another release."""
@@ -104,9 +94,10 @@ def codes(done: Done) -> set[str]:
 def test_way_back_is_kept_before_an_upgrade_and_found_after_it(shell: Shell) -> None:
     """From `check --keep` to the end: each command says what comes next, in documents as they are described."""
     before = shell("check", "--to", "3.6", "-o", "json")
-    kept = shell("check", "--to", "3.6", "--keep", "--no-encryption", "-o", "json")
+    kept = shell.keep()
     shell.run(HELD, "m1")
     half, half_ways = shell("status", "-o", "json"), shell("back", "-o", "json")
+    store_down = shell("status", "-o", "json", "--store", shell.directory / "nowhere", has_store=False)
     shell.run(NEW)
     over, ways = shell("status", "-o", "json"), shell("back", "-o", "json")
 
@@ -121,6 +112,10 @@ def test_way_back_is_kept_before_an_upgrade_and_found_after_it(shell: Shell) -> 
     assert open_ways(ways) == ["downgrade", "snapshot"]
     assert ways.document["kept_snapshot"]["id"] == snapshot_id
     assert shell.cli("snapshot", "show", snapshot_id, "--store", shell.cli.store, "-o", "json").document["pin"]
+    assert (store_down.status, store_down.document["stage"]) == (0, "under-way")
+    assert "etcd-dr snapshot unpin" in shell("status").out
+    alone = shell.alone("check", "--to", "3.6", "--from", snapshot_id, "--store", shell.cli.store, "-o", "json")
+    assert (alone.document["running"], alone.document["findings"]) == ("3.5.36", [])
 
 
 def test_reports_are_for_people_as_well(shell: Shell) -> None:
@@ -135,7 +130,7 @@ def test_reports_are_for_people_as_well(shell: Shell) -> None:
 
 
 def test_snapshot_is_the_last_resort_while_the_cluster_serves(shell: Shell) -> None:
-    shell("check", "--to", "3.6", "--keep", "--no-encryption")
+    shell.keep()
     shell.run(NEW)
     shell.cluster["m2"].hangs = True
 
@@ -172,7 +167,7 @@ def test_nobody_answers(shell: Shell) -> None:
 
 def test_first_member_that_does_not_come_back_gets_the_old_release_again(shell: Shell) -> None:
     """The way back that was kept tells which release that is. Nothing says to let that snapshot go."""
-    shell("check", "--to", "3.6", "--keep", "--no-encryption")
+    shell.keep()
     begun = shell("status")
     shell.cluster["m1"].hangs = True
 
@@ -180,32 +175,18 @@ def test_first_member_that_does_not_come_back_gets_the_old_release_again(shell: 
 
     assert "unpin" not in begun.out + status.out
     assert (ways.document["back_to"], open_ways(ways)) == ("3.5", ["old-program", "snapshot"])
-
-
-def test_silent_member_without_a_kept_snapshot_may_have_been_the_first(shell: Shell) -> None:
-    shell.cluster["m1"].hangs = True
-
-    unnamed = shell("back", "-o", "json")
-
-    assert unnamed.error["code"] == "usage"
-    assert "--to 3.5." in unnamed.error["next_step"]
+    unkept = shell("back", "-o", "json", has_store=False).error
+    assert (unkept["code"], "--to 3.5." in unkept["next_step"]) == ("usage", True)
 
 
 def test_members_of_a_recovered_cluster_did_not_come_back(shell: Shell) -> None:
     """A restore gives all of them new ids, which the snapshot from before does not know."""
-    shell("check", "--to", "3.6", "--keep", "--no-encryption")
+    shell.keep()
     for member in shell.cluster.members:
         member.id += 1
     shell.cluster["m1"].hangs = True
 
     assert shell("status", "-o", "json").document["returned_members"] == {}
-
-
-def test_snapshot_is_let_go_when_the_upgrade_is_over(shell: Shell) -> None:
-    shell("check", "--to", "3.6", "--keep", "--no-encryption")
-    shell.run(NEW)
-
-    assert "etcd-dr snapshot unpin" in shell("status").out
 
 
 @pytest.mark.parametrize("command", ["status", "back"])
@@ -231,12 +212,10 @@ def test_older_release_is_no_upgrade_and_a_newer_one_no_way_back(shell: Shell) -
 
 def test_nothing_is_kept_while_something_would_break_the_upgrade(shell: Shell) -> None:
     """What is taken before the cure would lead back to the time before it."""
-    gone = row("m9")
-    listed = tuple(member.row for member in shell.cluster.members)
-    shell.share(replace(EtcdDatabase.of_keys(20), members=(*listed, gone)))
+    shell.list_in_database(row("m9"))
 
     found = shell("check", "--to", "3.6", "-o", "json")
-    refused = shell("check", "--to", "3.6", "--keep", "--no-encryption", "-o", "json")
+    refused = shell.keep()
 
     assert (found.status, codes(found)) == (2, {"members.removed_in_database", "upgrade.no_way_back"})
     assert (refused.status, refused.error["code"]) == (3, "usage")
@@ -259,14 +238,6 @@ def test_way_back_needs_a_store_and_says_so_before_members_are_read(shell: Shell
     assert "snapshot" not in asked
     assert (check.status, codes(check)) == (3, set())
     assert ("the store" in {each["what"] for each in check.document["not_looked_at"]}) is bool(store)
-
-
-def test_store_that_is_down_hides_nothing_of_the_members(shell: Shell) -> None:
-    shell.run(HELD, "m1")
-
-    status = shell("status", "-o", "json", "--store", shell.directory / "nowhere", has_store=False)
-
-    assert (status.status, status.document["stage"]) == (0, "under-way")
 
 
 def test_alarm_of_a_live_cluster_comes_first(shell: Shell) -> None:
@@ -292,44 +263,37 @@ def test_database_without_room_here_is_not_fetched(shell: Shell) -> None:
 def files(shell: Shell) -> Path:
     """What somebody may name behind --from."""
     directory = shell.directory
-    body = EtcdDatabase.of_keys(20).to_bytes()
-    (directory / "etcd.db").write_bytes(body + hashlib.sha256(body).digest())
+    body = snapshot_bytes(20)[:-32]
+    (directory / "etcd.db").write_bytes(snapshot_bytes(20))
     (directory / "cut.db").write_bytes(body[:5000])
     (directory / "text.db").write_text("not a database\n")
     (directory / "empty.db").touch()
     (directory / "empty").mkdir()
     (directory / "lone" / "member" / "snap").mkdir(parents=True)
     (directory / "lone" / "member" / "snap" / "db").write_bytes(body)
-    FakeDataDirectory(directory / "member").write((b"/a", b"1"))
+    for name in ("member", "cut"):
+        FakeDataDirectory(directory / name).write((b"/a", b"1"))
+    os.truncate(directory / "cut" / "member" / "snap" / "db", 5000)
     return directory
 
 
-@pytest.mark.parametrize(
-    ("name", "code"),
-    [
-        ("missing.db", "file.unreadable"),
-        ("text.db", "snapshot.unsupported_format"),
-        ("empty.db", "snapshot.unsupported_format"),
-        ("cut.db", "snapshot.damaged"),
-        ("empty", "file.unreadable"),
-        ("lone", "snapshot.unsupported_format"),
-    ],
-)
-def test_file_that_is_none_is_told_with_what_to_do(shell: Shell, files: Path, name: str, code: str) -> None:
+FILES = {
+    "no file": ("missing.db", "file.unreadable", ""),
+    "a text": ("text.db", "snapshot.unsupported_format", ""),
+    "an empty file": ("empty.db", "snapshot.unsupported_format", ""),
+    "a cut file": ("cut.db", "snapshot.damaged", ""),
+    "an empty directory": ("empty", "file.unreadable", ""),
+    "a directory with a database alone": ("lone", "snapshot.unsupported_format", ""),
+    "a directory with a cut database": ("cut", "snapshot.damaged", "etcd-dr snapshot status"),
+}
+
+
+@rows("name, code, advice", FILES)
+def test_wrong_file_is_told_with_what_to_do(shell: Shell, files: Path, name: str, code: str, advice: str) -> None:
     done = shell.alone("check", "--to", "3.6", "--from", files / name, "-o", "json")
 
     assert (done.status, done.out, done.error["code"]) == (3, "", code)
-    assert done.error["next_step"]
-
-
-def test_damaged_database_of_a_directory_is_told(shell: Shell, files: Path) -> None:
-    """Not that it names no release, which is only what follows."""
-    os.truncate(files / "member" / "member" / "snap" / "db", 5000)
-
-    done = shell.alone("check", "--to", "3.6", "--from", files / "member", "-o", "json")
-
-    assert (done.status, done.error["code"]) == (3, "snapshot.damaged")
-    assert "etcd-dr snapshot status" in done.error["next_step"]
+    assert advice in done.error["next_step"] != ""
 
 
 @pytest.mark.parametrize(
@@ -349,14 +313,6 @@ def test_snapshot_that_does_not_exist(shell: Shell, said: str) -> None:
 
     assert (done.status, done.out) == (3, "")
     assert "etcd-dr snapshot list" in done.err
-
-
-def test_snapshot_in_the_store_is_judged_alone(shell: Shell) -> None:
-    kept = shell("check", "--to", "3.6", "--keep", "--no-encryption", "-o", "json").document["way_back"]["snapshot"]
-
-    done = shell.alone("check", "--to", "3.6", "--from", kept, "--store", shell.cli.store, "-o", "json")
-
-    assert (done.document["running"], done.document["findings"]) == ("3.5.36", [])
 
 
 @pytest.mark.parametrize(

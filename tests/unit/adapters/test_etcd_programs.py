@@ -1,4 +1,4 @@
-"""Programs are found where they are said to be, and are what they say of themselves."""
+"""etcd's programs are found where they are said to be, and the right one goes with a server."""
 
 from __future__ import annotations
 
@@ -7,35 +7,36 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
+from etcd_dr.domain.cluster import EtcdVersion, choose_version, plain_environment
 from etcd_dr.ports.machine import find_restore_tools
 from fakes.etcd_programs import FakePrograms
 
 
-def program(directory: Path, name: str, said: str, *, mode: int = 0o755) -> Path:
+def program(directory: Path, version: str = "3.5.30", *, script: str = "", mode: int = 0o755) -> Path:
     directory.mkdir(parents=True, exist_ok=True)
-    path = directory / name
-    path.write_text(f"#!/bin/sh\n{said}\n")
+    path = directory / "etcdutl"
+    path.write_text("#!/bin/sh\n" + (script or f"echo 'etcdutl version: {version}'"))
     path.chmod(mode)
     return path
 
 
-def versions(programs: InstalledPrograms, name: str = "etcdutl") -> list[str]:
-    return [str(found.version) for found in programs.find(name)]  # type: ignore[arg-type]
+def versions(programs: InstalledPrograms) -> list[str]:
+    return [str(found.version) for found in programs.find("etcdutl")]
 
 
 def test_unpacked_releases_and_plain_directories_are_searched(tmp_path: Path) -> None:
     """Oldest version first, and the name of the directory proves nothing."""
-    program(tmp_path / "etcd-v9.9.9-linux-amd64", "etcdutl", "echo 'etcdutl version: 3.5.30'")
-    program(tmp_path, "etcdutl", "echo 'etcdutl version: 3.6.1'")
-    program(tmp_path / "on-path", "etcdutl", "echo 'etcdutl version: 3.4.1'")
+    program(tmp_path / "etcd-v9.9.9-linux-amd64")
+    program(tmp_path, "3.6.1")
+    program(tmp_path / "on-path", "3.4.1")
 
     assert versions(InstalledPrograms([tmp_path], search_path=f"{tmp_path}/on-path")) == ["3.4.1", "3.5.30", "3.6.1"]
 
 
 def test_first_place_of_two_with_the_same_version_wins(tmp_path: Path) -> None:
     """What is configured goes before PATH."""
-    first = program(tmp_path / "a", "etcdutl", "echo 'etcdutl version: 3.5.30'")
-    program(tmp_path / "b", "etcdutl", "echo 'etcdutl version: 3.5.30'")
+    first = program(tmp_path / "a")
+    program(tmp_path / "b")
 
     [found] = InstalledPrograms([tmp_path / "a"], search_path=str(tmp_path / "b")).find("etcdutl")
 
@@ -44,26 +45,21 @@ def test_first_place_of_two_with_the_same_version_wins(tmp_path: Path) -> None:
 
 def test_what_does_not_run_or_is_something_else_is_not_there(tmp_path: Path) -> None:
     """A directory of tools holds many things."""
-    program(tmp_path / "a", "etcdutl", "exit 1")
-    program(tmp_path / "b", "etcdutl", "echo hello")
-    program(tmp_path / "c", "etcdutl", "echo 'etcdutl version: 3.5.30'", mode=0o644)
+    program(tmp_path / "a", script="exit 1")
+    program(tmp_path / "b", script="echo hello")
+    program(tmp_path / "c", mode=0o644)
     (tmp_path / "d" / "etcdutl").mkdir(parents=True)
+    program(tmp_path / "e", "3.6.1")
+    unsearchable = "x" * 300  # as root's home is for anybody else
 
-    found = versions(InstalledPrograms([tmp_path / name for name in ("a", "b", "c", "d", "none")]))
+    found = InstalledPrograms([tmp_path / name for name in ("a", "b", "c", "d", "none", unsearchable, "e")])
 
-    assert found == []
-
-
-def test_directory_that_cannot_be_searched_hides_no_other(tmp_path: Path) -> None:
-    """Such as root's home directory for anybody else; root itself is refused a name that is too long."""
-    program(tmp_path, "etcdutl", "echo 'etcdutl version: 3.5.30'")
-
-    assert versions(InstalledPrograms([tmp_path / ("x" * 300), tmp_path])) == ["3.5.30"]
+    assert versions(found) == ["3.6.1"]
 
 
 def test_relative_parts_of_path_are_not_searched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The working directory is nobody's tool box."""
-    program(tmp_path, "etcdutl", "echo 'etcdutl version: 3.5.30'")
+    program(tmp_path)
     monkeypatch.chdir(tmp_path)
 
     assert versions(InstalledPrograms([], search_path=":.:relative")) == []
@@ -78,35 +74,43 @@ def test_etcdctl_restores_only_where_there_was_no_etcdutl_yet() -> None:
     assert found == [("etcdctl", "3.4.27"), ("etcdutl", "3.6.1")]
 
 
-def test_replaced_program_is_asked_again(tmp_path: Path) -> None:
-    """A long process sees what was installed meanwhile."""
-    programs = InstalledPrograms([tmp_path])
-    program(tmp_path, "etcdutl", "echo 'etcdutl version: 3.5.9'")
-    before = versions(programs)
-
-    program(tmp_path, "etcdutl", "echo 'etcdutl version: 3.5.30'")
-
-    assert (before, versions(programs)) == (["3.5.9"], ["3.5.30"])
-
-
-def test_program_that_may_be_run_now_is_found(tmp_path: Path) -> None:
-    """Rights leave the time of writing as it was."""
-    programs = InstalledPrograms([tmp_path])
-    path = program(tmp_path, "etcdutl", "echo 'etcdutl version: 3.5.30'", mode=0o644)
-    before = versions(programs)
+def test_long_process_sees_what_changed_meanwhile(tmp_path: Path) -> None:
+    """Rights leave the time of writing as it was, and a start that failed says nothing about the program."""
+    programs, path = InstalledPrograms([tmp_path]), program(tmp_path, "3.5.9", mode=0o644)
+    assert versions(programs) == []
 
     path.chmod(0o755)
+    assert versions(programs) == ["3.5.9"]
 
-    assert (before, versions(programs)) == ([], ["3.5.30"])
+    program(tmp_path, "3.5.30")
+    assert versions(programs) == ["3.5.30"]
 
-
-def test_program_that_did_not_come_to_an_answer_is_asked_again(tmp_path: Path) -> None:
-    """Once there was no process to be had, or no answer within half a minute: that says nothing about the program."""
-    programs = InstalledPrograms([tmp_path])
-    path = program(tmp_path, "etcdutl", "echo 'etcdutl version: 3.5.30'")
     path.write_text(path.read_text().replace("/bin/sh", str(tmp_path / "sh")))
-    before = versions(programs)
+    assert versions(programs) == []
 
     (tmp_path / "sh").symlink_to("/bin/sh")
+    assert versions(programs) == ["3.5.30"]
 
-    assert (before, versions(programs)) == ([], ["3.5.30"])
+
+def test_newest_tool_of_the_servers_minor_is_chosen() -> None:
+    """Another minor is never taken, and a tool that cannot raise the revision only where that is not asked."""
+    at_hand = [EtcdVersion.parse(text) for text in ("3.4.23", "3.5.16", "3.5.30", "3.7.3")]
+    servers = [EtcdVersion(3, 5, 9), EtcdVersion(3, 4, 20), EtcdVersion(3, 6, 0), None]
+
+    for must_bump, of_34 in ((False, at_hand[0]), (True, None)):
+        chosen = [choose_version(at_hand, server, must_bump=must_bump) for server in servers]
+        assert chosen == [at_hand[2], of_34, None, at_hand[3]]
+
+
+def test_raising_the_revision_came_with_these_versions() -> None:
+    """etcd #16029 and its backports."""
+    releases = ("3.4.26", "3.4.27", "3.5.9", "3.5.10", "3.6.0", "3.7.3")
+
+    assert [each for each in releases if not EtcdVersion.parse(each).can_bump] == ["3.4.26", "3.5.9"]
+
+
+def test_variables_of_etcds_programs_are_left_out() -> None:
+    """Each of them is a flag to them; everything else (PATH, LANG) stays."""
+    environ = {"PATH": "/bin", "ETCD_NAME": "x", "ETCDCTL_KEY": "y", "ETCDUTL_WRITE_OUT": "z", "ETCDCTL_API": "2"}
+
+    assert plain_environment(environ) == {"PATH": "/bin", "ETCDCTL_API": "3"}

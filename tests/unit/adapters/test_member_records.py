@@ -15,6 +15,7 @@ from etcd_dr.domain.protobuf import encoded_field
 from etcd_dr.domain.upgrades.member_records import DATABASE, LOG, RAFT_SNAPSHOT, V2_MARKS, files_behind
 from etcd_dr.errors import Cancelled, NodeFault
 from fakes.member_log import MemberLogFile
+from rows import rows
 
 PEEK = DatabasePeek(1000, 2000, 5)
 
@@ -77,49 +78,23 @@ def with_log(*requests: Sequence[bytes]) -> Files:
 OWN, PROBE, KEY = v2("PUT", "/0/version"), v2("QGET", "/"), v2("PUT", "/1/a")
 
 
-def test_what_users_wrote_is_told_first() -> None:
-    """Then health probes, which are nobody's fault; what etcd makes itself comes last."""
-    found = read_member_records(with_log([OWN, PROBE, KEY]), member_id=1)
+CUT_SNAPSHOT = {raft_snapshot(1)[0]: raft_snapshot(1)[1][:-1]}
+RECORDS = {
+    "users first, then probes, at last etcd": (with_log([OWN, PROBE, KEY]), ["/1/a", "/", "/0/version"], set()),
+    "a very large request": (with_log([KEY + encoded_field(4, bytes(500_000)), b""]), ["/1/a"], set()),
+    "a log that lies elsewhere may have anything": (Files(), [], {LOG}),
+    "no raft snapshot tells what counts": (Files(with_log([KEY]).files | CUT_SNAPSHOT), [], {RAFT_SNAPSHOT, LOG}),
+    "a torn database hides no log": (Files(with_log([KEY]).files, {"db": PeekFailed("torn")}), ["/1/a"], {DATABASE}),
+    "nor one that is not sent": (Files(with_log([KEY]).files, {"db": NodeFault("no answer")}), ["/1/a"], {DATABASE}),
+}
 
-    assert [each.path for each in found.requests] == ["/1/a", "/", "/0/version"]
-    assert (found.database, found.unread) == (PEEK, {})
 
-
-def test_log_counts_from_the_newest_raft_snapshot_that_can_be_read() -> None:
-    """As etcd takes it: one that is damaged is passed over, and the log behind the one before it counts."""
-    files = with_log([PROBE, KEY, OWN])
-    name, whole = raft_snapshot(2)
-    newer, other = raft_snapshot(3)
-    files.files |= {name: whole, newer: other[:-1], "db": b"", "0.snap.broken": b""}
-
+@rows("files, paths, unread", RECORDS)
+def test_requests_and_what_was_not_read(files: Files, paths: list[str], unread: set[str]) -> None:
     found = read_member_records(files, member_id=1)
 
-    assert found.raft_snapshot is not None
-    assert found.raft_snapshot.index == 2
-    assert [each.index for each in found.requests] == [3]
-
-
-def test_log_is_not_judged_where_no_raft_snapshot_can_be_read() -> None:
-    """Everything in it would count, and most of that was taken over long ago."""
-    files = with_log([KEY])
-    name, whole = raft_snapshot(1)
-    files.files[name] = whole[:-1]
-
-    found = read_member_records(files, member_id=1)
-
-    assert (found.requests, set(found.unread)) == ((), {RAFT_SNAPSHOT, LOG})
-
-
-def test_one_file_with_a_request_of_a_user_is_enough() -> None:
-    """A log may have hundreds of megabytes: files without such a request, and those before it, are left alone."""
-    files = with_log([KEY], [KEY], [OWN], [b""])
-    first, second, third, _ = files.logs
-
-    found = read_member_records(files, member_id=1)
-
-    assert [each.index for each in found.requests] == [2, 3]
-    assert files.read_names == [third, second]
-    assert first not in files.read_names
+    assert ([each.path for each in found.requests], set(found.unread)) == (paths, unread)
+    assert found.database == (None if DATABASE in unread else PEEK)
 
 
 def test_what_follows_the_last_request_is_not_read() -> None:
@@ -132,29 +107,28 @@ def test_what_follows_the_last_request_is_not_read() -> None:
     assert files.most_bytes < 500_000
 
 
-def test_request_that_is_larger_than_any_should_be_is_found() -> None:
-    files = with_log([v2("PUT", "/1/large") + encoded_field(4, bytes(500_000)), b""])
+def test_log_counts_from_the_newest_raft_snapshot_that_can_be_read() -> None:
+    """As etcd takes it: one that is damaged is passed over, and the log behind the one before it counts."""
+    files = with_log([PROBE, KEY, OWN])
+    name, whole = raft_snapshot(2)
+    newer, other = raft_snapshot(3)
+    files.files |= {name: whole, newer: other[:-1], "db": b"", "0.snap.broken": b""}
 
     found = read_member_records(files, member_id=1)
 
-    assert [each.path for each in found.requests] == ["/1/large"]
+    assert found.raft_snapshot.index == 2
+    assert [each.index for each in found.requests] == [3]
 
 
-def test_member_without_a_log_was_not_seen() -> None:
-    """Its log lies elsewhere, and may have anything."""
-    found = read_member_records(Files(), member_id=1)
-
-    assert set(found.unread) == {LOG}
-
-
-@pytest.mark.parametrize("fault", [PeekFailed("torn"), NodeFault("no answer")])
-def test_place_that_cannot_be_read_hides_no_other(fault: Exception) -> None:
-    files = with_log([KEY])
-    files.faults["db"] = fault
+def test_one_file_with_a_request_of_a_user_is_enough() -> None:
+    """A log may have hundreds of megabytes: files without such a request, and those before it, are left alone."""
+    files = with_log([KEY], [KEY], [OWN], [b""])
+    _, second, third, _ = files.logs
 
     found = read_member_records(files, member_id=1)
 
-    assert (found.database, set(found.unread), len(found.requests)) == (None, {DATABASE}, 1)
+    assert [each.index for each in found.requests] == [2, 3]
+    assert files.read_names == [third, second]
 
 
 def test_log_tells_whose_files_they_are_and_is_read_no_further_unless_asked() -> None:

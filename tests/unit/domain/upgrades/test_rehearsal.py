@@ -1,31 +1,192 @@
-"""What a rehearsal says of a release that does not start, in the words of etcd's own log."""
+"""How the copy of a member is started, without its node's places, and what is read in its log."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import pytest
 
-from etcd_dr.domain.upgrades.rehearsal import Rehearsal, RehearsalStep, rehearsal_document, warnings_in, why_it_ended
+from etcd_dr.domain.nodes.etcd import WrittenSettings, parse_flags
+from etcd_dr.domain.upgrades.rehearsal import (
+    Rehearsal,
+    RehearsalStep,
+    Stand,
+    StartSettings,
+    rehearsal_document,
+    rehearsed_start,
+    warnings_in,
+    why_it_ended,
+)
+from etcd_dr.domain.upgrades.releases import GONE
+from rows import rows
+
+STAND = Stand("/tmp/copy", "/tmp/ca.crt", "/tmp/any.crt", "/tmp/any.key", "http://127.0.0.1:7000")
+PKI = "/etc/kubernetes/pki/etcd"
+KUBEADM = {
+    "name": "cp1",
+    "data-dir": "/var/lib/etcd",
+    "initial-cluster": "cp1=https://10.0.0.1:2380",
+    "advertise-client-urls": "https://10.0.0.1:2379",
+    "initial-advertise-peer-urls": "https://10.0.0.1:2380",
+    "listen-client-urls": "https://127.0.0.1:2379,https://10.0.0.1:2379",
+    "listen-peer-urls": "https://[fd00::1]:2380",
+    "listen-metrics-urls": "http://10.0.0.1:2381",
+    "cert-file": f"{PKI}/server.crt",
+    "key-file": f"{PKI}/server.key",
+    "trusted-ca-file": f"{PKI}/ca.crt",
+    "client-cert-auth": "true",
+    "peer-cert-file": f"{PKI}/peer.crt",
+    "peer-key-file": f"{PKI}/peer.key",
+    "peer-trusted-ca-file": f"{PKI}/ca.crt",
+    "peer-client-cert-auth": "true",
+    "experimental-watch-progress-notify-interval": "5s",
+    "snapshot-count": "10000",
+}
+"""As kubeadm 1.33 writes them."""
+HERE = {
+    "data-dir": STAND.data_dir,
+    "listen-client-urls": "https://127.0.0.1:2379",
+    "listen-peer-urls": "https://127.0.0.1:2380",
+    "listen-metrics-urls": STAND.metrics_url,
+    "log-outputs": "stderr",
+    "unsafe-no-fsync": "true",
+    "cert-file": STAND.certificate,
+    "key-file": STAND.key,
+    "trusted-ca-file": STAND.authority,
+    "peer-cert-file": STAND.certificate,
+    "peer-key-file": STAND.key,
+    "peer-trusted-ca-file": STAND.authority,
+}
+
+
+def started(settings: WrittenSettings, **how: Any) -> StartSettings:
+    return rehearsed_start(settings, STAND, config_path="/tmp/etcd.yaml", **how)
+
+
+def test_places_of_the_node_are_replaced_and_all_else_stays() -> None:
+    """An unknown flag, too: whether the release takes it is what is asked."""
+    found = started(WrittenSettings(flags=KUBEADM))
+
+    assert parse_flags(found.arguments) == KUBEADM | HERE
+    assert (found.environment, found.config) == ({}, None)
+    assert set(found.replaced) <= set(HERE)
+    assert {"cert-file", "key-file", "listen-peer-urls"} <= set(found.replaced)
+
+
+def as_settings(environment: Mapping[str, str]) -> dict[str, str]:
+    return {name.removeprefix("ETCD_").lower().replace("_", "-"): value for name, value in environment.items()}
+
+
+def test_variable_is_replaced_as_a_variable() -> None:
+    """etcd refuses a setting that is given both ways: conflicting environment variable."""
+    found = started(WrittenSettings(variables=KUBEADM), forces=True)
+
+    flags = parse_flags(found.arguments)
+    assert flags == {"log-outputs": "stderr", "unsafe-no-fsync": "true", "force-new-cluster": "true"}
+    assert as_settings(found.environment) | flags == KUBEADM | HERE | {"force-new-cluster": "true"}
+
+
+def test_file_is_written_anew_with_its_types_and_sections() -> None:
+    """Beside it etcd heeds no flag and no variable, so that everything has to stand in it."""
+    found = started(WrittenSettings(flags={"config-file": "/etc/etcd.yaml"}, config=KUBEADM), forces=True)
+
+    assert found.arguments == ("--config-file=/tmp/etcd.yaml",)
+    assert found.environment == {}
+    certificates = {"cert-file": STAND.certificate, "key-file": STAND.key, "trusted-ca-file": STAND.authority}
+    for section in ("client-transport-security", "peer-transport-security"):
+        assert found.config[section] == certificates | {"client-cert-auth": True}
+    assert found.config["data-dir"] == STAND.data_dir
+    assert found.config["listen-metrics-urls"] == STAND.metrics_url
+    assert found.config["force-new-cluster"] is True
+    assert found.config["snapshot-count"] == 10000
+    assert found.config["experimental-watch-progress-notify-interval"] == "5s"
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "written"),
+    [
+        ("name", "0012", "0012"),
+        ("name", "true", "true"),
+        ("auto-compaction-retention", "5", "5"),
+        ("cipher-suites", "A,B", ["A", "B"]),
+        ("experimental-corrupt-check-time", "1800000000000", 1800000000000),
+        ("max-snapshots", "\N{SUPERSCRIPT TWO}", "\N{SUPERSCRIPT TWO}"),
+    ],
+)
+def test_file_has_each_value_in_the_type_that_etcd_wants(name: str, value: str, written: object) -> None:
+    """With another one no release starts, and the rehearsal would blame the coming one."""
+    found = started(WrittenSettings(config={name: value}))
+
+    assert found.config[name] == written
+    assert found.config["log-outputs"] == ["stderr"]
+
+
+@pytest.mark.parametrize("place", ["flags", "variables"])
+def test_file_that_was_not_read_is_left_out_and_told(place: str) -> None:
+    """It is not on this machine, and etcd would end because of that."""
+    found = started(WrittenSettings(**{place: {"config-file": "/etc/etcd.yaml"}}))
+
+    assert "/etc/etcd.yaml" not in "".join((*found.arguments, *found.environment.values()))
+    assert found.replaced == ("config-file",)
+
+
+ADDRESSES = {
+    "two addresses of a node are one here": ("http://10.0.0.1:2380,http://127.0.0.1:2380", "http://127.0.0.1:2380"),
+    "two ports stay two": ("https://[::]:2379, http://a.example:2389", "https://127.0.0.1:2379,http://127.0.0.1:2389"),
+    "nonsense is etcd's to refuse": ("http://10.0.0.1:x", "http://10.0.0.1:x"),
+}
+
+
+@rows("urls, here", ADDRESSES)
+def test_copy_listens_on_this_machine_alone(urls: str, here: str) -> None:
+    assert parse_flags(started(WrittenSettings(flags={"listen-peer-urls": urls})).arguments)["listen-peer-urls"] == here
+
+
+def test_what_reaches_out_or_lies_elsewhere_is_left_out_and_told() -> None:
+    flags = {"wal-dir": "/mnt/wal", "force-new-cluster": "false", "discovery-srv": "a.example", "enable-pprof": "true"}
+
+    found = started(WrittenSettings(flags=flags))
+
+    assert not flags.keys() & parse_flags(found.arguments).keys()
+    assert sorted(found.replaced) == sorted(flags)
+
+
+def test_keys_of_tokens_stay_on_their_node() -> None:
+    found = started(WrittenSettings(flags={"auth-token": "jwt,pub-key=/k.pub,priv-key=/k,sign-method=RS256"}))
+
+    assert parse_flags(found.arguments)["auth-token"] == "simple"
+
+
+@pytest.mark.parametrize("value", ["", "a:/=0 b"])
+@pytest.mark.parametrize("place", ["flags", "variables"])
+def test_settings_that_decide_about_a_start_are_never_touched(place: str, value: str) -> None:
+    settings = {name: value for names in GONE.values() for name in names}
+
+    found = started(WrittenSettings(**{place: settings}))
+
+    flags = dict(argument.removeprefix("--").split("=", 1) for argument in found.arguments)
+    assert settings.items() <= (flags if place == "flags" else as_settings(found.environment)).items()
+    assert found.replaced == ()
+
 
 STARTS = '{"level":"info","msg":"starting etcd"}'
 
 
-@pytest.mark.parametrize(
-    ("log", "status", "said"),
-    [
-        ([STARTS, "flag provided but not defined: -enable-v2", "Usage:", "  etcd [flags]"], 2, "-enable-v2"),
-        ([STARTS, '{"level":"panic","msg":"detected disallowed v2 WAL"}', "goroutine 1:"], 2, "disallowed v2 WAL"),
-        (['{"level":"fatal","msg":"first"}', '{"level":"fatal","msg":"last"}'], 1, "last"),
-        ([STARTS, ""], 1, "starting etcd"),
-        ([], -9, "signal 9"),
-    ],
-    ids=["an unknown flag, before the usage", "a panic, before its stack", "the last word", "no reason", "killed"],
-)
+ENDS = {
+    "an unknown flag, before the usage": ([STARTS, "flag provided but not defined: -v2", "Usage:", "  etcd"], 2, "-v2"),
+    "a panic, before its stack": ([STARTS, '{"level":"panic","msg":"disallowed v2 WAL"}', "goroutine 1:"], 2, "v2 WAL"),
+    "the last word": (['{"level":"fatal","msg":"first"}', '{"level":"fatal","msg":"last"}'], 1, "last"),
+    "no reason": ([STARTS, ""], 1, "starting etcd"),
+    "killed": ([], -9, "signal 9"),
+    "a long line is cut": (["panic: " + "x" * 100_000], 2, "xxx"),
+}
+
+
+@rows("log, status, said", ENDS)
 def test_reason_is_found_in_the_log(log: list[str], status: int, said: str) -> None:
     assert said in why_it_ended(log, status)
-
-
-def test_long_line_is_cut() -> None:
-    assert len(why_it_ended(["panic: " + "x" * 100_000], 2)) < 500
+    assert len(why_it_ended(log, status)) < 500
 
 
 def test_members_that_return_and_ignored_variables_are_warnings() -> None:

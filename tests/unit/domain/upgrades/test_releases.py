@@ -1,20 +1,25 @@
-"""Which etcd is meant by what people write behind --to."""
+"""Which etcd is meant by what people write behind --to, and which settings it does not take any more."""
 
 from __future__ import annotations
 
 import pytest
 
 from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.upgrades.releases import (
+    GONE,
     KNOWN_MINORS,
     ComingEtcd,
     coming_etcd,
+    gone_settings,
     minor_text,
     minors_between,
+    serves_v2,
     that_bring,
 )
 from etcd_dr.errors import UsageError
+from rows import rows
 
 
 def coming(text: str, platform: str = "") -> ComingEtcd:
@@ -22,22 +27,12 @@ def coming(text: str, platform: str = "") -> ComingEtcd:
 
 
 @pytest.mark.parametrize("platform", ["", "local", "systemd", "static-pod", "talos"])
-@pytest.mark.parametrize(
-    ("text", "minor", "patch"),
-    [
-        ("3.6", (3, 6), None),
-        (" v3.6.17 ", (3, 6), 17),
-        ("etcd 3.7.4", (3, 7), 4),
-        ("3.5.0-rc.1", (3, 5), 0),
-    ],
-)
-def test_release_of_etcd_means_the_same_everywhere(
-    text: str, minor: tuple[int, int], patch: int | None, platform: str
-) -> None:
-    found = coming(text, platform)
+def test_release_of_etcd_means_the_same_everywhere(platform: str) -> None:
+    found = [coming(text, platform) for text in ("3.6", " v3.6.17 ", "etcd 3.7.4", "3.5.0-rc.1")]
 
-    assert found == ComingEtcd(minor, patch)
-    assert found.version == (None if patch is None else EtcdVersion(*minor, patch))
+    assert found == [ComingEtcd((3, 6)), ComingEtcd((3, 6), 17), ComingEtcd((3, 7), 4), ComingEtcd((3, 5), 0)]
+    assert [each.version for each in found[:2]] == [None, EtcdVersion(3, 6, 17)]
+    assert all(coming(minor_text(minor), platform).minor == minor for minor in KNOWN_MINORS)
 
 
 @pytest.mark.parametrize(
@@ -90,21 +85,17 @@ def test_what_is_not_known_is_refused(text: str, platform: str) -> None:
     assert len(refused.value.subject or "") <= len("--to ") + 60
 
 
-@pytest.mark.parametrize(
-    ("text", "platform"),
-    [
-        ("1.34", ""),
-        ("1.34", "systemd"),
-        ("1.34", "talos"),
-        ("kubernetes-1.34", "talos"),
-        ("v1.34.3+k0s.0", "static-pod"),
-        ("v1.34.3+k3s1", "talos"),
-    ],
-    ids=[
-        *("nobody says whose release it is", "a unit", "Talos has no 1.34", "Kubernetes on Talos leaves etcd as it is"),
-        *("k0s has an etcd of its own", "k3s on Talos leaves etcd as it is"),
-    ],
-)
+UNTOLD = {
+    "nobody says whose release it is": ("1.34", ""),
+    "a unit": ("1.34", "systemd"),
+    "Talos has no 1.34": ("1.34", "talos"),
+    "Kubernetes on Talos leaves etcd as it is": ("kubernetes-1.34", "talos"),
+    "k0s has an etcd of its own": ("v1.34.3+k0s.0", "static-pod"),
+    "k3s on Talos leaves etcd as it is": ("v1.34.3+k3s1", "talos"),
+}
+
+
+@rows("text, platform", UNTOLD)
 def test_release_that_does_not_tell_its_etcd_asks_for_it(text: str, platform: str) -> None:
     with pytest.raises(UsageError) as refused:
         coming(text, platform)
@@ -112,16 +103,10 @@ def test_release_that_does_not_tell_its_etcd_asks_for_it(text: str, platform: st
     assert "--to 3." in refused.value.next_step
 
 
-@pytest.mark.parametrize(
-    ("etcd", "distribution", "said"),
-    [
-        ((3, 5, 26), "k3s", "1.32.12 and newer patches, 1.33.8 to 1.33.10"),
-        ((3, 5, 26), "Talos", "1.10.9 and newer patches"),
-        ((3, 5, 32), "k3s", ""),
-    ],
-)
-def test_releases_that_bring_an_etcd_are_named(etcd: tuple[int, int, int], distribution: str, said: str) -> None:
-    assert that_bring(EtcdVersion(*etcd), distribution) == said
+def test_releases_that_bring_an_etcd_are_named() -> None:
+    assert that_bring(EtcdVersion(3, 5, 26), "k3s") == "1.32.12 and newer patches, 1.33.8 to 1.33.10"
+    assert that_bring(EtcdVersion(3, 5, 26), "Talos") == "1.10.9 and newer patches"
+    assert that_bring(EtcdVersion(3, 5, 32), "k3s") == ""
 
 
 def test_upgrade_comes_to_every_minor_between() -> None:
@@ -134,6 +119,61 @@ def test_newest_patch_is_before_none() -> None:
     assert [coming(text).is_before(4) for text in ("3.7.3", "3.7.4", "3.7")] == [True, False, False]
 
 
-@pytest.mark.parametrize("minor", KNOWN_MINORS, ids=minor_text)
-def test_known_minor_is_taken(minor: tuple[int, int]) -> None:
-    assert coming(minor_text(minor)).minor == minor
+FLAG, VARIABLE, FILE = "flags", "variables", "config"
+CHECK, CATCH_UP = "experimental-corrupt-check-time=30m", "experimental-snapshot-catch-up-entries=5000"
+GATE = "experimental-initial-corrupt-check=true"
+SETTINGS = {
+    "a renamed flag ends etcd": (FLAG, CHECK, 7, [("--corrupt-check-time=30m", True)]),
+    "a renamed variable is off": (VARIABLE, CHECK, 7, [("ETCD_CORRUPT_CHECK_TIME=30m", False)]),
+    "a renamed key is off": (FILE, CHECK, 7, [("corrupt-check-time: 30m", False)]),
+    "a key that is spelt otherwise": (FILE, CATCH_UP, 7, [("snapshot-catchup-entries: 5000", False)]),
+    "a flag becomes a gate": (FLAG, GATE, 7, [("--feature-gates=InitialCorruptCheck=true", True)]),
+    "a switch becomes a level": (FLAG, "debug=true", 5, [("--log-level=debug", True)]),
+    "a switch that was off": (FLAG, "debug=false", 5, [("", True)]),
+    "does no harm as a variable": (VARIABLE, "debug=false", 5, []),
+    "nor as a key": (FILE, "debug=false", 5, []),
+    "v2 that was off": (FLAG, "enable-v2=false", 6, [("", True)]),
+    "v2 that was off, as a variable": (VARIABLE, "enable-v2=false", 6, []),
+    "v2 that was off, as a key": (FILE, "enable-v2=false", 6, []),
+    "v2 that was on, as a variable": (VARIABLE, "enable-v2=true", 6, [("", False)]),
+    "v2 that was on, as a key": (FILE, "enable-v2=true", 6, [("", False)]),
+    "a refused value of a flag": (FLAG, "v2-deprecation=not-yet", 6, [("", True)]),
+    "a refused value of a variable": (VARIABLE, "v2-deprecation=not-yet", 6, [("", True)]),
+    "a file may have that value": (FILE, "v2-deprecation=not-yet", 6, []),
+    "another value is taken": (FLAG, "v2-deprecation=write-only", 6, []),
+}
+
+
+def made(place: str, setting: str) -> WrittenSettings:
+    return WrittenSettings(**{place: dict([setting.split("=")])})
+
+
+@rows("place, setting, minor, expected", SETTINGS)
+def test_replacement_and_whether_etcd_ends(place: str, setting: str, minor: int, expected: object) -> None:
+    found = gone_settings(made(place, setting), [(3, minor)])
+
+    assert [(each.replacement, each.ends_etcd) for each in found] == expected
+
+
+def test_setting_is_told_as_it_is_written() -> None:
+    said = [gone_settings(made(place, CHECK), [(3, 7)])[0].said for place in (FLAG, VARIABLE, FILE)]
+
+    assert said == [f"--{CHECK}", "ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME=30m", "experimental-corrupt-check-time: 30m"]
+
+
+@pytest.mark.parametrize("value", ["", "false", "x y"])
+@pytest.mark.parametrize("minor", GONE, ids=minor_text)
+def test_flag_ends_exactly_the_minor_that_lacks_it(minor: tuple[int, int], value: str) -> None:
+    flags = {"name": "m1"} | {name: value for names in GONE.values() for name in names}
+
+    found = gone_settings(WrittenSettings(flags=flags), [minor])
+
+    assert {each.name: each.ends_etcd for each in found} == dict.fromkeys(GONE[minor], True)
+
+
+@pytest.mark.parametrize("place", [FLAG, VARIABLE, FILE])
+def test_first_api_is_served_where_it_was_switched_on(place: str) -> None:
+    serves = [serves_v2(made(place, f"enable-v2={value}")) for value in ("true", "TRUE", "false", "0")]
+
+    assert serves == [True, True, False, False]
+    assert not serves_v2(WrittenSettings())

@@ -21,6 +21,7 @@ from etcd_dr.domain.upgrades.member_records import (
 )
 from etcd_dr.domain.write_ahead_log import read_log_file
 from fakes.member_log import MemberLogFile, put
+from rows import rows
 
 OWN = {"0": {"members": {"1": {"attributes": "{}"}, "8e9e05c52164694d": {}}, "version": "3.5.0"}}
 """What every store has: etcd's own members and version. A mapping is a directory."""
@@ -65,44 +66,39 @@ def test_raft_snapshot_of_37_has_no_store() -> None:
     assert (found.members, found.users_content) == (None, ())
 
 
-@pytest.mark.parametrize(
-    ("content", "named"),
-    [
-        ({}, ()),
-        ({"1": {}}, ()),
-        ({"1": {"skydns": {"com": {}}, "flag": "on"}}, ("/skydns", "/flag")),
-        ({"1": {f"k{number}": "" for number in range(9)}}, ("/k0", "/k1", "/k2", "/k3", "/k4")),
-        ({"2": {"users": {}, "roles": {}, "enabled": "false"}}, ()),
-        ({"2": {"users": {"root": "{}"}, "roles": {}}}, ("/2/users",)),
-        ({"3": {"old": "x"}}, ("/3/old",)),
-    ],
-    ids=["none", "an empty root", "keys", "only the first few", "users are gone", "users", "another root"],
-)
+CONTENTS = {
+    "none": ({}, ()),
+    "an empty root": ({"1": {}}, ()),
+    "keys": ({"1": {"skydns": {"com": {}}, "flag": "on"}}, ("/skydns", "/flag")),
+    "only the first few": ({"1": {f"k{number}": "" for number in range(9)}}, ("/k0", "/k1", "/k2", "/k3", "/k4")),
+    "users are gone": ({"2": {"users": {}, "roles": {}, "enabled": "false"}}, ()),
+    "users": ({"2": {"users": {"root": "{}"}, "roles": {}}}, ("/2/users",)),
+    "another root": ({"3": {"old": "x"}}, ("/3/old",)),
+}
+
+
+@rows("content, named", CONTENTS)
 def test_content_of_users_is_named(content: Mapping[str, object], named: tuple[str, ...]) -> None:
     """3.6 does not start with any of it. The paths are those that the v2 API takes."""
     assert read_raft_snapshot(snapshot(store({**OWN, **content}))).users_content == named
 
 
-@pytest.mark.parametrize(
-    "raw",
-    [
-        b"",
-        b"\0" * 200,
-        snapshot(store(OWN))[:-1],
-        snapshot(store(OWN), checksum=1),
-        snapshot(store(OWN)).replace(b"8e9e", b"8e9f"),
-        snapshot(store(OWN), raft=b"\x0a\xff"),
-        snapshot(b"{}"),
-        snapshot(b'{"Root": '),
-        snapshot(b"[]"),
-        snapshot(b"[" * 100_000),
-        snapshot(b"\xff\xfe"),
-    ],
-    ids=[
-        *("empty", "zeros", "cut off", "another checksum", "a changed byte", "members cut off", "a store without root"),
-        *("a store cut off", "a list", "boxes in boxes", "no text"),
-    ],
-)
+DAMAGED = {
+    "empty": b"",
+    "zeros": bytes(200),
+    "cut off": snapshot(store(OWN))[:-1],
+    "another checksum": snapshot(store(OWN), checksum=1),
+    "a changed byte": snapshot(store(OWN)).replace(b"8e9e", b"8e9f"),
+    "members cut off": snapshot(store(OWN), raft=b"\x0a\xff"),
+    "a store without root": snapshot(b"{}"),
+    "a store cut off": snapshot(b'{"Root": '),
+    "a list": snapshot(b"[]"),
+    "boxes in boxes": snapshot(b"[" * 100_000),
+    "no text": snapshot(b"\xff\xfe"),
+}
+
+
+@rows("raw", DAMAGED)
 def test_damaged_raft_snapshot_is_unreadable(raw: bytes) -> None:
     """etcd goes on with the one before, and so does who asks here: a wrong answer would be believed."""
     with pytest.raises(SnapshotUnreadable):

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -22,24 +22,22 @@ from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.etcd_database import EtcdDatabase
 from fakes.etcd_programs import FakePrograms
+from rows import rows
 
 ELECTS = '{"msg":"1 is starting a new election at term 5"}'
+ORIGINAL = EtcdDatabase.of_keys(5).to_bytes()
 WAITS = StartProgress(100, 100, has_leader=False)
 SERVES = StartProgress(110, 110, has_leader=True, cluster_version="3.7.0")
 
 
 @dataclass
 class Start:
-    """Implements ports.machine.IsolatedMember. `now` is how far it is, `status` what it ended with."""
+    """Implements ports.machine.IsolatedMember. `now` is how far it is."""
 
     now: StartProgress | None = None
     lines: Sequence[str] = ()
-    status: int | None = None
+    ended_with: int | None = None
     replaced: Sequence[str] = ("data-dir",)
-
-    @property
-    def ended_with(self) -> int | None:
-        return self.status
 
     def progress(self) -> StartProgress | None:
         return self.now
@@ -50,15 +48,13 @@ class Start:
 
 @dataclass
 class Machine:
-    """Implements ports.machine.IsolatedHost and ports.machine.ScratchDirectories. `changes`: the new release alters a key; `cuts`: it leaves
-    a part of the database only. `original` is the database that is copied."""
+    """Implements IsolatedHost and ScratchDirectories. `original` is copied, and the new release `leaves` another."""
 
     directory: Path
     first: Start = field(default_factory=lambda: Start(WAITS, [ELECTS]))
     alone: Start = field(default_factory=lambda: Start(SERVES))
-    changes: bool = False
-    cuts: bool = False
-    original: bytes = field(default_factory=lambda: EtcdDatabase.of_keys(5).to_bytes())
+    original: bytes = ORIGINAL
+    leaves: bytes = ORIGINAL
     clock: FakeClock = field(default_factory=FakeClock)
     forced: list[bool] = field(default_factory=list)
     left_behind: tuple[str, ...] = ()
@@ -66,18 +62,13 @@ class Machine:
     @contextmanager
     def run(self, program: Path, data_dir: Path, settings: WrittenSettings, *, forces: bool) -> Iterator[Start]:
         self.forced.append(forces)
-        if forces and self.changes:
-            (data_dir / DATABASE).write_bytes(EtcdDatabase.of_keys(5, value_bytes=9).to_bytes())
-        if forces and self.cuts:
-            os.truncate(data_dir / DATABASE, 9000)
+        if forces:
+            (data_dir / DATABASE).write_bytes(self.leaves)
         yield self.alone if forces else self.first
 
     @contextmanager
     def open(self, *, expected_bytes: int) -> Iterator[Path]:
         yield self.directory
-
-    def add_file(self, directory: Path, file: Path) -> Path:
-        raise NotImplementedError
 
     def sweep(self) -> tuple[str, ...]:
         swept, self.left_behind = self.left_behind, ()
@@ -115,59 +106,38 @@ def results(rehearsal: Rehearsal) -> dict[str, bool | None]:
 
 def test_release_that_starts_serves_and_keeps_the_data_passes(machine: Machine) -> None:
     """First with everything that its node has, and then alone, because a copy has no quorum."""
-    found = machine.rehearse()
+    machine.left_behind = ("etcd-dr-room-0123456789abcdef",)
+
+    found = machine.rehearse(settings=WrittenSettings(config={"experimental-corrupt-check-time": "1800000000000"}))
 
     assert results(found) == {"copy": True, "start": True, "serve": True, "data": True}
     assert (found.passed, found.release, found.replaced) == (True, "3.7.4", ("data-dir",))
     assert machine.forced == [False, True]
+    assert len(found.warnings) == 1, "a setting is off without a word"
+    assert machine.left_behind == (), "what a killed rehearsal left holds every Secret"
 
 
-def test_release_that_ends_is_not_started_alone(machine: Machine) -> None:
-    """That would hide what the first start found."""
-    machine.first = Start(lines=["panic: detected disallowed v2 WAL"], status=2)
+REHEARSALS = {
+    "what ends is not started alone": ({"first": Start(None, ["panic: v2 WAL"], ended_with=2)}, "start", "v2 WAL"),
+    "it tells nothing": ({"first": Start()}, "start", ""),
+    "it applies no more": ({"first": Start(StartProgress(50, 100, has_leader=False), [ELECTS])}, "start", ""),
+    "a learner is still, and holds no election": ({"first": Start(WAITS)}, None, ""),
+    "the cluster version does not rise": ({"alone": Start(replace(SERVES, cluster_version="3.6.0"))}, "serve", "3.6.0"),
+    "the release alters a key": ({"leaves": EtcdDatabase.of_keys(5, value_bytes=9).to_bytes()}, "data", ""),
+    "the release damages the database": ({"leaves": ORIGINAL[:9000]}, "data", ""),
+}
 
-    found = machine.rehearse()
 
-    assert results(found) == {"copy": True, "start": False}
-    assert "disallowed v2 WAL" in found.steps[-1].detail
-
-
-@pytest.mark.parametrize(
-    "start",
-    [Start(), Start(WAITS), Start(StartProgress(50, 100, has_leader=False), [ELECTS])],
-    ids=["it tells nothing", "it holds no election", "it applies no more"],
-)
-def test_start_that_gets_no_further_ends_in_time(machine: Machine, start: Start) -> None:
-    """Only a learner never holds an election: one that is still for long has gone through its log."""
-    machine.first = start
+@rows("bent, fails_at, detail", REHEARSALS)
+def test_rehearsal_ends_in_time(tmp_path: Path, bent: dict[str, Any], fails_at: str | None, detail: str) -> None:
+    machine, steps = Machine(tmp_path, **bent), ["copy", "start", "serve", "data"]
     began = machine.clock.monotonic()
 
     found = machine.rehearse()
 
-    assert results(found)["start"] is (start.now == WAITS)
+    assert results(found) == {step: step != fails_at for step in steps[: steps.index(fails_at or "data") + 1]}
+    assert detail in found.steps[-1].detail
     assert machine.clock.monotonic() - began < 65
-
-
-def test_cluster_version_that_does_not_rise_fails(machine: Machine) -> None:
-    machine.alone = Start(StartProgress(110, 110, has_leader=True, cluster_version="3.6.0"))
-
-    found = machine.rehearse()
-
-    assert results(found) == {"copy": True, "start": True, "serve": False}
-    assert "3.6.0" in found.steps[-1].detail
-
-
-def test_other_data_than_before_fail(machine: Machine) -> None:
-    machine.changes = True
-
-    assert results(machine.rehearse())["data"] is False
-
-
-def test_database_that_the_release_damages_fails(machine: Machine) -> None:
-    """That is its verdict, and no error of the rehearsal."""
-    machine.cuts = True
-
-    assert results(machine.rehearse())["data"] is False
 
 
 def test_damaged_database_is_told_by_its_own_name(machine: Machine) -> None:
@@ -182,12 +152,6 @@ def test_damaged_database_is_told_by_its_own_name(machine: Machine) -> None:
     assert machine.forced == []
 
 
-def test_setting_that_is_off_without_a_word_is_a_warning(machine: Machine) -> None:
-    old = WrittenSettings(config={"experimental-corrupt-check-time": "1800000000000"})
-
-    assert len(machine.rehearse(settings=old).warnings) == 1
-
-
 def test_settings_that_are_not_known_were_not_tried(machine: Machine) -> None:
     """A data directory alone has none."""
     unknown = machine.rehearse(settings=WrittenSettings())
@@ -200,12 +164,3 @@ def test_missing_release_is_told_with_those_that_are_there(machine: Machine) -> 
     with pytest.raises(ToolMissing, match=r"3\.6\.17"):
         machine.rehearse(programs=["3.6.17"])
     assert machine.forced == []
-
-
-def test_copy_that_a_killed_rehearsal_left_is_removed(machine: Machine) -> None:
-    """It holds every Secret of the cluster."""
-    machine.left_behind = ("etcd-dr-room-0123456789abcdef",)
-
-    machine.rehearse()
-
-    assert machine.left_behind == ()

@@ -1,8 +1,8 @@
-"""Where an upgrade stands, by what members say of their versions."""
+"""Where an upgrade stands by what members say of their versions, and which snapshot leads back from it."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
@@ -12,11 +12,14 @@ from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.observation import Answer, Observation
-from etcd_dr.domain.upgrades.releases import Minor, minor_of
+from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.upgrades.releases import minor_of
 from etcd_dr.domain.upgrades.standing import Progress, Stage, advise, returned_members
-from etcd_dr.domain.upgrades.survey import KeptSnapshot
+from etcd_dr.domain.upgrades.survey import PROGRAM_OF, KeptSnapshot, find_kept
+from fakes.catalogue import catalogue_of, snapshot
 from fakes.clock import MORNING
 from fakes.observations import all_list, bent, healthy, member_id, row, silent
+from rows import rows
 
 OLD, HELD, NEW = ("3.5.30", "3.5.0", None), ("3.6.17", "3.5.0", "3.5.0"), ("3.6.17", "3.6.0", "3.6.0")
 """A member's release, the version that its cluster goes by, and that of its database, which 3.5 does not tell."""
@@ -29,50 +32,38 @@ def running(*members: tuple[str | None, ...]) -> Observation:
     """Return a cluster in which m1, m2 … run these."""
     seen = healthy(len(members))
     for number, (server, cluster, storage, *target) in enumerate(members, 1):
-        status: Mapping[str, Any] = {
-            "version": server,
-            "storage_version": storage,
-            "downgrade_to": next(iter(target), None),
-        }
+        status = {"version": server, "storage_version": storage, "downgrade_to": next(iter(target), None)}
         versions = Answer(StoredVersions(cluster=cluster, storage=storage))
         seen = bent(seen, f"m{number}", status=status, http={"versions": versions})
     return seen
 
 
-@pytest.mark.parametrize(
-    ("seen", "kept", "stage", "old", "new"),
-    [
-        (running(OLD, OLD, OLD), None, Stage.SETTLED, None, (3, 5)),
-        (running(OLD, OLD, OLD), KEPT, Stage.SETTLED, None, (3, 5)),
-        (running(HELD, OLD, OLD), None, Stage.UNDER_WAY, (3, 5), (3, 6)),
-        (running(HELD, HELD, OLD), None, Stage.UNDER_WAY, (3, 5), (3, 6)),
-        (running(HELD, HELD, HELD), None, Stage.LAST_MOMENT, (3, 5), (3, 6)),
-        (running(NEW, NEW, NEW), None, Stage.SETTLED, None, (3, 6)),
-        (running(NEW, NEW, NEW), KEPT, Stage.SETTLED, (3, 5), (3, 6)),
-        (running(BACK, BACK, BACK), None, Stage.GOING_BACK, (3, 5), (3, 6)),
-        (running(BACK, BACK, OLD), None, Stage.GOING_BACK, (3, 5), (3, 6)),
-        (silent(running(HELD, OLD, OLD), "m1"), None, Stage.SETTLED, None, (3, 5)),
-        (silent(running(OLD), "m1"), None, Stage.UNKNOWN, None, None),
-        (silent(running(OLD), "m1"), KEPT, Stage.UNKNOWN, (3, 5), None),
-    ],
-    ids=[
-        *("before", "before, with a snapshot kept", "one done", "one left", "all done a moment ago", "over"),
-        *("over, and known from where", "a downgrade is enabled", "one is back", "the new one does not answer"),
-        *("nobody answers", "nobody answers, and it is known what ran"),
-    ],
-)
-def test_stage_follows_from_the_versions(
-    seen: Observation, kept: KeptSnapshot | None, stage: Stage, old: Minor | None, new: Minor | None
-) -> None:
+STAGES = {
+    "before": (running(OLD, OLD, OLD), None, (Stage.SETTLED, None, (3, 5))),
+    "before, with a snapshot kept": (running(OLD, OLD, OLD), KEPT, (Stage.SETTLED, None, (3, 5))),
+    "one done": (running(HELD, OLD, OLD), None, (Stage.UNDER_WAY, (3, 5), (3, 6))),
+    "one left": (running(HELD, HELD, OLD), None, (Stage.UNDER_WAY, (3, 5), (3, 6))),
+    "all done a moment ago": (running(HELD, HELD, HELD), None, (Stage.LAST_MOMENT, (3, 5), (3, 6))),
+    "over": (running(NEW, NEW, NEW), None, (Stage.SETTLED, None, (3, 6))),
+    "over, and known from where": (running(NEW, NEW, NEW), KEPT, (Stage.SETTLED, (3, 5), (3, 6))),
+    "a downgrade is enabled": (running(BACK, BACK, BACK), None, (Stage.GOING_BACK, (3, 5), (3, 6))),
+    "one is back": (running(BACK, BACK, OLD), None, (Stage.GOING_BACK, (3, 5), (3, 6))),
+    "the new one does not answer": (silent(running(HELD, OLD, OLD), "m1"), None, (Stage.SETTLED, None, (3, 5))),
+    "nobody answers": (silent(running(OLD), "m1"), None, (Stage.UNKNOWN, None, None)),
+    "nobody answers, and it is known what ran": (silent(running(OLD), "m1"), KEPT, (Stage.UNKNOWN, (3, 5), None)),
+}
+
+
+@rows("seen, kept, expected", STAGES)
+def test_stage_follows_from_the_versions(seen: Observation, kept: KeptSnapshot | None, expected: object) -> None:
     progress = Progress.of(ClusterRound(seen), kept=kept)
 
-    assert (progress.stage, progress.old, progress.new) == (stage, old, new)
+    assert (progress.stage, progress.old, progress.new) == expected
 
 
 def test_cluster_version_is_that_of_the_storage_where_only_that_is_told() -> None:
     """A member behind a port that serves no pages still says it in its status."""
-    seen = healthy(1)
-    seen = bent(seen, "m1", status={"version": "3.6.17", "storage_version": "3.5.0"})
+    seen = bent(healthy(1), "m1", status={"version": "3.6.17", "storage_version": "3.5.0"})
 
     assert Progress.of(ClusterRound(seen)).cluster == (3, 5)
 
@@ -97,12 +88,9 @@ def test_who_does_not_answer_is_named_unless_it_is_no_member() -> None:
     assert Progress.of(seen, without=[member_id("m9")]).silent == ()
 
 
-@pytest.mark.parametrize(
-    ("text", "minor"),
-    [("3.5.0", (3, 5)), ("3.5", (3, 5)), ("", None), (None, None), ("not_decided", None), ("3", None), ("3.x", None)],
-)
-def test_minor_is_read_of_whatever_etcd_calls_a_version(text: str | None, minor: Minor | None) -> None:
-    assert minor_of(text) == minor
+def test_minor_is_read_of_whatever_etcd_calls_a_version() -> None:
+    assert minor_of("3.5.0") == minor_of("3.5") == (3, 5)
+    assert set(map(minor_of, ("", None, "not_decided", "3", "3.x"))) == {None}
 
 
 def test_members_that_are_back_after_an_upgrade_are_seen_by_who_was_there_before() -> None:
@@ -118,9 +106,7 @@ def test_members_that_are_back_after_an_upgrade_are_seen_by_who_was_there_before
 
 def test_member_that_was_added_since_is_not_taken_for_a_removed_one() -> None:
     """A snapshot of an upgrade that is long over does not know it, and neither does an old raft snapshot on a node."""
-    kept = KeptSnapshot(
-        "s", MORNING - timedelta(days=30), EtcdVersion(3, 5, 30), 900, frozenset({f"{member_id('m1'):x}"})
-    )
+    kept = replace(KEPT, taken_at=MORNING - timedelta(days=30), members=frozenset({f"{member_id('m1'):x}"}))
     silent_one = ClusterRound(silent(running(NEW, NEW), "m2"))
 
     assert returned_members(silent_one, kept) == {}
@@ -151,3 +137,41 @@ def test_removed_members_are_never_to_be_removed_again() -> None:
 
     assert "m9" in advice.said
     assert "remove none" in advice.next_step
+
+
+def taken(hour: int, version: str | None = "3.5.30", labels: dict[str, str] | None = None, **how: Any) -> Snapshot:
+    made = snapshot(f"2026-08-20 {hour:02}:00", **{"pinned": True, **how})
+    source = made.manifest.source.but(etcd_version=version)
+    return Snapshot(made.manifest.but(source=source, labels=labels or {}), made.proofs, made.pin)
+
+
+def test_newest_snapshot_of_the_minor_that_ran_before_leads_back() -> None:
+    """What was taken since the upgrade does not start there any more."""
+    older, before, since = taken(1), taken(2), taken(3, version="3.6.17")
+    catalogue = catalogue_of(older, before, since)
+
+    assert find_kept(catalogue, minor=(3, 5)) == KeptSnapshot.of(before)
+    assert find_kept(catalogue, minor=(3, 6)) == find_kept(catalogue, minor=None) == KeptSnapshot.of(since)
+    assert find_kept(catalogue, minor=(3, 7)) is None
+
+
+NO_WAYS_BACK = {
+    "retention would remove it": taken(5, pinned=False),
+    "damaged": taken(5, state="damaged"),
+    "not proven": taken(5, state="unproven"),
+    "nobody knows of which etcd it is": taken(5, version=None),
+    "of the next minor": taken(5, version="3.6.0"),
+}
+
+
+@rows("newer", NO_WAYS_BACK)
+def test_newer_snapshot_that_does_not_lead_back_hides_none_that_does(newer: Snapshot) -> None:
+    assert find_kept(catalogue_of(taken(1), newer), minor=(3, 5)) == KeptSnapshot.of(taken(1)) is not None
+    assert find_kept(catalogue_of(newer), minor=(3, 5)) is None
+
+
+def test_kept_snapshot_remembers_what_each_node_ran() -> None:
+    """Those programs are what a way back starts again; other labels are the user's."""
+    kept = KeptSnapshot.of(taken(1, labels={f"{PROGRAM_OF}m1": "registry.k8s.io/etcd:3.5.30-0", "team": "db"}))
+
+    assert kept.programs == {"m1": "registry.k8s.io/etcd:3.5.30-0"}

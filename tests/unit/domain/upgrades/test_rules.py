@@ -1,0 +1,226 @@
+"""Every rule on a planned upgrade. A row of FIRES is the least that makes it fire, one of SILENT the nearest miss."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from etcd_dr.domain.cluster import Alarm, EtcdVersion, Member
+from etcd_dr.domain.database import DatabasePeek, StoredVersions
+from etcd_dr.domain.health.findings import member_files, upgrades
+from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate
+from etcd_dr.domain.health.findings.rule import ClusterRound, Rule
+from etcd_dr.domain.health.membership import RaftMembers
+from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.health.report import Finding, Severity
+from etcd_dr.domain.nodes.etcd import WrittenSettings
+from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.upgrades.member_records import MemberRecords, RaftSnapshot, V2Request
+from etcd_dr.domain.upgrades.releases import coming_etcd
+from etcd_dr.domain.upgrades.survey import KeptSnapshot, SurveyedMember, UpgradeSurvey
+from fakes.clock import MORNING
+from fakes.observations import all_bent, all_list, healthy, member_id, row, silent
+from rows import rows
+
+W, C, N = Severity.WARNING, Severity.CRITICAL, Severity.INFO
+NAMES = ("m1", "m2", "m3")
+IDS = frozenset(map(member_id, NAMES))
+LISTED, VOTERS = tuple(map(row, NAMES)), RaftMembers(IDS)
+OWN = V2Request(7, "PUT", "/0/version", is_own=True)
+PROBE = V2Request(8, "QGET", "/", is_own=False)
+
+
+def kept(*, hours: float = 1) -> KeptSnapshot:
+    return KeptSnapshot("s", MORNING - timedelta(hours=hours), EtcdVersion(3, 5, 36), 900, IDS)
+
+
+def records(
+    *, listed: Sequence[Member] = LISTED, raft: RaftMembers | None = VOTERS, then: frozenset[int] = IDS, **more: Any
+) -> MemberRecords:
+    """Return what lies in the directory of m1. Its raft snapshot lists the members `then`, and has v2 `content`."""
+    snapshot, requests = RaftSnapshot(1, 1, VOTERS, then, more.pop("content", ())), more.pop("requests", ())
+    database = DatabasePeek(1000, 2000, 5, members=tuple(listed), raft=raft, versions=StoredVersions(**more))
+    return MemberRecords(member_id("m1"), database, snapshot, requests)
+
+
+def survey(step: str = "3.5.36 3.6", m1: MemberRecords | None = None, *, m2: str = "", **more: Any) -> UpgradeSurvey:
+    """Return a sound cluster of three before a step between releases. `m1` are its files, `m2` is its release."""
+    running, to = step.split()
+    observed = more.pop("seen", None) or all_bent(healthy(), status={"version": running})
+    version, commands = EtcdVersion.parse(running), platform_named(more.pop("platform", "systemd"))
+    settings = WrittenSettings(flags=more.pop("flags", {}), variables=more.pop("variables", {}))
+    members = [
+        SurveyedMember("m1", member_id("m1"), version, records=m1 or records(), settings=settings),
+        SurveyedMember("m2", member_id("m2"), EtcdVersion.parse(m2 or running)),
+        SurveyedMember("m3", member_id("m3"), version),
+    ]
+    known: dict[str, Any] = {"kept": kept(), "has_store": True, "cluster": ClusterRound(observed), **more}
+    return UpgradeSurvey(coming_etcd(to, platform=commands), version, members, commands, asked=to, **known)
+
+
+def found(seen: UpgradeSurvey, code: str) -> list[Finding]:
+    return [finding for finding in evaluate(seen) if finding.code == code]
+
+
+TO_37, SKIPS, PATCH = "3.6.17 3.7", "3.5.36 3.7", "3.5.36 3.5.40"
+ZOMBIE, LEARNER = (*LISTED, row("m9")), (*LISTED[:2], row("m3", is_learner=True))
+REMOVED, ADDED = records(listed=ZOMBIE), records(listed=ZOMBIE, raft=None)
+RETURNED = records(listed=ZOMBIE, raft=None, then=IDS | {member_id("m9")})
+LEARNS = records(listed=LEARNER, raft=RaftMembers(IDS - {member_id("m3")}, frozenset({member_id("m3")})))
+FOUR = all_list(healthy(), *ZOMBIE)
+FOUR_ON_36 = all_bent(FOUR, status={"version": "3.6.17"})
+ALARMED = all_bent(healthy(), alarms=Answer((Alarm(member_id("m1"), "NOSPACE"),)))
+V2_KEYS, PROBED, OF_37 = records(content=("/skydns",)), records(requests=(PROBE,)), records(storage="3.7.0")
+NO_V2, RENAMED = {"enable-v2": "false"}, {"experimental-corrupt-check-time": "30m"}
+
+FIRES: dict[str, dict[str, tuple[Severity, UpgradeSurvey, dict[str, Any]]]] = {
+    "etcd.downgrade_open": {
+        "to an older release": (C, survey(m1=records(downgrade_to="3.4.0")), {"databases": "m1"}),
+        "that has arrived, and ends by itself": (W, survey(m1=records(downgrade_to="3.5.0")), {}),
+    },
+    "upgrade.steps": {"a minor is skipped": (C, survey(SKIPS), {"running": "3.5.36"})},
+    "upgrade.under_way": {"one member is ahead": (W, survey(m2="3.6.17"), {"m2": "3.6.17"})},
+    "upgrade.cluster_unwell": {
+        "one is down": (C, survey(seen=silent(healthy(), "m3")), {"voters": 3}),
+        "an alarm": (C, survey(seen=ALARMED), {}),
+        "none may be away": (W, survey(seen=healthy(2)), {"tolerance": 0}),
+        "a listed member is missed": (C, survey(TO_37, seen=FOUR_ON_36), {}),
+    },
+    "members.removed_in_database": {
+        "before 3.6": (C, survey(m1=REMOVED), {"databases": "m1"}),
+        "before a patch": (W, survey(PATCH, REMOVED), {}),
+        "that 3.5 lists as well, after a time on 3.6": (C, survey(m1=RETURNED, seen=FOUR), {}),
+    },
+    "members.learner_in_database": {"that votes": (C, survey(m1=records(listed=LEARNER)), {})},
+    "upgrade.patch": {
+        "without the repairs": (W, survey("3.5.25 3.6"), {"least": "3.5.32"}),
+        "the first of its minor": (W, survey("3.5.0 3.6"), {}),
+        "with the repairs, and older than the guide asks for": (N, survey("3.5.26 3.6"), {}),
+        "before 3.7": (W, survey("3.6.10 3.7"), {}),
+        "to one that loses data": (C, survey("3.4.27 3.5.2"), {}),
+        "to one that may end": (W, survey("3.5.36 3.6.4"), {"coming": "etcd 3.6.4"}),
+        "to one that needs memory": (N, survey("3.5.36 3.6.8"), {}),
+    },
+    "etcd.v2_content": {"before 3.6": (C, survey(m1=V2_KEYS), {"paths": "/skydns"})},
+    "upgrade.v2_requests": {
+        "a health probe": (C, survey(m1=PROBED), {"m1": "QGET / at index 8"}),
+        "what 3.5 made itself, before 3.7.4": (C, survey("3.6.17 3.7.3", records(requests=(OWN,))), {}),
+    },
+    "upgrade.storage_version": {
+        "newer than the coming release": (C, survey(m1=OF_37), {"storage": "3.7", "running": "3.5"}),
+        "of the coming release": (W, survey(SKIPS, OF_37), {}),
+    },
+    "upgrade.setting_gone": {
+        "a flag": (C, survey(flags=NO_V2), {"members": "m1", "written_as": "flag"}),
+        "a variable": (W, survey(TO_37, variables=RENAMED), {"written_as": "variable"}),
+    },
+    "upgrade.no_way_back": {"none": (W, survey(kept=None), {}), "a stale one": (W, survey(kept=kept(hours=25)), {})},
+}
+SILENT = {
+    "only the release two ahead starts on the database": (survey(SKIPS, OF_37), "upgrade.steps"),
+    "another patch is no upgrade under way": (survey(m2="3.5.30"), "upgrade.under_way"),
+    "no alarm": (survey(seen=all_bent(healthy(), alarms=Answer(()))), "upgrade.cluster_unwell"),
+    "who is known to be removed is not missed": (survey(TO_37, REMOVED, seen=FOUR_ON_36), "upgrade.cluster_unwell"),
+    "a member that was just added": (survey(m1=ADDED, seen=FOUR), "members.removed_in_database"),
+    "a learner that is one": (survey(m1=LEARNS, seen=all_list(healthy(), *LEARNER)), "members.learner_in_database"),
+    "only the minor is known": (survey("3.5.0 3.6", knows_patch=False), "upgrade.patch"),
+    "3.5 takes keys of v2": (survey("3.4.27 3.5", V2_KEYS), "etcd.v2_content"),
+    "3.6 takes what 3.5 made itself": (survey(m1=records(requests=(OWN,))), "upgrade.v2_requests"),
+    "so does 3.7.4": (survey("3.6.17 3.7.4", records(requests=(OWN,))), "upgrade.v2_requests"),
+    "a database of the running release": (survey(m1=records(storage="3.5.0")), "upgrade.storage_version"),
+    "a variable that was off": (survey(variables=NO_V2), "upgrade.setting_gone"),
+    "a setting that 3.6 still knows": (survey(variables=RENAMED), "upgrade.setting_gone"),
+    "no store to keep a snapshot in": (survey(kept=None, has_store=False), "upgrade.no_way_back"),
+    "a fresh snapshot": (survey(kept=kept(hours=23)), "upgrade.no_way_back"),
+    "a patch needs no snapshot": (survey(PATCH, kept=None), "upgrade.no_way_back"),
+}
+
+
+@pytest.mark.parametrize(("code", "name"), [(code, name) for code, cases in FIRES.items() for name in cases])
+def test_rule_fires_with_its_severity_and_evidence_and_tells_what_to_do(code: str, name: str) -> None:
+    severity, seen, evidence = FIRES[code][name]
+
+    findings = found(seen, code)
+
+    assert findings[0].severity is severity
+    assert evidence.items() <= findings[0].evidence.items()
+    for finding in findings:
+        assert finding.severity in codes_of(UpgradeSurvey)[code].severities
+        assert finding.summary[-1] != "."
+        assert "\n" not in finding.summary + finding.next_step
+        assert len(finding.next_step) > 20
+
+
+@rows("seen, code", SILENT)
+def test_rule_stays_silent_next_to_its_limit(seen: UpgradeSurvey, code: str) -> None:
+    assert found(seen, code) == []
+
+
+def test_every_rule_has_a_row_and_its_place_in_the_order() -> None:
+    """One that is defined and not listed would never be asked."""
+    rules = {name: each for name, each in (vars(member_files) | vars(upgrades)).items() if isinstance(each, Rule)}
+    defined = [name for name, rule in rules.items() if rule.subject is UpgradeSurvey]
+
+    assert sorted(rule.judge.__name__ for rule in upgrades.IN_ORDER) == sorted(defined)
+    assert set(FIRES) == set(codes_of(UpgradeSurvey))
+
+
+@pytest.mark.parametrize("step", ["3.4.27 3.5", "3.5.36 3.6", TO_37, "3.5.30 3.5", PATCH])
+def test_nothing_stands_against_a_sound_upgrade(step: str) -> None:
+    assert evaluate(survey(step)) == ()
+
+
+@pytest.mark.parametrize("step", ["3.5.32 3.6", "3.6.11 3.7", "3.4.27 3.5.3", "3.5.36 3.6.9"])
+def test_first_good_patch_is_not_doubted(step: str) -> None:
+    assert found(survey(step), "upgrade.patch") == []
+
+
+def test_findings_come_in_the_order_of_their_cure() -> None:
+    """No member may be restarted while a downgrade is open; the snapshot is taken when all else is done."""
+    damaged = records(listed=ZOMBIE, requests=(PROBE,), downgrade_to="3.4.0")
+    seen = survey("3.5.16 3.6", damaged, flags={"proxy": "off"}, kept=None)
+
+    assert [finding.code for finding in evaluate(seen)] == [
+        "etcd.downgrade_open",
+        "members.removed_in_database",
+        "upgrade.patch",
+        "upgrade.v2_requests",
+        "upgrade.setting_gone",
+        "upgrade.no_way_back",
+    ]
+
+
+GATES = {"experimental-initial-corrupt-check": "true", "experimental-enable-lease-checkpoint": "true"}
+GONE, KUBEADM = "upgrade.setting_gone", {"platform": "static-pod"}
+ADVICE = {
+    "gates are one setting: of two lines the last counts": (survey(TO_37, variables=GATES), GONE, "commas", [1, 1]),
+    "what has no successor goes first": (survey(flags={"proxy": "off"}), GONE, "take it out before the upgrade", [1]),
+    "kubeadm is told the coming image": (survey("3.5.36 3.6.4", **KUBEADM), "upgrade.patch", "imageTag", [1, 1]),
+    "and none that would stay with the next minor": (survey("3.5.24 3.6", **KUBEADM), "upgrade.patch", "imageTag", [0]),
+}
+
+
+@rows("seen, code, words, are_said", ADVICE)
+def test_advice_of_each_finding(seen: UpgradeSurvey, code: str, words: str, are_said: list[bool]) -> None:
+    assert [words in finding.next_step for finding in found(seen, code)] == are_said
+
+
+def test_probes_are_stopped_before_the_log_is_cut() -> None:
+    """With --enable-v2 each one leaves another request."""
+    [finding] = found(survey(m1=PROBED, flags={"enable-v2": "true"}), "upgrade.v2_requests")
+
+    assert finding.next_step.startswith("Take out --enable-v2 first")
+
+
+def test_release_of_k3s_is_the_way_to_another_etcd() -> None:
+    """Its etcd is no program of its own that could be put in place of another one."""
+    seen = survey("3.5.25 v1.34.3+k3s1", REMOVED, platform="")
+
+    for code in ("upgrade.patch", "members.removed_in_database"):
+        told = found(replace(seen, commands=seen.coming.commands), code)[0].next_step
+        assert "k3s 1.32.12 and newer patches, 1.33.8 to 1.33.10" in told
+        assert "its program" not in told
