@@ -1,4 +1,4 @@
-"""One cluster, its store and its kit, at one moment and with one configuration, as every command that judges it sees them.
+"""One cluster, its store and its kit, with one configuration, as every command that judges them sees them.
 
     world = JudgedWorld(tmp_path)
     world.cluster["m3"].stop()
@@ -14,13 +14,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
 from etcd_dr.cli.health import StoredSnapshots
 from etcd_dr.cli.readiness import judged
-from etcd_dr.config.cluster import DrillSection
+from etcd_dr.config.cluster import ChangesSection, ObjectivesSection
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.health.report import Finding, Severity
@@ -30,19 +30,23 @@ from etcd_dr.domain.nodes.talos import STATIC_PODS, TalosResource
 from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.verdict import Readiness, Weight
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.catalogue import KeyFall, Pin
 from etcd_dr.domain.snapshots.facts import SnapshotFacts
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName, ProofOrigin, ProofResult
-from etcd_dr.errors import StoreError
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial
+from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.tripwire import PINNED_BY
+from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.workflows.health.check_health import HealthWatch
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.nodes.examine import EtcdLook, examine_hosts, examine_talos
 from etcd_dr.workflows.readiness.kit import check_kit
 from etcd_dr.workflows.readiness.terms import read_store
+from fakes.catalogue import with_proof
 from fakes.clock import UnhurriedClock
 from fakes.control_plane import FakeControlPlane
 from fakes.etcd import FakeMember
+from fakes.etcd_database import EtcdDatabase
 from fakes.restorer import FakeRestorer
 from fakes.talos import FakeFleet
 from fakes.throwaway_member import FakeMemberHost
@@ -57,13 +61,14 @@ class JudgedWorld(OperatorWorld):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
-        self.directory = directory
-        self.target = replace(self.target, drill=DrillSection(max_age=timedelta(days=8)))
-        self.restart()
         self.snapshot = self.newest = self.take().snapshot
         self.verify(self.snapshot)  # so that the key is known to open it
-        self.drill(self.snapshot)
+        self.drill()
         self.controller.refresh()
+
+    @cached_property
+    def database(self) -> EtcdDatabase:
+        return EtcdDatabase.of_keys(20)
 
     def configure(self, **sections: Any) -> None:
         """Change the configuration, and start the operator with it."""
@@ -71,31 +76,45 @@ class JudgedWorld(OperatorWorld):
         self.restart()
         self.controller.refresh()
 
-    def drill(self, snapshot: Snapshot, *, days_ago: float = 0, result: ProofResult = ProofResult.PASSED) -> None:
-        """Leave the proof of a drill."""
-        proof = Proof(
-            level=ProofLevel.RESTORABLE,
-            result=result,
-            at=self.clock.now() - timedelta(days=days_ago),
-            made_from=ProofOrigin.STORED_OBJECT,
-            detail="",
-            tool_version="0",
-        )
-        name = ProofName(proof.level, proof.at, self.tokens.token())
-        self.store.plant(f"{self.layout.proofs(snapshot.id)}{name}", canonical_json(proof))
+    def wait(self, hours: float) -> None:
+        self.clock.advance(hours * 3600)
 
-    def forget_drills(self) -> None:
-        """Let there have been none."""
-        self._lose(f"/{ProofLevel.RESTORABLE}-")
+    def take_another(self) -> None:
+        """The newest snapshot is a second one, so that a recovery has a first one to begin with."""
+        self.newest = self.take().snapshot
 
-    def forget_snapshots(self) -> None:
-        """Let the store hold no snapshot yet."""
-        self._lose(self.layout.snapshots)
+    def drill(self, result: str = "passed", *, days_ago: float = 0) -> None:
+        """Leave the proof of a drill of the newest snapshot."""
+        at = self.clock.now() - timedelta(days=days_ago)
+        proven = with_proof(self.newest, ProofLevel.RESTORABLE, ProofResult(result), at=at)
+        self.plant_proof(self.newest, next(each for each in proven.proofs if each.level is ProofLevel.RESTORABLE))
 
-    def _lose(self, part: str) -> None:
+    def lose(self, what: str) -> None:
+        """Lose all `drills`, all `snapshots`, or the `data` of the newest one."""
+        parts = {"drills": "/restorable-", "snapshots": self.layout.snapshots, "data": self.layout.data(self.newest.id)}
         for key in self.store.keys:
-            if part in key:
+            if parts[what] in key:
                 self.store.lose(key)
+
+    def cut_store_off(self) -> None:
+        self.store.fail("list", StoreUnreachable("no route to host"), times=999)
+
+    def close_secrets(self) -> None:
+        changed = self.snapshot.manifest.but(key_files=(KeyFileTrial(name="m1/enc.yaml", tried=5, opened=0),))
+        self.store.plant(self.layout.manifest(self.snapshot.id), canonical_json(changed))
+
+    def close_changes(self) -> None:
+        self.configure(changes=ChangesSection(enabled=True))
+        self.store.close_folder(self.layout.changes, StoreDenied("may not list it"))
+
+    def lose_keys(self) -> None:
+        at = self.clock.now()
+        fall = KeyFall(keys_before=2000, before_at=at, keys_after=500, at=at)
+        pin = Pin(at=at, by=PINNED_BY, reason="mass deletion", fall=fall)
+        self.store.plant(self.layout.pin(self.snapshot.id), canonical_json(pin))
+
+    def rpo(self, hours: float) -> None:
+        self.configure(objectives=ObjectivesSection(rpo=timedelta(hours=hours)))
 
     def health(self) -> Told:
         """`etcd-dr health`."""

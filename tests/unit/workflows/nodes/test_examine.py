@@ -1,12 +1,14 @@
-"""The doctor's look at etcd itself, beside the one at the nodes."""
+"""The doctor's look: which nodes are chosen, and how often etcd itself is asked."""
 
 from __future__ import annotations
 
 import pytest
 
+from etcd_dr.config.connections import NodeSection
 from etcd_dr.domain.health.observation import Observation
 from etcd_dr.domain.health.report import Severity
-from etcd_dr.workflows.nodes.examine import EtcdLook, examine_hosts
+from etcd_dr.errors import UsageError
+from etcd_dr.workflows.nodes.examine import EtcdLook, choose_named, choose_silent, examine_hosts
 from fakes.clock import FakeClock
 from fakes.observations import bent, healthy
 
@@ -37,3 +39,20 @@ def test_healthy_etcd_is_looked_at_once() -> None:
     seen = examine_hosts([], platform="systemd", clock=clock, deadline=60.0, etcd=etcd)
 
     assert (seen.health, pauses) == ((), [])
+
+
+NODES = (*(NodeSection(name=f"cp{n}", address=f"10.0.0.{n}") for n in (1, 2)), NodeSection(name="cp3"))
+
+
+def test_node_is_named_by_name_or_address_and_an_unknown_one_is_refused() -> None:
+    assert choose_named(NODES, ["cp3", "10.0.0.1"]) == ["cp1", "cp3"]
+    with pytest.raises(UsageError) as raised:
+        choose_named(NODES, ["cp1", "cp9"])
+
+    assert (raised.value.subject, raised.value.next_step) == ("cp9", "Known are: cp1, cp2, cp3")
+
+
+def test_silent_member_leads_to_its_node_by_address_or_name() -> None:
+    """Where neither tells, none is chosen, and all are looked at."""
+    assert choose_silent(NODES, endpoints=["https://10.0.0.2:2379"], names=["cp3", None]) == ["cp2", "cp3"]
+    assert choose_silent(NODES, endpoints=["https://etcd.example:2379"], names=[None]) == []

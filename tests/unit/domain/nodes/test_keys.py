@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
 import subprocess
-from pathlib import Path
-
-import pytest
 
 from etcd_dr.domain.nodes.keys import describe_files, read_flags, read_public_parts
 from etcd_dr.domain.records import canonical_json
@@ -28,24 +26,13 @@ spec:
 """
 
 
-@pytest.mark.parametrize("form", [KEY.pkcs8, KEY.traditional, KEY.public, KEY.certificate])
-def test_one_key_has_one_fingerprint_in_every_form(form: bytes) -> None:
-    """Only its public part is in it, so that a rewritten file is no other key."""
-    [part] = read_public_parts(form)
+def test_key_has_in_every_form_the_fingerprint_that_openssl_gives_it() -> None:
+    """Only its public part is in it, so that a rewritten file is no other key; a person can compare by hand."""
+    command = ["openssl", "pkey", "-pubout", "-outform", "DER"]
+    der = subprocess.run(command, input=KEY.pkcs8, capture_output=True, check=True).stdout
 
-    assert part.key == KEY.fingerprint
-
-
-def test_fingerprint_is_what_openssl_says(tmp_path: Path) -> None:
-    """A person can compare by hand."""
-    (tmp_path / "sa.key").write_bytes(KEY.pkcs8)
-    der = subprocess.run(
-        ["openssl", "pkey", "-in", tmp_path / "sa.key", "-pubout", "-outform", "DER"], capture_output=True, check=True
-    )
-
-    done = subprocess.run(["sha256sum"], input=der.stdout, capture_output=True, check=True)
-
-    assert done.stdout.decode().split()[0] == KEY.fingerprint
+    for form in (KEY.pkcs8, KEY.traditional, KEY.public, KEY.certificate):
+        assert [part.key for part in read_public_parts(form)] == [hashlib.sha256(der).hexdigest()]
 
 
 def test_every_key_of_a_file_counts_and_what_is_none_does_not() -> None:
@@ -67,12 +54,11 @@ def test_flags_are_those_in_force() -> None:
         "service-account-signing-key-file": ("/keys/secret",),
         "service-cluster-ip-range": ("10.96.0.0/12,fd00::/108",),
     }
-    assert read_flags(b'{"command": ["kube-apiserver", "--etcd-prefix=/other", "--v=2"]}') == {
-        "etcd-prefix": ("/other",)
-    }
-    assert read_flags(b"ExecStart=/usr/bin/kube-apiserver --etcd-prefix /other \\\n --v=2") == {
-        "etcd-prefix": ("/other",)
-    }
+    for other in (
+        b'["kube-apiserver", "--etcd-prefix=/o", "--v=2"]',
+        b"/bin/kube-apiserver --etcd-prefix /o \\\n --v=2",
+    ):
+        assert read_flags(other) == {"etcd-prefix": ("/o",)}
     assert read_flags(b"- etcd\n- --etcd-prefix=/other") == {}
 
 

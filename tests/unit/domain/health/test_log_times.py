@@ -17,7 +17,7 @@ IN_THE_TEXT = "current time 2026-08-20T03:00:00Z is after 2026-08-19T00:00:00Z"
     "line",
     [
         f"2026-08-20T11:59:58.500000000Z stderr F {IN_THE_TEXT}",
-        "2026-08-20T13:59:58.5+0200 E0820 13:59:58.500000  99 kubelet.go:1] behind the journal's own, its zone does not matter",
+        "2026-08-20T13:59:58.5+0200 E0820 13:59:58.500000  99 kubelet.go:1] the journal's own time counts",
         f'{{"level":"warn","ts":"2026-08-20T11:59:58.500Z","error":"{IN_THE_TEXT}"}}',
         '{"level":"warn","ts":"2026-08-20T13:59:58.500+0200","msg":"x"}',
         f'{{"ts":{AT.timestamp() * 1000:.4f},"caller":"kubelet/kubelet.go:2460","msg":"x"}}',
@@ -32,8 +32,12 @@ def test_every_format_tells_the_same_moment(line: str) -> None:
     assert time_of(line, read_at=NOW) == AT
 
 
-@pytest.mark.parametrize("line", ["goroutine 1 [running]:", f"panic: {IN_THE_TEXT}", "E1399 11:59:58.5 1 x.go:1] x", "",
-                                  '{"level":"warn","ts":"2026-13-99T00:00:00Z"}', f'{{"ts":{10**13 - 1}99,"msg":"x"}}'])  # fmt: skip
+NO_TIMES = ['{"level":"warn","ts":"2026-13-99T00:00:00Z"}', f'{{"ts":{10**13 - 1}99,"msg":"x"}}']
+
+
+@pytest.mark.parametrize(
+    "line", ["goroutine 1 [running]:", f"panic: {IN_THE_TEXT}", "", "E1399 11:59:58.5 1 x.go:1] x", *NO_TIMES]
+)
 def test_what_is_no_time_is_none(line: str) -> None:
     assert time_of(line, read_at=NOW) is None
 
@@ -43,11 +47,7 @@ def test_what_is_no_time_is_none(line: str) -> None:
     [
         ("2027-01-01T00:00:30Z", "1231 23:59:50.000000", "2026-12-31T23:59:50Z"),
         ("2026-12-31T23:59:59Z", "0101 00:00:00.200000", "2027-01-01T00:00:00.2Z"),  # read a moment before it was said
-        (
-            "2026-12-30T00:00:00Z",
-            "0103 00:00:00.000000",
-            "2027-01-03T00:00:00Z",
-        ),  # a clock that is days ahead of what we know
+        ("2026-12-30T00:00:00Z", "0103 00:00:00.000000", "2027-01-03T00:00:00Z"),  # a clock that is days ahead
         ("2026-12-22T00:12:00Z", "1222 00:11:40.123456", "2026-12-22T00:11:40.123456Z"),
         ("2026-03-01T00:00:00Z", "0820 12:00:00.000000", "2025-08-20T12:00:00Z"),
         ("2027-03-01T00:00:00Z", "0229 12:00:00.000000", "2024-02-29T12:00:00Z"),
@@ -61,7 +61,7 @@ def test_year_that_klog_does_not_tell_is_the_last_possible_one(read_at: str, sta
 
 
 def test_plain_text_of_etcd_3_4_counts_as_late_as_it_can_be() -> None:
-    """Nobody tells its zone: a line of this minute, written west of the Atlantic, must not seem to be of this morning."""
+    """Nobody tells its zone: a line of this minute, written west of the Atlantic, must not seem hours old."""
     five_hours_behind, days_old = "2026-08-20 07:00:00.1 W | rafthttp: x", "2026-08-18 07:00:00.1 W | rafthttp: x"
 
     assert lines_since([days_old, five_hours_behind], NOW - timedelta(minutes=5), read_at=NOW) == [five_hours_behind]

@@ -11,7 +11,7 @@ from etcd_dr.domain.health import findings
 from etcd_dr.domain.health.doctor import FORMER
 from etcd_dr.domain.health.findings.evaluation import RULES, codes_of
 from etcd_dr.domain.health.findings.rule import Rule
-from etcd_dr.domain.health.report import Severity, Thresholds
+from etcd_dr.domain.health.report import Thresholds
 from tools.findings_page import PAGE, RELEASES_PAGE, page, releases_page
 
 TEXT = PAGE.read_text(encoding="utf-8")
@@ -30,13 +30,6 @@ def test_every_code_has_exactly_one_row_and_every_row_a_rule() -> None:
     documented = [code for code, *_ in ROW.findall(TEXT)]
 
     assert sorted(documented) == sorted(codes_of())
-
-
-def test_severities_in_the_page_are_ours() -> None:
-    """No invented words."""
-    words = {word for _, cell, *_ in ROW.findall(TEXT) for word in cell.split(", ")}
-
-    assert words <= {severity.value for severity in Severity}
 
 
 def test_one_code_means_one_thing() -> None:

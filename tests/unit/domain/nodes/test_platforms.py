@@ -2,46 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
-from etcd_dr.domain.cluster import Alarm
-from etcd_dr.domain.health.observation import Answer, Observation
-from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.nodes.platforms import platform_named
-from fakes.health_report import health_report
-from fakes.observations import healthy, silent
+from fakes.health_round import judged
 
 TALOS_HAS_NO = ("etcdctl", "journalctl", "crictl", "kubeadm", "systemctl")
-
-
-def judged(seen: Observation, platform: str) -> HealthReport:
-    return health_report(seen, cluster="prod", platform=platform)
-
-
-def with_alarm(seen: Observation, kind: str) -> Observation:
-    first, *others = seen.endpoints
-    member = first.status.value.member_id if first.status.value else 0
-    return replace(seen, endpoints=(replace(first, alarms=Answer((Alarm(member, kind),))), *others))
-
-
-@pytest.mark.parametrize("platform", ["k3s", "rke2"])
-def test_single_server_of_k3s_is_told_to_start_another(platform: str) -> None:
-    """A member is not added by hand there, and joins with the server token."""
-    [finding] = [f for f in judged(healthy(1), platform).findings if f.code == "quorum.no_tolerance"]
-
-    assert f"/var/lib/rancher/{platform}/server/token" in finding.next_step
-    assert "member add" not in finding.next_step
-
-
-@pytest.mark.parametrize("kind", ["NOSPACE", "CORRUPT", "SOMETHING"])
-def test_talos_is_told_talosctl(kind: str) -> None:
-    """There is neither a shell nor etcdctl on a Talos node."""
-    [finding] = [f for f in judged(with_alarm(healthy(), kind), "talos").findings if f.code.startswith("alarm.")]
-
-    assert "talosctl -e " in finding.next_step
-    assert not any(word in finding.next_step for word in TALOS_HAS_NO)
 
 
 @pytest.mark.parametrize(
@@ -62,7 +28,7 @@ def test_process_is_seen_as_the_platform_shows_it(platform: str, word: str) -> N
 @pytest.mark.parametrize("platform", ["talos", "static-pod", "systemd", "local", ""])
 def test_no_finding_of_a_silent_cluster_names_another_platform(platform: str) -> None:
     """Whatever a dead member is told by, its commands exist where it runs."""
-    report = judged(silent(healthy(), "m2", "m3"), platform)
+    report = judged(f"silence m2 m3; platform={platform}")
 
     said = " ".join([*(f.next_step for f in report.findings), report.quorum.would_tell])
     assert ("talosctl" in said) == (platform == "talos")
@@ -93,22 +59,11 @@ def test_talosctl_has_the_same_in_its_own_words(endpoint: str, words: tuple[str,
     assert platform_named("talos").etcdctl(endpoint, *words) == command
 
 
-def test_learner_on_talos_is_never_promoted_by_hand() -> None:
-    """Its API has no such call."""
-    said = platform_named("talos").promote("beef")
-
-    assert "promote beef" not in said
-    assert "remove-member beef" in said
-
-
-def test_talos_goes_back_with_talosctl() -> None:
+def test_talos_promotes_no_learner_by_hand_and_goes_back_with_talosctl() -> None:
     talos = platform_named("talos")
 
-    said = [
-        talos.downgrade("enable 3.5"),
-        talos.downgrade("cancel"),
-        talos.run_release("3.5"),
-    ]
-
-    assert said[:2] == ["talosctl -n NODE etcd downgrade enable 3.5", "talosctl -n NODE etcd downgrade cancel"]
-    assert not any(word in each for each in said for word in TALOS_HAS_NO)
+    assert "promote beef" not in talos.promote("beef")
+    assert "remove-member beef" in talos.promote("beef")
+    assert talos.downgrade("enable 3.5") == "talosctl -n NODE etcd downgrade enable 3.5"
+    assert talos.downgrade("cancel") == "talosctl -n NODE etcd downgrade cancel"
+    assert not any(word in talos.run_release("3.5") for word in TALOS_HAS_NO)

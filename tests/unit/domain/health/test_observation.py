@@ -1,11 +1,12 @@
-"""Arithmetic on counters and histograms of another process."""
+"""Arithmetic on counters, histograms and clocks of another process."""
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.health.observation import Histogram, increase
+from etcd_dr.domain.health.observation import ClockReading, Histogram, certainly_apart, increase
 
 INF = float("inf")
 
@@ -35,27 +36,33 @@ def test_quantile_is_a_bound_below_which_that_share_lies(histogram: Histogram, s
 @given(histograms(), histograms())
 def test_since_never_counts_negative(now: Histogram, before: Histogram) -> None:
     """After a restart the new numbers stand for themselves."""
-    recent = now.since(before)
-
-    assert all(count >= 0 for _, count in recent.buckets)
+    assert all(count >= 0 for _, count in now.since(before).buckets)
 
 
-def test_since_is_what_was_added() -> None:
-    """Only what happened in between is left."""
-    before = Histogram(((0.1, 90.0), (INF, 100.0)))
-    now = Histogram(((0.1, 90.0), (INF, 150.0)))
+def test_since_is_what_was_added_and_of_nothing_there_is_no_quantile() -> None:
+    before, now = Histogram(((0.1, 90.0), (INF, 100.0))), Histogram(((0.1, 90.0), (INF, 150.0)))
 
     assert now.since(before) == Histogram(((0.1, 0.0), (INF, 50.0)))
-
-
-def test_empty_histogram_has_no_quantile() -> None:
-    """No observation, no number."""
     assert Histogram().quantile(0.99) is None
 
 
-def test_counter_that_went_back_was_restarted() -> None:
-    """It counts from zero then; an unknown value stays unknown."""
-    assert increase(7.0, 5.0) == 2.0
-    assert increase(3.0, 5.0) == 3.0
-    assert increase(None, 5.0) is None
-    assert increase(3.0, None) is None
+def test_counter_that_went_back_counts_from_zero_and_an_unknown_one_stays_unknown() -> None:
+    assert [increase(*pair) for pair in ((7, 5), (3, 5), (None, 5), (3, None))] == [2, 3, None, None]
+
+
+@pytest.mark.parametrize(
+    ("readings", "apart"),
+    [
+        ((), 0.0),
+        ((ClockReading(9.0, 0.5),), 0.0),
+        ((ClockReading(0.0, 0.1), ClockReading(2.0, 2.1)), 0.0),
+        ((ClockReading(0.0, 0.1), ClockReading(5.0, 2.0)), 2.9),
+        ((ClockReading(0.0, 0.1), ClockReading(-5.0, 2.0), ClockReading(0.5, 0.1)), 3.4),
+        ((ClockReading(-30.0, 0.0), ClockReading(30.0, 0.0), ClockReading(0.0, 100.0)), 60.0),
+    ],
+)
+def test_distance_is_what_remains_between_the_farthest_readings(
+    readings: tuple[ClockReading, ...], apart: float
+) -> None:
+    """Each reading is the middle of an interval; one that could be anything hides no difference of others."""
+    assert certainly_apart(readings) == pytest.approx(apart)

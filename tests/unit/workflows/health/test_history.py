@@ -1,0 +1,45 @@
+"""How much of the past is kept."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from etcd_dr.domain.health.observation import Answer, Observation
+from etcd_dr.workflows.health.check_health import remember
+from fakes.clock import MORNING
+from fakes.observations import healthy
+
+BARE = healthy()
+
+
+def at(seconds: float) -> Observation:
+    return Observation(MORNING + timedelta(seconds=seconds), BARE.endpoints)
+
+
+def after(rounds: int, *, every: float) -> tuple[Observation, ...]:
+    history: tuple[Observation, ...] = ()
+    for n in range(rounds):
+        history = remember(history, at(n * every))
+    return history
+
+
+@pytest.mark.parametrize("every", [5.0, 30.0])
+def test_history_stays_small_and_has_a_round_near_the_far_end_of_every_window(every: float) -> None:
+    history = after(int(16_000 / every), every=every)
+
+    ages = [(history[-1].taken_at - each.taken_at).total_seconds() for each in history]
+    assert len(history) < 100
+    assert ages == sorted(ages, reverse=True)
+    assert ages[0] <= 4 * 3600
+    assert ages[-2:] == [every, 0]  # rules that need a second look compare with the round before
+    for window, slack in ((600, 60), (900, 130), (3600, 130), (14_400, 700)):
+        assert any(window - slack <= age <= window for age in ages), window
+
+
+def test_future_is_forgotten_when_the_clock_is_set_back_and_certificates_are_not_kept() -> None:
+    [kept] = remember((at(1000), at(2000)), replace(at(500), own_certificates=Answer(())))
+
+    assert (kept.taken_at, kept.peer_certificates, kept.own_certificates.was_asked) == (at(500).taken_at, (), False)
