@@ -14,6 +14,7 @@ from etcd_dr.domain.snapshots.new_beginning import lacks_its_data
 from etcd_dr.domain.snapshots.retention import ReasonCode, RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.selection import AtTime, ById, Latest, select
 from fakes.catalogue import catalogue_of, moment, snapshot
+from fakes.shorthand import changed
 
 LOST_AT = moment("2026-08-20 12:00")
 HOUR = timedelta(hours=1)
@@ -22,9 +23,8 @@ OLD_ID, NEW_ID = "9e2fa4cf38d7116f", "cdf818194e3a8c32"
 
 def before(hours: int, **fields: object) -> Snapshot:
     """One of the cluster with its data, so many hours before that was lost."""
-    return snapshot(
-        LOST_AT - hours * HOUR, **{"revision": 9000 - hours, "entries": 12_000 - hours, "keys": 1000} | fields
-    )
+    sound = {"revision": 9000 - hours, "entries": 12_000 - hours, "keys": 1000}
+    return snapshot(LOST_AT - hours * HOUR, **sound | fields)
 
 
 def after(hours: float, **fields: object) -> Snapshot:
@@ -59,7 +59,7 @@ def test_new_kubernetes_is_known_by_its_kube_system() -> None:
 
     def of_kubernetes(one: Snapshot, uid: str) -> Snapshot:
         content = ClusterContent.of([uid], {}, cluster="prod")
-        return replace(one, manifest=one.manifest.but(expects=Expectations(content=content)))
+        return changed(one, expects=Expectations(content=content))
 
     last, begun = of_kubernetes(before(1, keys=300), "old"), after(1, keys=280)
 
@@ -95,7 +95,7 @@ def test_new_cluster_counts_once_something_shows_that_it_does() -> None:
     def pinned(one: Snapshot, **fields: object) -> Snapshot:
         return replace(one, pin=Pin(at=LOST_AT, by="somebody", **fields))
 
-    accepted = replace(after(2), manifest=after(2).manifest.but(is_confirmed=True))
+    accepted = changed(after(2), is_confirmed=True)
     grown, old = after(5, revision=2000, entries=3000, keys=850), after(month + 2)
     for latest in (restored(2), restored(2, keys=300), grown, old, accepted, pinned(after(2))):
         assert newest(latest) is latest

@@ -1,4 +1,4 @@
-"""What a snapshot stream must be before a byte of it counts."""
+"""What a snapshot stream must be before a byte of it counts, and deadlines that grow with the database."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ import hashlib
 from collections.abc import Mapping
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.snapshots.stream import CheckedStream, StreamCheck
+from etcd_dr.domain.snapshots.stream import CheckedStream, SnapshotLimits, StreamCheck
 from etcd_dr.errors import StreamBroken
 from fakes.etcd_database import EtcdDatabase
+from rows import rows
 
 DATA = EtcdDatabase.of_keys(50).to_bytes()
 TRAILER = hashlib.sha256(DATA).digest()
 ALL_OF_IT = {"received_bytes": len(DATA), "announced_bytes": len(DATA)}
-
 Messages = list[tuple[bytes, int | None]]
 
 
@@ -47,52 +47,38 @@ def refusal(messages: Messages) -> Mapping[str, object]:
     return raised.value.context
 
 
-def test_whole_stream_gives_both_digests() -> None:
-    """The plain digest is that of the file with its trailer, the trailer's that of the data."""
-    checked = run(announced())
-
-    assert checked.data_bytes == len(DATA)
-    assert checked.file_bytes == len(DATA) + 32
-    assert checked.trailer_digest.hex == TRAILER.hex()
-    assert checked.plain_digest.hex == hashlib.sha256(DATA + TRAILER).hexdigest()
-
-
-@given(size=st.integers(1, 40_000))
-def test_messages_may_have_any_size(size: int) -> None:
-    """Where messages are cut says nothing, with announcements or without."""
-    expected = hashlib.sha256(DATA + TRAILER).hexdigest()
+@given(size=st.integers(100, 40_000))
+@example(size=1)
+def test_whole_stream_gives_both_digests_wherever_its_messages_are_cut(size: int) -> None:
+    """With announcements or without. The plain digest is that of the file with its trailer."""
     whole = DATA + TRAILER
 
-    with_counts = run(announced(size=size))
-    without = run([(whole[at : at + size], None) for at in range(0, len(whole), size)])
-
-    assert with_counts.plain_digest.hex == expected
-    assert without.plain_digest.hex == expected
+    for checked in (
+        run(announced(size=size)),
+        run([(whole[at : at + size], None) for at in range(0, len(whole), size)]),
+    ):
+        assert (checked.data_bytes, checked.file_bytes) == (len(DATA), len(whole))
+        assert (checked.trailer_digest.hex, checked.plain_digest.hex) == (
+            TRAILER.hex(),
+            hashlib.sha256(whole).hexdigest(),
+        )
 
 
 @given(cut=st.integers(0, len(DATA) + 31))
 def test_every_truncation_is_refused(cut: int) -> None:
-    """A stream that ends early with OK is never whole, wherever it ends."""
-    whole, kept, messages = DATA + TRAILER, 0, []
+    """A stream that ends early with OK is never whole; where nothing was announced, the trailer tells."""
+    kept, messages = 0, []
     for blob, remaining in announced():
-        piece = blob[: max(0, cut - kept)]
+        if piece := blob[: max(0, cut - kept)]:
+            messages.append((piece, remaining))
         kept += len(blob)
-        if piece:
-            messages.append((piece, None if remaining is None else remaining))
-    del whole
 
     refusal(messages)
-
-
-@given(cut=st.integers(0, len(DATA) + 31))
-def test_every_truncation_of_an_unannounced_stream_is_refused(cut: int) -> None:
-    """Where nothing was announced, the trailer tells."""
     refusal([((DATA + TRAILER)[:cut], None)])
 
 
 @given(at=st.integers(0, len(DATA) + 31), bit=st.integers(0, 7))
 def test_every_flipped_bit_is_refused(at: int, bit: int) -> None:
-    """Data or trailer: one bit is enough."""
     whole = bytearray(DATA + TRAILER)
     whole[at] ^= 1 << bit
 
@@ -113,11 +99,6 @@ def test_empty_message_at_the_end_is_harmless() -> None:
     assert run([*messages[:-1], (b"", 0), messages[-1]]).data_bytes == len(DATA)
 
 
-def test_empty_messages_without_end_are_refused() -> None:
-    """Also after the trailer, where nothing is missing any more."""
-    assert refusal([*announced(), *[(b"", 0)] * 200]) == ALL_OF_IT
-
-
 @pytest.mark.parametrize("off_by", [-4096, -1, 1, 4096])
 def test_announcement_that_disagrees_with_the_count_is_refused(off_by: int) -> None:
     """From the second message on, what is still to come must be what the first one promised."""
@@ -129,17 +110,18 @@ def test_announcement_that_disagrees_with_the_count_is_refused(off_by: int) -> N
     assert refusal(messages)["received_bytes"] == 6 * 4096
 
 
-def test_more_than_announced_is_refused() -> None:
-    """Neither data nor trailer may be longer than they are."""
-    assert refusal([*announced(), (b"x", 0)]) == ALL_OF_IT
-    longer = refusal([(DATA[:20480], 4096), (DATA[20480:28672], 0)])
-    assert longer == {"received_bytes": 28672, "announced_bytes": 24576}
+WRONG_ENDS = {
+    "empty messages without end": ([*announced(), *[(b"", 0)] * 200], ALL_OF_IT),
+    "a longer trailer": ([*announced(), (b"x", 0)], ALL_OF_IT),
+    "no trailer": (announced(trailer=b""), ALL_OF_IT),
+    "a shorter trailer": (announced(trailer=TRAILER[:31]), ALL_OF_IT),
+    "more data": ([(DATA[:20480], 4096), (DATA[20480:28672], 0)], {"received_bytes": 28672, "announced_bytes": 24576}),
+}
 
 
-def test_stream_without_trailer_is_refused() -> None:
-    """Whole data and no digest prove nothing."""
-    assert refusal(announced(trailer=b"")) == ALL_OF_IT
-    assert refusal(announced(trailer=TRAILER[:31])) == ALL_OF_IT
+@rows("messages, counted", WRONG_ENDS)
+def test_stream_that_ends_otherwise_than_announced_is_refused(messages: Messages, counted: dict[str, int]) -> None:
+    assert refusal(messages) == counted
 
 
 @pytest.mark.parametrize("size", [0, 1, 512, 4096, 3 * 4096, 5 * 4096 - 512, 5 * 4096 + 1])
@@ -158,3 +140,18 @@ def test_data_that_is_no_database_is_refused_at_its_first_block() -> None:
     block = check.admit(data[:4096], len(data) - 4096)
     with pytest.raises(StreamBroken):
         check.digest(block)
+
+
+def test_large_database_gets_more_time_unless_a_total_is_set() -> None:
+    """No fixed limit hides a size limit: five minutes, and five more for each GiB."""
+    assert [SnapshotLimits().stream_deadline(size) for size in (0, 1, 8 << 30)] == [300, 600, 2700]
+    assert SnapshotLimits(total_deadline=42).stream_deadline(8 << 30) == 42
+    assert SnapshotLimits().hash_deadline(4 << 30) == 135
+
+
+def test_hash_that_costs_a_copy_is_asked_of_one_member() -> None:
+    """Each answer is the whole database once more; it may also be forgone."""
+    wanted, unwanted = (SnapshotLimits().by_copies(is_wanted=is_wanted) for is_wanted in (True, False))
+
+    assert (wanted.hashed_by, wanted.witness_count, wanted.hash_live_members) == ("copy", 1, True)
+    assert not unwanted.hash_live_members

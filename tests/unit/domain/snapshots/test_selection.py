@@ -1,0 +1,227 @@
+"""Which snapshot somebody means, and what they are told when there is none.
+
+A row is a store (fakes/shorthand.py), what is asked (text as it is typed, a revision, or `at TIME`), and the answer.
+Snapshots are named by their place in the store.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+import pytest
+
+from etcd_dr.domain.snapshots.catalogue import UncommittedEntry, UnreadableEntry
+from etcd_dr.domain.snapshots.selection import (
+    AtRevision,
+    AtTime,
+    Latest,
+    Selector,
+    parse_moment,
+    parse_selector,
+    select,
+    trust_named,
+)
+from etcd_dr.errors import (
+    EtcdDrError,
+    ManifestInvalid,
+    ManifestVersionUnknown,
+    RevisionAmbiguous,
+    SnapshotAmbiguous,
+    SnapshotNotFound,
+    SnapshotNotVouched,
+    StoreError,
+    UsageError,
+)
+from fakes.catalogue import catalogue_of, moment, signed, snapshot, trusting_catalogue
+from fakes.shorthand import at, written
+from rows import rows
+
+THREE = (
+    "18,token=9f2c41d07b6a,revision=100 19,token=9f2caaaaaaaa,revision=200 20,token=0123456789ab,revision=300,damaged"
+)
+RAISED = "19,revision=52,entries=60 20,revision=1000080,entries=33"
+# Restored by hand from the second snapshot, it counts on from there: what came before that was written once.
+TWICE = (
+    "17,revision=100,entries=110 18,revision=200,entries=215 19,revision=300,entries=320 20,revision=310,entries=125"
+)
+BY_TIME = ("20260818T000000Z-9f2c41d07b6a", "20260818", "20260818T000000Z-9", "20260818t00")
+BOTH_IDS = {"under the same id": TWICE, "under another id": f"{TWICE},cluster_id=cdf818194e3a8c32"}
+
+
+def asked(question: str | int) -> Selector:
+    if isinstance(question, int):
+        return AtRevision(question)
+    return AtTime(at(question[3:])) if question.startswith("at ") else parse_selector(question)
+
+
+# Store, question, which one, and whether it is the very time or revision.
+FOUND = {
+    **{
+        f"an id, or how its time or token begins: {text}": (THREE, text, 0, True)
+        for text in (*BY_TIME, "9f2c41d07b6a", "9f2c4", "9F2C4", "  9f2c4  ")
+    },
+    "latest is the newest whatever its state": (THREE, "latest", 2, True),
+    "latest-verified passes over a damaged one": (THREE, "latest-verified", 1, True),
+    "latest-verified passes over one whose data is gone": ("19 20,lost", "latest-verified", 0, True),
+    "latest-verified passes over one whose data is cut off": ("19 20,cut", "latest-verified", 0, True),
+    "the very time": (THREE, "at 19", 1, True),
+    "never one from after the time": (THREE, "at 19T23:59:59", 1, False),
+    "a second before the middle one": (THREE, "at 18T23:59:59", 0, False),
+    "a time after all": (THREE, "at 2030-01-01", 2, False),
+    "the very revision": (THREE, 200, 1, True),
+    "the very revision of the newest": (THREE, 300, 2, True),
+    "never one from above the revision": (THREE, 299, 1, False),
+    "a revision above all": (THREE, 9999, 2, False),
+    "of two with one revision the later, which has the later leases": ("19,revision=7 20,revision=7", 7, 1, True),
+    "a revision that a recovery skipped": (RAISED, 500_000, 0, False),
+    **{
+        f"revision {revision} was written once, never in the abandoned history, {how}": (
+            store,
+            revision,
+            which,
+            is_exact,
+        )
+        for how, store in BOTH_IDS.items()
+        for revision, which, is_exact in ((100, 0, True), (200, 1, True), (305, 1, False), (320, 3, False))
+    },
+}
+# Store, question, the error, the snapshots that it names, and words of its next step.
+REFUSED = {
+    "an ambiguous beginning lists its candidates": (THREE, "9f2c", SnapshotAmbiguous, [0, 1], ""),
+    "no match names what is alike": (THREE, "20260819T040000Z", SnapshotNotFound, [1], "snapshot list --cluster prod"),
+    "an unproven one is named with how to prove it": (
+        "20,unproven",
+        "latest-verified",
+        SnapshotNotFound,
+        [0],
+        "snapshot verify",
+    ),
+    "a damaged one is not worth a proof": ("20,damaged", "latest-verified", SnapshotNotFound, [0], "snapshot save"),
+    "a time before all names the oldest": (THREE, "at 17T23:59:59", SnapshotNotFound, [0], ""),
+    "a revision below all names the lowest": (THREE, 99, SnapshotNotFound, [0], ""),
+    **{
+        f"an empty store has no {question}": ("", question, SnapshotNotFound, [], "")
+        for question in ("latest", "latest-verified", "9f2c", 9, "at 01")
+    },
+}
+
+
+@rows("store, question, which, is_exact", FOUND)
+def test_snapshot_is_found(store: str, question: str | int, which: int, is_exact: bool) -> None:
+    catalogue = catalogue_of(*written(store))
+
+    selection = select(catalogue, asked(question))
+
+    assert (selection.snapshot, selection.is_exact) == (catalogue.snapshots[which], is_exact)
+
+
+@rows("store, question, kind, named, step", REFUSED)
+def test_nothing_is_guessed(
+    store: str, question: str | int, kind: type[EtcdDrError], named: list[int], step: str
+) -> None:
+    snapshots = written(store)
+
+    with pytest.raises(kind) as caught:
+        select(catalogue_of(*snapshots), asked(question))
+
+    assert type(caught.value) is kind
+    assert [place for place, each in enumerate(snapshots) if str(each.id) in str(caught.value)] == named
+    assert step in caught.value.next_step
+
+
+@rows("store", BOTH_IDS)
+@pytest.mark.parametrize(("revision", "days"), [(250, ["18", "20"]), (300, ["19", "20"])])
+def test_revision_of_two_histories_is_given_by_its_time(store: str, revision: int, days: list[str]) -> None:
+    with pytest.raises(RevisionAmbiguous) as refused:
+        select(catalogue_of(*written(store)), AtRevision(revision))
+
+    assert re.findall(r"--at 2026-08-(\d\d)T00:00:00Z", refused.value.next_step) == days
+
+
+def test_note_says_how_far_off_it_is_and_what_was_assumed() -> None:
+    """The distance says nothing of writes where a recovery raised the revisions; who meant local time notices."""
+    raised = catalogue_of(*written(RAISED))
+
+    assert select(raised, asked(500_000)).note == "its revision is 52, and a recovery raised the revisions above it"
+    assert select(raised, asked(1_000_090)).note == "its revision is 1000080, 10 below 1000090"
+    assert "UTC" in select(raised, parse_moment("2026-08-19 04:00")).note
+
+
+OLD, MIDDLE, _ = written(THREE)
+CATALOGUE = catalogue_of(OLD, MIDDLE)
+
+
+@pytest.mark.parametrize(
+    ("code", "kind"),
+    [
+        ("manifest.invalid", ManifestInvalid),
+        ("manifest.version_unknown", ManifestVersionUnknown),
+        ("store.denied", StoreError),
+    ],
+)
+def test_unreadable_manifest_that_is_named_ends_in_its_own_error(code: str, kind: type[EtcdDrError]) -> None:
+    """Damage is no typing error: whoever types its id learns that it is there, and why it cannot be used."""
+    entry = UnreadableEntry("20260101T000000Z-aaaaaaaaaaaa", code, "does not parse")
+
+    with pytest.raises(EtcdDrError, match="does not parse") as caught:
+        select(replace(CATALOGUE, unreadable=(entry,)), parse_selector("20260101"))
+
+    assert type(caught.value) is kind
+    assert ("delete --broken" in caught.value.next_step) is (code == "manifest.invalid")
+
+
+def test_a_folder_without_a_manifest_is_said_to_be_there() -> None:
+    entry = UncommittedEntry("20260101T000000Z-aaaaaaaaaaaa", moment("2026-01-01"), 1, 9)
+
+    with pytest.raises(SnapshotNotFound, match="never committed"):
+        select(replace(CATALOGUE, uncommitted=(entry,)), parse_selector("20260101"))
+
+
+@pytest.mark.parametrize("text", ["", "   ", "9f2", "yesterday", "latest-proven", "../../etc", "9f2c*", "x" * 500])
+def test_what_can_be_no_selector_is_a_usage_error(text: str) -> None:
+    with pytest.raises(UsageError):
+        parse_selector(text)
+
+
+PLANTED = snapshot("2026-08-20 04:00", token="9f2c41d0ffff", revision=400)
+TRUSTING = trusting_catalogue(signed(OLD), signed(MIDDLE), PLANTED)
+
+
+@pytest.mark.parametrize("text", ["latest", "latest-verified", "9f2c41d0"])
+def test_nothing_but_its_own_id_means_a_snapshot_that_nobody_vouches_for(text: str) -> None:
+    """Whoever can write to the store can make the newest one, and one whose id begins like ours."""
+    selection = select(TRUSTING, parse_selector(text))
+
+    assert selection.snapshot.vouching.is_enough
+    assert ("passed over" in selection.note) is text.startswith("latest")
+
+
+def test_one_that_is_named_is_found_to_look_and_refused_to_whoever_would_use_it() -> None:
+    """The refusal has both ways on: to vouch for it, and to trust it this once."""
+    which = parse_selector(str(PLANTED.id))
+
+    assert select(TRUSTING, which, uses_content=False).snapshot.id == PLANTED.id
+    with pytest.raises(SnapshotNotVouched) as caught:
+        select(TRUSTING, which)
+    assert f"etcd-dr snapshot sign --cluster prod {PLANTED.id}" in caught.value.next_step
+    assert f"--trust-unsigned {PLANTED.id}" in caught.value.next_step
+    with pytest.raises(SnapshotNotVouched) as in_a_request:
+        select(TRUSTING, which, has_options=False)
+    assert "--trust-unsigned" not in in_a_request.value.next_step
+    assert select(trust_named(TRUSTING, [str(PLANTED.id)]), which).snapshot.id == PLANTED.id
+
+
+def test_a_word_trusts_nothing() -> None:
+    """It would trust what nobody has seen."""
+    with pytest.raises(UsageError):
+        trust_named(TRUSTING, ["latest"])
+
+
+@pytest.mark.parametrize("selector", [Latest(), Latest(verified=True), AtRevision(400), parse_moment("2026-08-21")])
+def test_where_nobody_vouches_for_any_the_way_on_is_to_sign(selector: Selector) -> None:
+    """That there is no snapshot would be wrong, and frightening."""
+    with pytest.raises(SnapshotNotFound) as caught:
+        select(trusting_catalogue(OLD, MIDDLE), selector)
+
+    assert "etcd-dr snapshot sign --cluster prod --all" in caught.value.next_step

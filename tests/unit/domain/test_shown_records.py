@@ -1,0 +1,72 @@
+"""Which snapshots are shown as objects of Kubernetes, and what is written for that."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+from etcd_dr.domain.requests import (
+    UID_LABEL,
+    RecordChanges,
+    Request,
+    RequestKind,
+    RequestPhase,
+    plan_records,
+    snapshot_answer,
+)
+from etcd_dr.domain.snapshots.catalogue import Snapshot
+from fakes.catalogue import catalogue_of
+from fakes.clock import MORNING
+from fakes.shorthand import changed, written
+from rows import rows
+
+OLD, MIDDLE, NEW, DAMAGED, GONE = written("20T01..20T03 20T03,damaged 19")
+ASKING = Request(RequestKind.SNAPSHOT, "prod", "now", uid="asking", version="1", created_at=MORNING)
+ASKED_FOR, FOUND_DAMAGED = (changed(each, labels={UID_LABEL: ASKING.uid}) for each in (NEW, DAMAGED))
+
+
+def record_of(shown: Snapshot, **other: Any) -> Request:
+    answered = replace(ASKING, phase=RequestPhase.COMPLETED, answer=snapshot_answer(shown, store="main"))
+    return replace(answered, **{"name": f"prod-{shown.id}", "uid": f"uid-{shown.id}", "is_record": True} | other)
+
+
+SHOWN = [record_of(NEW), record_of(MIDDLE)]
+DONE, TWIN = record_of(NEW, uid=ASKING.uid, is_record=False), record_of(NEW, uid="twin")
+# A record is written in two calls; whoever died between them leaves a shell.
+FRESH = record_of(OLD, answer=None, created_at=MORNING + timedelta(minutes=9, seconds=50))
+STALE = record_of(OLD, answer=None, uid="stale")
+SURPLUS = (record_of(OLD), record_of(GONE))
+
+# The objects that are there, the newest of three snapshots of which two are to be shown, and what changes.
+SITUATIONS = {
+    "the newest come first and the rest not at all": ([], NEW, {"to_put": (NEW, MIDDLE)}),
+    "what is right already is left alone": (SHOWN, NEW, {}),
+    "what fell out of the limit or the store goes": ([*SHOWN, *SURPLUS], NEW, {"to_delete": SURPLUS}),
+    "one that turned out damaged is shown so": (SHOWN, DAMAGED, {"to_put": (DAMAGED,)}),
+    "a request shows its snapshot, also before its answer": ([ASKING, SHOWN[1]], ASKED_FOR, {}),
+    "when the request has gone, the record comes": ([SHOWN[1]], ASKED_FOR, {"to_put": (ASKED_FOR,)}),
+    "an answer that is right stays": ([DONE, SHOWN[1]], ASKED_FOR, {}),
+    "an answer hides no damage found since": (
+        [DONE, SHOWN[1]],
+        FOUND_DAMAGED,
+        {"to_refresh": ((DONE, FOUND_DAMAGED),)},
+    ),
+    "records of other clusters are not touched": ([*SHOWN, record_of(GONE, cluster="edge")], NEW, {}),
+    "a twin goes": ([TWIN, *SHOWN], NEW, {"to_delete": (TWIN,)}),
+    "a shell goes after a moment": ([*SHOWN, FRESH, STALE], NEW, {"to_delete": (STALE,)}),
+}
+
+
+def planned(seen: list[Request], newest: Snapshot, *, limit: int = 2) -> RecordChanges:
+    now = MORNING + timedelta(minutes=10)
+    return plan_records(catalogue_of(OLD, MIDDLE, newest), seen, store="main", limit=limit, now=now)
+
+
+@rows("seen, newest, changes", SITUATIONS)
+def test_records_follow_the_store(seen: list[Request], newest: Snapshot, changes: dict[str, Any]) -> None:
+    assert planned(seen, newest) == RecordChanges(**changes)
+
+
+def test_limit_of_none_takes_away_what_an_earlier_configuration_showed() -> None:
+    assert planned(SHOWN[:1], NEW, limit=0) == RecordChanges((), (SHOWN[0],))
