@@ -1,4 +1,4 @@
-"""Companions from gathering to bringing back: over fakes for the world, and with the command for a person."""
+"""Companions from gathering to bringing back; the API server's key files are tried on the Secrets of each snapshot."""
 
 from __future__ import annotations
 
@@ -9,14 +9,23 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.companions import LocalFiles
+from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.local_files import PartFiles
 from etcd_dr.config.cluster import CompanionsSection
-from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial
+from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.errors import ConfigError, FileUnreadable, IdentityMissing, SnapshotDamaged, StoreFull, UsageError
+from etcd_dr.ports.context import Cancellation
+from etcd_dr.ports.machine import GatheredFiles
 from etcd_dr.workflows.snapshots.companions import CompanionOrder, check_companions, extract_companions, read_companions
+from etcd_dr.workflows.snapshots.expectations import KeyFiles
 from etcd_dr.workflows.snapshots.removal import delete_objects, line_of
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
+from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.codec import FakeDecoder, FakeEncoder
+from fakes.sealed_values import encryption_config, seal
+from rows import rows
 from scenarios.world import World
 
 KEY = b"-----BEGIN EC PRIVATE KEY-----"
@@ -37,28 +46,34 @@ def world(tmp_path: Path) -> World:
 
 
 def take(world: World, *patterns: object, **settings: bool) -> SnapshotOutcome:
-    order = CompanionOrder(
-        [LocalFiles([str(pattern) for pattern in patterns])], CompanionsSection.model_validate(settings)
-    )
-    ports = replace(world.ports, companions=order)
-    said = SnapshotOrder(reason="on-demand", taken_by="test")
-    return take_snapshot(said, ports=ports)
+    order = CompanionOrder([LocalFiles(list(map(str, patterns)))], CompanionsSection.model_validate(settings))
+    return take_with(world, companions=order)
 
 
-def test_companions_lie_encrypted_beside_the_data_and_come_back(world: World, pki: Path, tmp_path: Path) -> None:
-    """The manifest names them without their content; extracted they are their owner's only."""
+def take_with(world: World, **ports: object) -> SnapshotOutcome:
+    return take_snapshot(SnapshotOrder(reason="on-demand", taken_by="test"), ports=replace(world.ports, **ports))
+
+
+def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world: World, pki: Path) -> None:
+    """The manifest names them without their content; extracted they are their owner's only, and overwrite nothing."""
     snapshot = take(world, pki).snapshot
     facts = snapshot.manifest.companions
 
-    assert facts is not None
     files = read_companions(world.archive, snapshot.id, facts, decoder=world.decoder)
-    written = extract_companions(files, tmp_path / "out", sink=PartFiles())
+    written = extract_companions(files, world.directory / "out", sink=PartFiles())
 
     assert [entry.name for entry in facts.files] == [f"local{pki}/ca.crt", f"local{pki}/ca.key"]
-    assert KEY not in world.store.body(world.layout.companions(snapshot.id))
-    assert KEY not in world.store.body(world.layout.manifest(snapshot.id))
-    assert [path.read_bytes() for path in written] == [b"public", KEY]
-    assert {stat.S_IMODE(path.stat().st_mode) for path in written} == {0o600}
+    assert not any(KEY in world.store.body(key) for key in world.store.keys)
+    assert [(path.read_bytes(), stat.S_IMODE(path.stat().st_mode)) for path in written] == [
+        (b"public", 0o600),
+        (KEY, 0o600),
+    ]
+    with pytest.raises(UsageError):
+        extract_companions(files, pki, sink=PartFiles())
+    with pytest.raises(IdentityMissing):
+        read_companions(world.archive, snapshot.id, facts, decoder=FakeDecoder())
+    delete_objects(world.archive, line_of(snapshot, at=world.clock.now(), by="alice", reason=""))
+    assert world.has_left_nothing
 
 
 def test_missing_file_is_a_warning_and_stands_in_the_manifest(world: World, pki: Path) -> None:
@@ -66,7 +81,6 @@ def test_missing_file_is_a_warning_and_stands_in_the_manifest(world: World, pki:
     outcome = take(world, pki / "ca.key", pki / "gone")
 
     facts = outcome.snapshot.manifest.companions
-    assert facts is not None
     assert [each.name for each in facts.missing] == [f"local{pki}/gone"]
     assert any("gone" in warning for warning in outcome.warnings)
 
@@ -103,7 +117,6 @@ def test_changed_companions_are_found_and_refused(world: World, pki: Path) -> No
     """By the digest, with and without the key."""
     snapshot = take(world, pki).snapshot
     facts = snapshot.manifest.companions
-    assert facts is not None
     key = world.layout.companions(snapshot.id)
     world.store.plant(key, world.store.body(key)[:-1] + b"x")
 
@@ -117,30 +130,122 @@ def test_changed_companions_are_found_and_refused(world: World, pki: Path) -> No
     assert not verified.is_damaged
 
 
-def test_without_the_key_nothing_opens(world: World, pki: Path) -> None:
-    """The operator that wrote them cannot read them."""
-    snapshot = take(world, pki).snapshot
-    assert snapshot.manifest.companions is not None
-
-    with pytest.raises(IdentityMissing):
-        read_companions(world.archive, snapshot.id, snapshot.manifest.companions, decoder=FakeDecoder())
+OLD, NEW = bytes(range(32)), bytes(32)
+NAME = "cp1/etc/kubernetes/enc/enc.yaml"
 
 
-def test_directory_that_is_in_use_is_never_written_into(world: World, pki: Path) -> None:
-    """Nothing is overwritten, and no link in it is followed."""
-    snapshot = take(world, pki).snapshot
-    assert snapshot.manifest.companions is not None
-    files = read_companions(world.archive, snapshot.id, snapshot.manifest.companions, decoder=world.decoder)
+class Files:
+    """Implements ports.machine.CompanionSource."""
 
-    with pytest.raises(UsageError):
-        extract_companions(files, pki, sink=PartFiles())
+    def __init__(self, **bodies: bytes) -> None:
+        """Each node has another file at the same place."""
+        self._files = tuple(CompanionFile(NAME.replace("cp1", node), 0o600, body) for node, body in bodies.items())
+
+    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
+        return GatheredFiles(self._files)
 
 
-def test_deleting_a_snapshot_takes_its_companions_along(world: World, pki: Path) -> None:
-    """They are part of it."""
-    snapshot = take(world, pki).snapshot
+def put(world: World, *values: bytes) -> None:
+    """Write Secrets, the oldest first."""
+    for number, value in enumerate(values):
+        world.database.put(f"/registry/secrets/shop/s{number}".encode(), value)
+    world.share(world.database)
 
-    line = line_of(snapshot, at=world.clock.now(), by="alice", reason="")
-    delete_objects(world.archive, line)
 
-    assert list(world.store.list(world.layout.snapshots)) == []
+def tried(world: World, *, named: Path | None = None, **bodies: bytes) -> SnapshotOutcome:
+    key_files = KeyFiles(read_keys, LocalFiles([str(named)]) if named else None)
+    return take_with(world, companions=CompanionOrder([Files(**bodies)]) if bodies else None, key_files=key_files)
+
+
+def found(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
+    """Return of each file how many values it opens, and how many were tried."""
+    return {each.name.partition("/")[0]: (each.opened, each.tried) for each in outcome.snapshot.manifest.key_files}
+
+
+WITH_OLD, WITH_NEW = (encryption_config(("aescbc", "key1", secret)) for secret in (OLD, NEW))
+ROTATED = "rotated-2026-03-09T09:46:54Z"
+# The Secrets, the file of each node, and for each node how many values its file opens of how many that were tried.
+TRIALS = {
+    "an overwritten file has another key of the same name": (
+        [seal("aescbc", OLD, nonce=number) for number in range(20)],
+        [WITH_NEW],
+        [(0, 5)],
+    ),
+    "the right file opens all": (
+        [seal("aescbc", OLD), seal("aescbc", NEW, name=ROTATED)],
+        [encryption_config(("aescbc", ROTATED, NEW), ("aescbc", "key1", OLD))],
+        [(2, 2)],
+    ),
+    "each node has its own file": (
+        [seal("secretbox", OLD)],
+        [*(encryption_config(("secretbox", "key1", secret)) for secret in (OLD, NEW)), b"", encryption_config()],
+        [(1, 1), (0, 1), (0, 1), (0, 1)],
+    ),
+    "no Secret": ([], [WITH_NEW], []),
+    "Secrets in clear": ([b"k8s\0in clear"], [WITH_NEW], []),
+    "KMS": ([b"k8s:enc:kms:v2:vault:\x0a\x05bytes", b"k8s:enc:kms:v1:vault:\x00\x05bytes"], [WITH_NEW], []),
+}
+
+
+@rows("secrets, files, opened", TRIALS)
+def test_key_files_are_tried_and_a_wrong_one_costs_no_snapshot(
+    world: World, secrets: list[bytes], files: list[bytes], opened: list[tuple[int, int]]
+) -> None:
+    put(world, *secrets)
+
+    outcome = tried(world, **{f"cp{number}": body for number, body in enumerate(files)})
+
+    assert found(outcome) == {f"cp{number}": each for number, each in enumerate(opened)}
+    assert (
+        any("enc.yaml" in each for each in outcome.warnings) == bool(outcome.warnings) == any(a < b for a, b in opened)
+    )
+    assert outcome.snapshot.is_proven
+    assert world.catalogue.snapshots[-1].manifest.key_files == outcome.snapshot.manifest.key_files
+
+
+def test_key_that_was_taken_out_too_early_is_missed(world: World) -> None:
+    """After a rotation an old Secret that nobody wrote anew still needs the old key."""
+    put(world, seal("aescbc", OLD), *(seal("aescbc", NEW, name="key2", nonce=number) for number in range(50)))
+
+    [trial] = tried(world, cp1=encryption_config(("aescbc", "key2", NEW))).snapshot.manifest.key_files
+
+    assert (trial.opened, trial.tried, trial.problem) == (5, 6, "has no key aescbc key1")
+
+
+def test_deleted_and_rewritten_secrets_need_no_key(world: World) -> None:
+    """Their old versions are there until the next compaction."""
+    put(world, seal("aescbc", OLD), seal("aescbc", OLD))
+    put(world, seal("aescbc", NEW, name="key2"))
+    world.database.delete(b"/registry/secrets/shop/s1")
+    world.share(world.database)
+
+    assert found(tried(world, cp1=encryption_config(("aescbc", "key2", NEW)))) == {"cp1": (1, 1)}
+
+
+def test_file_that_is_only_named_is_tried_and_not_stored(world: World, tmp_path: Path) -> None:
+    """Where that cannot be read, there is none for a recovery either."""
+    put(world, seal("aescbc", OLD))
+    file = tmp_path / "keys"
+    file.write_bytes(WITH_OLD)
+
+    outcome, gone = tried(world, named=file), tried(world, named=tmp_path / "gone")
+
+    assert found(outcome) == {"local": (1, 1)}
+    assert outcome.snapshot.manifest.companions is None
+    assert found(gone) == {"local": (0, 1)}
+
+
+def test_verification_tries_the_stored_files_where_it_has_the_key(world: World) -> None:
+    """Also of a snapshot that was taken before they were tried; without the key it says what was found then."""
+    put(world, seal("aescbc", OLD))
+    untried = take_with(world, companions=CompanionOrder([Files(cp1=WITH_NEW)])).snapshot
+
+    def verified(decoder: FakeDecoder) -> tuple[KeyFileTrial, ...]:
+        ports = replace(world.ports, decoder=decoder, key_files=KeyFiles(read_keys))
+        outcome = verify_snapshot(untried, up_to=ProofLevel.INTACT, ports=ports)
+        assert not outcome.is_damaged
+        return outcome.key_files
+
+    assert untried.manifest.key_files == ()
+    assert [each.opened for each in verified(world.decoder)] == [0]
+    assert verified(FakeDecoder()) == ()

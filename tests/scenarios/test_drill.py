@@ -7,25 +7,18 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from etcd_dr import errors
 from etcd_dr.adapters.companions import LocalFiles
 from etcd_dr.adapters.kubernetes.encryption import read_keys
 from etcd_dr.adapters.local_files import LocalScratchDirectories, PartFiles
 from etcd_dr.config.cluster import DrillSection
 from etcd_dr.domain.changes.choosing import MomentToDrill, moment_by_chance
-from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofOrigin, ProofResult
-from etcd_dr.errors import (
-    Cancelled,
-    EtcdDrError,
-    IdentityMissing,
-    SnapshotDamaged,
-    StoreMisconfigured,
-    ToolFailed,
-    ToolMissing,
-)
+from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.errors import StoreMisconfigured
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
 from etcd_dr.workflows.snapshots.expectations import KeyFiles
@@ -34,213 +27,154 @@ from fakes.codec import FakeDecoder
 from fakes.restorer import FakeRestorer
 from fakes.sealed_values import KEY, encryption_config, seal
 from fakes.throwaway_member import FakeMemberHost
-from scenarios.world import World
+from rows import bend, rows
+from scenarios.snapshot_world import SnapshotWorld
+
+PODS = [b"/registry/pods/default/pod-%06d" % number for number in range(300)]
 
 
-class DrillWorld:
+class DrillWorld(SnapshotWorld):
     """A snapshot in a store, and everything that a drill of it needs."""
 
     def __init__(self, directory: Path) -> None:
-        self.world = World(directory, keys=500)
-        self.world.database.delete(b"/registry/pods/default/pod-000007")
-        self.world.share(self.world.database)
-        self.snapshot = self.world.take().snapshot
-        self.restorer = FakeRestorer()
-        self.host = FakeMemberHost()
-        self.named: LocalFiles | None = None
+        super().__init__(directory, keys=len(PODS))
+        self.database.delete(PODS[7])
+        self.snapshot = self.take().snapshot
+        self.restorer, self.host = FakeRestorer(), FakeMemberHost()
         self.rooms = directory / "rooms"
         self.rooms.mkdir()
 
-    def drill(
-        self,
-        *,
-        snapshot: Snapshot | None = None,
-        objective: timedelta | None = None,
-        scratch: Path | None = None,
-        moment: MomentToDrill | None = None,
-    ) -> DrillOutcome:
-        world = self.world
-        ports = replace(
-            world.ports,
-            files=PartFiles(),
-            directories=LocalScratchDirectories(self.rooms),
-            restorer=self.restorer,
-            host=self.host,
-            key_files=KeyFiles(read_keys, self.named),
-        )
-        return drill_restore(
-            snapshot or self.snapshot,
-            ports=ports,
-            settings=DrillSection(sample_keys=50),
-            objective=objective,
-            scratch=scratch,
-            moment=moment,
-        )
+    def drill(self, *, key_file: LocalFiles | None = None, **asked: Any) -> DrillOutcome:
+        tools = {"restorer": self.restorer, "host": self.host, "key_files": KeyFiles(read_keys, key_file)}
+        ports = replace(self.ports, files=PartFiles(), directories=LocalScratchDirectories(self.rooms), **tools)
+        asked = {"objective": None, "scratch": None, "moment": None} | asked
+        return drill_restore(self.snapshot, ports=ports, settings=DrillSection(sample_keys=50), **asked)
+
+    def serve_all(self, how: str) -> None:
+        getattr(self.host, f"{how}_keys").update(PODS)
+
+    def fail_tool(self, error: str) -> None:
+        self.restorer.failures.append(getattr(errors, error)("said the tool"))
 
     @property
-    def left(self) -> list[Path]:
-        return [*self.rooms.iterdir(), *self.host.running]
-
-    @property
-    def kept(self) -> ProofResult | None:
-        """What the store remembers of drills."""
-        proof = self.world.catalogue.snapshots[-1].newest_proofs.get(ProofLevel.RESTORABLE)
-        return proof.result if proof else None
+    def kept(self) -> Proof | None:
+        """What the store remembers of drills of the first snapshot."""
+        return self.catalogue.snapshots[0].newest_proofs.get(ProofLevel.RESTORABLE)
 
 
 @pytest.fixture
-def drills(tmp_path: Path) -> Iterator[DrillWorld]:
+def world(tmp_path: Path) -> Iterator[DrillWorld]:
     made = DrillWorld(tmp_path)
     yield made
-    assert made.left == []
+    assert [*made.rooms.iterdir(), *made.host.running] == []
 
 
-def test_key_file_that_opens_no_secret_is_told_and_fails_no_drill(drills: DrillWorld, tmp_path: Path) -> None:
-    """The snapshot is as good as it is: a failed proof would take it out of every recovery."""
-    drills.world.database.put(KEY, seal("aescbc", bytes(32)))
-    drills.world.share(drills.world.database)
-    file = tmp_path / "enc.yaml"
-    file.write_bytes(encryption_config(("aescbc", "key1", bytes(range(32)))))
-    drills.named = LocalFiles([str(file)])
+def test_sound_snapshot_is_proven_restorable(world: DrillWorld) -> None:
+    """The proof is kept with what was measured. The remains of a killed drill are databases in clear, and go."""
+    (world.rooms / "etcd-dr-room-0123456789abcdef" / "drill.etcd" / "member").mkdir(parents=True)
 
-    outcome = drills.drill(snapshot=drills.world.take().snapshot)
+    outcome = world.drill()
 
-    assert [(each.opened, each.tried) for each in outcome.key_files] == [(0, 1)]
     assert outcome.is_restorable
-
-
-def failed_checks(outcome: DrillOutcome) -> list[str]:
-    return [check.name for check in outcome.checks if check.passed is False]
-
-
-def test_sound_snapshot_is_proven_restorable(drills: DrillWorld) -> None:
-    """The proof is kept beside the snapshot, with what was measured, and lifts its level."""
-    outcome = drills.drill()
-
-    [found] = drills.world.catalogue.snapshots
-    assert outcome.is_restorable
-    assert [check.name for check in outcome.checks] == [
-        "stored",
-        "intact",
-        "restored",
-        "started",
-        "manifest",
-        "revision",
-        "hash",
-        "keys",
-        "sample",
-    ]
-    assert found.level is ProofLevel.RESTORABLE
-    assert found.newest_proofs[ProofLevel.RESTORABLE] == outcome.proof
+    assert (
+        " ".join(each.name for each in outcome.checks)
+        == "stored intact restored started manifest revision hash keys sample"
+    )
+    assert (world.catalogue.snapshots[0].level, world.kept) == (ProofLevel.RESTORABLE, outcome.proof)
     assert outcome.record.keys_compared > 30
     assert set(outcome.record.phases) == {"fetching", "verifying", "restoring", "starting", "comparing"}
 
 
-def test_restored_member_is_alone_and_its_token_is_new_each_time(drills: DrillWorld) -> None:
+def test_restored_member_is_alone_and_its_token_is_new_each_time(world: DrillWorld) -> None:
     """With the old token a member of the lost cluster could find it."""
-    drills.drill()
-    drills.drill()
+    world.drill()
+    world.drill()
 
-    first, second = drills.restorer.orders
+    first, second = world.restorer.orders
     assert first.token != second.token
     assert list(first.initial_cluster) == ["drill"]
     assert first.bump_revision == 0
 
 
-@pytest.mark.parametrize(
-    ("bend", "check"),
-    [
-        (lambda d: setattr(d.host, "hash_flaw", 1), "hash"),
-        (lambda d: d.host.missing_keys.update(b"/registry/pods/default/pod-%06d" % n for n in range(500)), "keys"),
-        (lambda d: d.host.changed_keys.update(b"/registry/pods/default/pod-%06d" % n for n in range(500)), "sample"),
-        (lambda d: setattr(d.host, "dies", True), "started"),
-        (lambda d: d.restorer.failures.append(SnapshotDamaged("checksum error")), "restored"),
-    ],
-    ids=["hash", "count", "bytes", "start", "tool"],
-)
-def test_what_etcd_holds_against_it_fails_the_proof(drills: DrillWorld, bend: object, check: str) -> None:
-    """Each comparison alone is enough, and the failed proof is kept: it is evidence."""
-    bend(drills)  # type: ignore[operator]
+REFUTED = {
+    "another hash": ("host.hash_flaw=1", "hash"),
+    "fewer keys": ("serve_all missing", "keys"),
+    "other bytes": ("serve_all changed", "sample"),
+    "etcd does not start": ("host.dies=True", "started"),
+    "the tool finds damage": ("fail_tool SnapshotDamaged", "restored"),
+    "nothing is restored from other bytes than were written": ("spoil flip_bit offset=500", "stored"),
+}
 
-    outcome = drills.drill()
 
-    assert outcome.proof.result is ProofResult.FAILED
-    assert check in failed_checks(outcome)
+@rows("orders, check", REFUTED)
+def test_each_check_alone_fails_the_proof_which_is_kept_as_evidence(world: DrillWorld, orders: str, check: str) -> None:
+    outcome = bend(world, orders).drill()
+
+    failed = [each.name for each in outcome.checks if each.passed is False]
+    assert (outcome.proof.result, world.kept.result, check in failed) == (ProofResult.FAILED, ProofResult.FAILED, True)
     assert any(finding.startswith(f"drill.{check}") for finding in outcome.proof.findings)
-    assert drills.kept is ProofResult.FAILED
-    assert drills.world.catalogue.snapshots[-1].is_damaged
+    assert world.catalogue.snapshots[0].is_damaged
+    assert check != "stored" or (failed, world.restorer.orders) == (["stored"], [])
 
 
-def test_damaged_object_fails_without_any_etcd(drills: DrillWorld) -> None:
-    """Nothing is restored from bytes that are not those that were written."""
-    key = drills.world.layout.data(drills.snapshot.id)
-    body = bytearray(drills.world.store.body(key))
-    body[len(body) // 2] ^= 1
-    drills.world.store.plant(key, bytes(body))
-
-    outcome = drills.drill()
-
-    assert failed_checks(outcome) == ["stored"]
-    assert drills.restorer.orders == []
+NO_ANSWER = {
+    "no etcdutl": ("restorer.versions=[]", errors.ToolMissing),
+    "no etcd": ("host.versions=[]", errors.ToolMissing),
+    "the tool fails": ("fail_tool ToolFailed", errors.ToolFailed),
+    "no identity": ("hold_keys", errors.IdentityMissing),
+    "stopped": ("cancellation.cancel SIGTERM", errors.Cancelled),
+}
 
 
-@pytest.mark.parametrize(
-    ("bend", "kind"),
-    [
-        (lambda d: setattr(d.restorer, "versions", []), ToolMissing),
-        (lambda d: setattr(d.host, "versions", []), ToolMissing),
-        (lambda d: d.restorer.failures.append(ToolFailed("no idea")), ToolFailed),
-        (lambda d: setattr(d.world, "decoder", FakeDecoder()), IdentityMissing),
-        (lambda d: d.world.cancellation.cancel("SIGTERM"), Cancelled),
-    ],
-    ids=["no etcdutl", "no etcd", "tool fails", "no identity", "stopped"],
-)
+@rows("orders, kind", NO_ANSWER)
 def test_what_is_not_the_snapshots_fault_is_an_error_and_no_proof(
-    drills: DrillWorld, bend: object, kind: type[EtcdDrError]
+    world: DrillWorld, orders: str, kind: type[Exception]
 ) -> None:
-    """A missing tool must never make a good snapshot look damaged."""
-    bend(drills)  # type: ignore[operator]
-
     with pytest.raises(kind):
-        drills.drill()
+        bend(world, orders).drill()
 
-    assert drills.kept is None
+    assert world.kept is None
 
 
-def test_hash_that_may_not_be_asked_for_is_asked_as_of_now(drills: DrillWorld) -> None:
+def test_key_file_that_opens_no_secret_is_told_and_fails_no_drill(world: DrillWorld, tmp_path: Path) -> None:
+    """The snapshot is as good as it is: a failed proof would take it out of every recovery."""
+    world.database.put(KEY, seal("aescbc", bytes(32)))
+    world.share(world.database)
+    world.snapshot = world.take().snapshot
+    (tmp_path / "enc.yaml").write_bytes(encryption_config(("aescbc", "key1", bytes(range(32)))))
+
+    outcome = world.drill(key_file=LocalFiles([str(tmp_path / "enc.yaml")]))
+
+    assert ([(each.opened, each.tried) for each in outcome.key_files], outcome.is_restorable) == ([(0, 1)], True)
+
+
+def test_hash_that_may_not_be_asked_for_is_asked_as_of_now(world: DrillWorld) -> None:
     """etcd before 3.5.10 refuses the very revision it was compacted at."""
-    drills.host.refuses_hash_at_revision = True
+    world.host.refuses_hash_at_revision = True
 
-    assert drills.drill().is_restorable
-
-
-def test_slow_drill_is_told_against_the_objective(drills: DrillWorld) -> None:
-    """The proof passes; the record says that it took too long."""
-    drills.restorer.restore = slowed(drills)  # type: ignore[method-assign]
-
-    outcome = drills.drill(objective=timedelta(seconds=30))
-
-    assert outcome.is_restorable
-    assert outcome.record.rto_seconds == 45.0
-    assert outcome.record.meets_objective is False
+    assert world.drill().is_restorable
 
 
-def slowed(drills: DrillWorld) -> object:
-    restore = drills.restorer.restore
+def test_slow_drill_passes_and_is_told_against_the_objective(world: DrillWorld) -> None:
+    restore = world.restorer.restore
 
-    def slow(*arguments: object, **named: object) -> None:
-        drills.world.clock.advance(45)
-        restore(*arguments, **named)  # type: ignore[arg-type]
+    def slow(*arguments: Any, **named: Any) -> None:
+        world.clock.advance(45)
+        restore(*arguments, **named)
 
-    return slow
+    world.restorer.restore = slow  # type: ignore[method-assign]
+
+    outcome = world.drill(objective=timedelta(seconds=30))
+
+    assert (outcome.is_restorable, outcome.record.rto_seconds, outcome.record.meets_objective) == (True, 45.0, False)
 
 
-def test_scratch_copy_is_drilled_without_fetching(drills: DrillWorld, tmp_path: Path) -> None:
+def test_scratch_copy_is_drilled_without_fetching(world: DrillWorld, tmp_path: Path) -> None:
     """An operator without an identity drills what it has just saved; such a drill measures no RTO."""
-    plain = drills.world.fetch(drills.snapshot, tmp_path / "plain.db").path
-    drills.world.decoder = FakeDecoder()
+    plain = world.fetch(world.snapshot, tmp_path / "plain.db").path
+    world.decoder = FakeDecoder()
 
-    outcome = drills.drill(scratch=plain)
+    outcome = world.drill(scratch=plain)
 
     assert outcome.is_restorable
     assert outcome.proof.made_from is ProofOrigin.SCRATCH
@@ -248,30 +182,20 @@ def test_scratch_copy_is_drilled_without_fetching(drills: DrillWorld, tmp_path: 
     assert plain.exists()
 
 
-def test_store_that_keeps_no_proof_is_a_word_in_the_outcome(drills: DrillWorld) -> None:
+def test_store_that_keeps_no_proof_is_a_word_in_the_outcome(world: DrillWorld) -> None:
     """Who may only read still learns the verdict."""
-    drills.world.store.fail("put", StoreMisconfigured("mounted read-only", subject="file:///store"))
+    world.store.fail("put", StoreMisconfigured("mounted read-only", subject="file:///store"))
 
-    outcome = drills.drill()
+    outcome = world.drill()
 
     assert outcome.is_restorable
     assert "read-only" in (outcome.not_recorded or "")
 
 
-def test_remains_of_a_killed_drill_are_swept(drills: DrillWorld) -> None:
-    """They are databases in clear."""
-    remains = drills.rooms / "etcd-dr-room-0123456789abcdef"
-    (remains / "drill.etcd" / "member").mkdir(parents=True)
-
-    drills.drill()
-
-    assert not remains.exists()
-
-
-def recorded_moment(drills: DrillWorld) -> MomentToDrill:
+def recorded_moment(world: DrillWorld) -> MomentToDrill:
     """Let two changes and another snapshot come behind the first one, and return a moment between them."""
-    world, database = drills.world, drills.world.database
-    log = RecordedLog(world.archive, drills.snapshot, database, encoder=world.encoder)
+    database = world.database
+    log = RecordedLog(world.archive, world.snapshot, database, encoder=world.encoder)
     database.put(b"/registry/configmaps/shop/a", b"one")
     log.follow(at=world.clock.now())
     place = database.put(b"/registry/configmaps/shop/a", b"two")
@@ -283,33 +207,27 @@ def recorded_moment(drills: DrillWorld) -> MomentToDrill:
     log.store(until=world.clock.now())
     found = moment_by_chance(world.catalogue, read_change_log(world.archive), random.Random(1))
     assert found is not None
-    assert drills.snapshot.manifest.database.revision < (found.moment.revision or 0) <= place
+    assert world.snapshot.manifest.database.revision < (found.moment.revision or 0) <= place
     return found
 
 
-def test_moment_between_two_snapshots_is_tried_beside_the_first(drills: DrillWorld) -> None:
+def test_moment_between_two_snapshots_is_tried_beside_the_first(world: DrillWorld) -> None:
     """And the log leads to the hash of the second one. The proof is of the first, with all that older versions read."""
-    moment = recorded_moment(drills)
+    outcome = world.drill(moment=recorded_moment(world))
 
-    outcome = drills.drill(moment=moment)
-
-    kept = drills.world.catalogue.snapshots[0].newest_proofs[ProofLevel.RESTORABLE]
-    assert outcome.is_restorable
-    assert kept.drill is not None
-    assert kept.drill.moment is not None
-    assert kept.drill.moment.result is ProofResult.PASSED
-    assert kept.drill.moment.compared_with == str(drills.world.catalogue.snapshots[1].id)
-    assert len(drills.restorer.orders) == 2
+    tried = world.kept.drill.moment
+    assert (outcome.is_restorable, len(world.restorer.orders)) == (True, 2)
+    assert (tried.result, tried.compared_with) == (ProofResult.PASSED, str(world.catalogue.snapshots[1].id))
 
 
-def test_log_that_leads_nowhere_refutes_no_snapshot(drills: DrillWorld) -> None:
+def test_log_that_leads_nowhere_refutes_no_snapshot(world: DrillWorld) -> None:
     """What is missing in the log is told beside the proof, which passed."""
-    moment = recorded_moment(drills)
+    moment = recorded_moment(world)
     segment = moment.moment.segments[0]
-    drills.world.store.flip_bit(f"{drills.world.layout.stretch(segment.stretch)}{segment.name}", offset=-1)
+    world.store.flip_bit(f"{world.layout.stretch(segment.stretch)}{segment.name}", offset=-1)
 
-    outcome = drills.drill(moment=moment)
+    outcome = world.drill(moment=moment)
 
     assert outcome.is_restorable
     assert outcome.failed_moment is not None
-    assert not drills.world.catalogue.snapshots[0].is_damaged
+    assert not world.catalogue.snapshots[0].is_damaged

@@ -1,296 +1,291 @@
-"""Stories about pruning: what is deleted, in which order, and what stops it."""
+"""Pruning, pins and deletions by name: what is deleted, in which order, and what stops it.
+
+The store has one snapshot of each day from the 17th to the 20th, and the policy keeps two.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from datetime import timedelta
+from functools import partial
 
 import pytest
 
 from etcd_dr.domain.documents import exact_time_document
-from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.errors import Cancelled, SnapshotDamaged, StoreDenied, StoreUnreachable
-from etcd_dr.workflows.snapshots.removal import list_lines, read_lines
+from etcd_dr.domain.layout import ClusterLayout, SnapshotId
+from etcd_dr.domain.snapshots.catalogue import Pin, Snapshot
+from etcd_dr.errors import (
+    Cancelled,
+    ObjectLocked,
+    SnapshotDamaged,
+    SnapshotNotFound,
+    StoreDenied,
+    StoreUnreachable,
+    UsageError,
+)
+from etcd_dr.workflows.snapshots.removal import (
+    SnapshotDeletion,
+    delete_snapshot,
+    list_lines,
+    pin_snapshot,
+    read_lines,
+    unpin_snapshot,
+)
 from etcd_dr.workflows.snapshots.retention import sweep_uploads
 from fakes.catalogue import snapshot
+from fakes.object_store import FakeObjectStore
+from rows import bend, rows
 from scenarios.kept_world import NOON, KeptWorld
+
+DAY = timedelta(days=1)
+
+
+class FourDays(KeptWorld):
+    def __init__(self) -> None:
+        super().__init__()
+        self.planted = self.plant_days(17, 18, 19, 20)
+
+    def key(self, day: int, part: str) -> str:
+        return getattr(self.layout, part)(self.planted[day].id)
+
+    def keys_of(self, day: int) -> list[str]:
+        return [key for key in self.store.keys if key.startswith(self.key(day, "folder"))]
+
+    def lock(self, day: int, part: str, *, days: int) -> None:
+        self.store.lock(self.key(day, part), until=NOON + days * DAY)
+
+    def hold(self, day: int, part: str) -> None:
+        """Put a legal hold on it, which shows only at the deletion."""
+        self.store.lock(self.key(day, part), legal_hold=True)
+
+    def protect(self, day: int, part: str) -> None:
+        self.store.refuse_deletion(self.key(day, part), StoreDenied("not allowed"))
+
+    def deny(self, operation: str, *, times: int = 1) -> None:
+        self.store.fail(operation, StoreDenied("not allowed"), times=times)
+
+    def fill(self, *, room: int) -> None:
+        self.store.faults.capacity_bytes = sum(len(self.store.body(key)) for key in self.store.keys) + room
+
+
+def days(ids: Iterable[SnapshotId]) -> list[int]:
+    return [int(str(each)[6:8]) for each in ids]
 
 
 @pytest.fixture
-def world() -> KeptWorld:
-    return KeptWorld()
+def world() -> FourDays:
+    return FourDays()
 
 
-def test_what_the_policy_does_not_keep_is_gone_with_everything_that_belongs_to_it(world: KeptWorld) -> None:
-    """Nothing of a removed snapshot stays, and nothing of a kept one is missing."""
-    planted = world.plant_days(17, 18, 19, 20)
-
+def test_what_the_policy_does_not_keep_goes_with_its_manifest_first_and_leaves_a_line(world: FourDays) -> None:
+    """A crash in between leaves data without a manifest, which is no snapshot any more, and never the reverse."""
     outcome = world.prune(keep_daily=2)
 
-    assert world.ids == [planted[19].id, planted[20].id]
-    assert [decision.id for decision in outcome.removed] == [planted[17].id, planted[18].id]
-    assert not [key for key in world.store.keys if key.startswith(world.layout.folder(planted[17].id))]
+    deleted = [key for operation, key in world.store.calls if operation == "delete"]
+    line, _ = read_lines(world.archive, list_lines(world.archive))
+    assert deleted[:2] == [world.key(17, "manifest"), world.key(17, "data")]
     assert outcome.freed_bytes > 20
     assert world.events.names == ["retention.removed", "retention.removed", "retention.applied"]
+    assert (line.removed.id, line.removed.removed_by) == (str(world.planted[17].id), "retention")
+    assert {proof.level: proof.result for proof in line.removed.proofs} == {"stored": "passed", "intact": "passed"}
+    assert not world.prune(keep_daily=2).removed
+    world.clock.advance(401 * 86_400)
+    sweep_uploads(world.archive, grace=DAY)
+    assert list_lines(world.archive) == []
 
 
-def test_the_manifest_goes_first_and_the_data_second(world: KeptWorld) -> None:
-    """A crash in between leaves data without a manifest, which is no snapshot any more, and never the reverse."""
-    planted = world.plant_days(19, 20)
-
-    world.prune(keep_daily=1)
-
-    deleted = [key for operation, key in world.store.calls if operation == "delete"]
-    assert deleted[:2] == [world.layout.manifest(planted[19].id), world.layout.data(planted[19].id)]
-
-
-def test_a_dry_run_says_the_same_and_touches_nothing(world: KeptWorld) -> None:
-    """What is shown is what would be done."""
-    world.plant_days(17, 18, 19, 20)
+def test_dry_run_says_the_same_and_touches_nothing(world: FourDays) -> None:
     before = world.store.keys
 
     shown = world.prune(keep_daily=2, dry_run=True)
-    untouched = world.store.keys
-    done = world.prune(keep_daily=2)
 
-    assert untouched == before
-    assert shown.dry_run
-    assert [decision.id for decision in shown.removed] == [decision.id for decision in done.removed]
+    assert (world.store.keys, shown.dry_run, days(each.id for each in shown.removed)) == (before, True, [17, 18])
 
 
-def test_a_second_run_finds_nothing_to_do(world: KeptWorld) -> None:
-    """Pruning is idempotent through the store as well."""
-    world.plant_days(17, 18, 19, 20)
-    world.prune(keep_daily=2)
+DENIED = {"error_code": "store.denied"}
+UNTIL = {"locked_until": exact_time_document(NOON + 30 * DAY)}
+# Orders for the store; the days that go, those that a lock keeps, and the first event of a name with some of its fields.
+OBSTACLES = {
+    "none": ("", [17, 18], [], "retention.applied", {}),
+    "locked data": ("lock 17 data days=30", [18], [17], "retention.locked", UNTIL),
+    "a locked manifest": ("lock 17 manifest days=30", [18], [17], "retention.locked", UNTIL),
+    "a lock that has ended is none": ("lock 17 data days=-1", [17, 18], [], "retention.applied", {}),
+    "a hold on the data brings the manifest back": ("hold 17 data", [18], [17], "retention.locked", {}),
+    "a hold on the manifest leaves the data alone": ("hold 17 manifest", [18], [17], "retention.locked", {}),
+    "a refusal of one does not keep the others": ("deny delete", [18], [], "retention.refused", DENIED),
+    "data that may not be deleted is still listed": ("protect 17 data", [18], [], "retention.refused", DENIED),
+    "rights that only delete leave no line": ("deny put times=9", [17, 18], [], "removal.not_recorded", DENIED),
+    "a store without room gets the line afterwards": ("fill room=10", [17, 18], [], "retention.applied", {}),
+    "a full store keeps the manifest of held data": (
+        "hold 17 data; hold 18 data; store.faults.capacity_bytes=0",
+        [],
+        [17, 18],
+        "retention.locked",
+        {},
+    ),
+}
 
-    again = world.prune(keep_daily=2)
 
-    assert not again.removed
-    assert len(world.ids) == 2
+@rows("orders, gone, locked, event, fields", OBSTACLES)
+def test_snapshot_goes_whole_or_stays_whole_and_listed(
+    world: FourDays, orders: str, gone: list[int], locked: list[int], event: str, fields: dict[str, object]
+) -> None:
+    whole = {day: [] if day in gone else world.keys_of(day) for day in world.planted}
+
+    outcome = bend(world, orders).prune(keep_daily=2)
+
+    assert days(each.id for each in outcome.removed) == gone
+    assert days(each.snapshot_id for each in outcome.refused if each.lock) == locked
+    assert fields != UNTIL or outcome.refused[0].lock.until == NOON + 30 * DAY
+    assert isinstance(outcome.failure, StoreDenied if event == "retention.refused" else type(None))
+    assert {day: world.keys_of(day) for day in world.planted} == whole
+    assert days(each.id for each in world.catalogue.snapshots if each.is_proven) == [day for day in whole if whole[day]]
+    assert days(line.snapshot_id for line in list_lines(world.archive)) == ([] if "put" in orders else gone)
+    assert fields.items() <= world.events.of(event)[0].fields.items()
 
 
-def test_a_snapshot_that_was_pinned_after_the_catalogue_was_read_stays(world: KeptWorld) -> None:
-    """A pin counts up to the moment of deletion."""
-    planted = world.plant_days(19, 20)
+def test_pin_counts_up_to_the_moment_of_deletion(world: FourDays) -> None:
     catalogue = world.catalogue
-    world.store.plant(world.layout.pin(planted[19].id), b"not even JSON")
+    world.store.plant(world.key(17, "pin"), b"not even JSON")
 
-    outcome = world.prune(catalogue, keep_daily=1)
+    outcome = world.prune(catalogue, keep_daily=3)
 
-    assert not outcome.removed
-    assert [spared.snapshot_id for spared in outcome.spared] == [planted[19].id]
-    assert len(world.ids) == 2
-
-
-@pytest.mark.parametrize("part", ["data", "manifest"])
-def test_a_locked_snapshot_stays_whole_and_listed(world: KeptWorld, part: str) -> None:
-    """Object Lock is reported with its end and stops neither this run nor the deletion of others."""
-    planted = world.plant_days(17, 18, 19, 20)
-    key = getattr(world.layout, part)(planted[17].id)
-    until = NOON + timedelta(days=30)
-    world.store.lock(key, until=until)
-    before = [k for k in world.store.keys if str(planted[17].id) in k]
-
-    outcome = world.prune(keep_daily=2)
-
-    assert [decision.id for decision in outcome.removed] == [planted[18].id]
-    assert [(s.snapshot_id, s.lock.until) for s in outcome.refused if s.lock] == [(planted[17].id, until)]
-    assert [k for k in world.store.keys if str(planted[17].id) in k] == before
-    assert world.events.of("retention.locked")[0].fields["locked_until"] == exact_time_document(until)
+    assert (outcome.removed, days(each.snapshot_id for each in outcome.spared)) == ((), [17])
+    assert len(world.ids) == 4
 
 
-def test_a_lock_that_has_ended_is_none(world: KeptWorld) -> None:
-    """The retention time stays on an object after its end."""
-    planted = world.plant_days(19, 20)
-    world.store.lock(world.layout.data(planted[19].id), until=NOON - timedelta(days=1))
-
-    outcome = world.prune(keep_daily=1)
-
-    assert [decision.id for decision in outcome.removed] == [planted[19].id]
-
-
-def test_a_legal_hold_that_shows_only_at_the_deletion_brings_the_manifest_back(world: KeptWorld) -> None:
-    """Data that cannot be deleted must not become an orphan that nobody lists."""
-    planted = world.plant_days(19, 20)
-    world.store.lock(world.layout.data(planted[19].id), legal_hold=True)
-
-    outcome = world.prune(keep_daily=1)
-
-    assert [spared.snapshot_id for spared in outcome.refused] == [planted[19].id]
-    assert world.ids == [planted[19].id, planted[20].id]
-    assert world.catalogue.snapshots[0].is_proven
-
-
-def test_a_legal_hold_on_the_manifest_leaves_the_data_alone(world: KeptWorld) -> None:
-    """The first refusal ends the deletion of that snapshot."""
-    planted = world.plant_days(19, 20)
-    world.store.lock(world.layout.manifest(planted[19].id), legal_hold=True)
-
-    outcome = world.prune(keep_daily=1)
-
-    assert len(outcome.refused) == 1
-    assert world.layout.data(planted[19].id) in world.store.keys
-
-
-def test_a_proof_that_is_held_does_not_bring_a_deleted_snapshot_back(world: KeptWorld) -> None:
+def test_proof_that_is_held_does_not_bring_a_deleted_snapshot_back(world: FourDays) -> None:
     """Once the data is gone, a manifest would be a lie."""
-    planted = world.plant_days(19, 20)
-    proof = next(key for key in world.store.keys if key.startswith(world.layout.proofs(planted[19].id)))
+    proof = next(key for key in world.keys_of(17) if "/proofs/" in key)
     world.store.lock(proof, legal_hold=True)
 
-    world.prune(keep_daily=1)
+    world.prune(keep_daily=2)
 
-    assert world.ids == [planted[20].id]
-    assert [key for key in world.store.keys if key.startswith(world.layout.folder(planted[19].id))] == [proof]
+    assert (days(world.ids), world.keys_of(17)) == ([19, 20], [proof])
 
 
-def test_a_run_that_dies_in_the_middle_leaves_only_what_the_sweep_removes(world: KeptWorld) -> None:
-    """After the manifest is gone the rest is an orphan; the next prune does not see it, the sweep does."""
-    planted = world.plant_days(18, 19, 20)
-    lost = StoreUnreachable("connection reset", subject="fake://store")
-    catalogue = world.catalogue
-    world.store.fail("delete", lost)
+def test_run_that_dies_in_the_middle_leaves_only_what_the_sweep_removes(world: FourDays) -> None:
+    world.store.fail("delete", StoreUnreachable("connection reset", subject="fake://store"))
     with pytest.raises(StoreUnreachable):
-        world.prune(catalogue, keep_daily=2)
-    world.store.lose(world.layout.manifest(planted[18].id))  # as if the answer, not the deletion, had been lost
+        world.prune(keep_daily=3)
+    world.store.lose(world.key(17, "manifest"))  # as if the answer, not the deletion, had been lost
 
-    again = world.prune(keep_daily=2)
+    again = world.prune(keep_daily=3)
     world.clock.advance(2 * 86_400)
-    swept = sweep_uploads(world.archive, grace=timedelta(days=1))
+    swept = sweep_uploads(world.archive, grace=DAY)
 
     assert not again.removed
-    assert [leftover.name for leftover in swept.removed] == [str(planted[18].id)]
-    assert world.ids == [planted[19].id, planted[20].id]
+    assert [leftover.name for leftover in swept.removed] == [str(world.planted[17].id)]
+    assert days(world.ids) == [18, 19, 20]
 
 
-def test_a_refusal_of_one_snapshot_does_not_keep_the_others(world: KeptWorld) -> None:
-    """A missing right may concern that one alone; it is told at the end, and what was removed, too."""
-    planted = world.plant_days(18, 19, 20)
-    catalogue = world.catalogue
-    world.store.fail("delete", StoreDenied("not allowed", context={"action": "s3:DeleteObject"}))
-
-    outcome = world.prune(catalogue, keep_daily=1)
-
-    assert isinstance(outcome.failure, StoreDenied)
-    assert [decision.id for decision in outcome.removed] == [planted[19].id]
-    assert world.ids == [planted[18].id, planted[20].id]
-    assert world.events.of("retention.refused")[0].fields["error_code"] == "store.denied"
-
-
-def test_data_that_may_not_be_deleted_is_still_listed(world: KeptWorld) -> None:
-    """The manifest went first, and comes back whatever the refusal is called."""
-    planted = world.plant_days(19, 20)
-    data = world.layout.data(planted[19].id)
-    world.store.refuse_deletion(data, StoreDenied("not allowed"))
-
-    outcome = world.prune(keep_daily=1)
-
-    assert outcome.failure is not None
-    assert world.ids == [planted[19].id, planted[20].id]
-    assert list_lines(world.archive) == []
-
-
-def test_line_stays_of_what_was_removed(world: KeptWorld) -> None:
-    """A report tells from it what was kept and proven that month; without a key it is written all the same."""
-    planted = world.plant_days(19, 20)
-
-    world.prune(keep_daily=1)
-
-    [line] = read_lines(world.archive, list_lines(world.archive))
-    assert (line.removed.id, line.removed.removed_by) == (str(planted[19].id), "retention")
-    assert {proof.level: proof.result for proof in line.removed.proofs} == {"stored": "passed", "intact": "passed"}
-    world.clock.advance(401 * 86_400)
-    sweep_uploads(world.archive, grace=timedelta(days=1))
-    assert list_lines(world.archive) == []
-
-
-def test_rights_that_only_delete_do_not_stop_retention(world: KeptWorld) -> None:
-    """The line is missing then, and an event says so."""
-    planted = world.plant_days(19, 20)
-    world.store.fail("put", StoreDenied("not allowed"))
-
-    world.prune(keep_daily=1)
-
-    assert world.ids == [planted[20].id]
-    assert world.events.of("removal.not_recorded")[0].fields["error_code"] == "store.denied"
-
-
-@pytest.mark.parametrize("loss", ["missing", "short"])
-def test_nothing_is_pruned_when_the_newest_proven_snapshot_is_not_there(world: KeptWorld, loss: str) -> None:
-    """A catalogue that promises what the store does not hold is no reason to delete the rest."""
-    planted = world.plant_days(17, 18, 19, 20)
-    key = world.layout.data(planted[20].id)
-    if loss == "missing":
-        world.store.lose(key)
-    else:
-        world.store.truncate(key, size_bytes=3)
+@pytest.mark.parametrize("lose", [FakeObjectStore.lose, partial(FakeObjectStore.truncate, size_bytes=3)])
+def test_nothing_is_pruned_when_the_newest_proven_snapshot_is_not_there(
+    world: FourDays, lose: Callable[..., None]
+) -> None:
+    lose(world.store, world.key(20, "data"))
 
     with pytest.raises(SnapshotDamaged) as caught:
         world.prune(keep_daily=1)
 
-    assert caught.value.subject == str(planted[20].id)
-    assert len(world.ids) == 4
+    assert (caught.value.subject, len(world.ids)) == (str(world.planted[20].id), 4)
 
 
-def test_a_stop_takes_effect_between_two_snapshots(world: KeptWorld) -> None:
-    """None is left half deleted by a shutdown."""
-    planted = world.plant_days(17, 18, 19, 20)
+def test_stop_takes_effect_between_two_snapshots(world: FourDays) -> None:
     catalogue = world.catalogue
     world.cancellation.cancel("SIGTERM")
 
     with pytest.raises(Cancelled):
         world.prune(catalogue, keep_daily=1)
 
-    assert world.ids == [s.id for s in planted.values()]
+    assert len(world.ids) == 4
 
 
-def test_another_clusters_snapshots_are_never_touched(world: KeptWorld) -> None:
-    """Neither those below their own prefix, nor those that were copied below ours."""
-    world.plant_days(19, 20)
-    other = ClusterLayout(prefix="backups", cluster="staging")
+def test_what_is_no_snapshot_of_ours_is_never_touched(world: FourDays) -> None:
+    """Another cluster's, below its own prefix or copied below ours; what is unreadable; what is not committed."""
+    ours = set(world.store.keys)
     for day in ("2026-08-01", "2026-08-02"):
-        world.plant(snapshot(day, cluster="staging"), layout=other)
-    copied = world.plant(snapshot("2026-08-03", cluster="staging"))
-
-    world.prune(keep_daily=1)
-
-    kept = {str(snapshot_id) for snapshot_id in (copied.id,)}
-    assert len([key for key in world.store.keys if key.startswith(other.snapshots) and "manifest" in key]) == 2
-    assert world.layout.manifest(copied.id) in world.store.keys
-    assert {entry.name for entry in world.catalogue.unreadable} == kept
-
-
-def test_unreadable_and_uncommitted_folders_are_left_alone(world: KeptWorld) -> None:
-    """Retention decides about snapshots; what is none of them is somebody else's matter."""
-    world.plant_days(19, 20)
-    broken = f"{world.layout.snapshots}20260101T000000Z-aaaaaaaaaaaa/manifest.json"
-    pending = f"{world.layout.snapshots}20260102T000000Z-bbbbbbbbbbbb/data"
-    world.store.plant(broken, b"{")
-    world.store.plant(pending, b"data")
+        world.plant(snapshot(day, cluster="staging"), layout=ClusterLayout(prefix="backups", cluster="staging"))
+    copied, broken = world.plant(snapshot("2026-08-03", cluster="staging")), "20260101T000000Z-aaaaaaaaaaaa"
+    world.store.plant(f"{world.layout.snapshots}{broken}/manifest.json", b"{")
+    world.store.plant(f"{world.layout.snapshots}20260102T000000Z-bbbbbbbbbbbb/data", b"data")
+    others = set(world.store.keys) - ours
 
     outcome = world.prune(keep_daily=1)
 
-    assert {broken, pending} <= set(world.store.keys)
-    assert [entry.name for entry in outcome.plan.unreadable] == ["20260101T000000Z-aaaaaaaaaaaa"]
+    assert others <= set(world.store.keys)
+    assert {entry.name for entry in outcome.plan.unreadable} == {broken, str(copied.id)}
 
 
-def test_store_without_room_for_a_line_still_lets_go_and_writes_it_afterwards(world: KeptWorld) -> None:
-    """Not even a small record fits on a full disk, and a snapshot without its line counts as vanished where signers are named."""
-    planted = world.plant_days(19, 20)
-    world.store.faults.capacity_bytes = sum(len(world.store.body(key)) for key in world.store.keys) + 10
+def pin(world: KeptWorld, target: Snapshot, reason: str = "before the upgrade") -> None:
+    pin_snapshot(world.archive, target.id, Pin(at=NOON, by="ops", reason=reason))
+
+
+def delete(world: FourDays, day: int, *, force: bool = False) -> SnapshotDeletion:
+    return delete_snapshot(world.archive, world.planted[day], world.catalogue, force=force)
+
+
+def test_newest_pin_keeps_a_snapshot_until_it_is_taken_away(world: FourDays) -> None:
+    for reason in ("first", "second"):
+        pin(world, world.planted[18], reason)
 
     world.prune(keep_daily=1)
+    pinned, _ = world.catalogue.snapshots
+    was_pinned = [unpin_snapshot(world.archive, pinned.id) for _ in range(2)]
+    world.prune(keep_daily=1)
 
-    assert world.ids == [planted[20].id]
-    assert [line.snapshot_id for line in list_lines(world.archive)] == [planted[19].id]
+    assert (pinned.id, pinned.pin) == (world.planted[18].id, Pin(at=NOON, by="ops", reason="second"))
+    assert (was_pinned, days(world.ids)) == ([True, False], [20])
 
 
-def test_full_store_that_refuses_to_delete_data_keeps_their_manifest(world: KeptWorld) -> None:
-    """It could not be written again, and the snapshot would be lost to every list."""
-    planted = world.plant_days(19, 20)
-    world.store.lock(world.layout.data(planted[19].id), legal_hold=True)
-    world.store.faults.capacity_bytes = 0
+def test_what_does_not_exist_cannot_be_pinned() -> None:
+    world, absent = KeptWorld(), snapshot("2026-08-01")
 
-    outcome = world.prune(keep_daily=1)
+    with pytest.raises(SnapshotNotFound):
+        pin(world, absent)
+    with pytest.raises(SnapshotNotFound):
+        unpin_snapshot(world.archive, absent.id)
 
-    assert world.ids == [planted[19].id, planted[20].id]
-    assert [spared.snapshot_id for spared in outcome.refused] == [planted[19].id]
+    assert world.store.keys == []
+
+
+def test_pin_that_meets_a_deletion_leaves_nothing_and_says_so() -> None:
+    world = KeptWorld(put_if_absent=False)
+    going = world.plant_days(20)[20]
+    world.store.faults.between_look_and_put = lambda _: world.store.lose(world.layout.manifest(going.id))
+
+    with pytest.raises(SnapshotNotFound):
+        pin(world, going)
+
+    assert world.layout.pin(going.id) not in world.store.keys
+
+
+def test_named_snapshot_is_deleted_whole_also_by_two_who_have_the_same_idea(world: FourDays) -> None:
+    assert [delete(world, 19).is_deleted for _ in range(2)] == [True, True]
+
+    assert (days(world.ids), world.keys_of(19)) == ([17, 18, 20], [])
+    assert world.events.of("snapshot.deleted")[0].level == "warning"
+
+
+@pytest.mark.parametrize(("day", "way_on"), [(20, "--force"), (18, "unpin")], ids=["newest proven", "pinned"])
+def test_deletion_needs_force(world: FourDays, day: int, way_on: str) -> None:
+    """A newer damaged one replaces nothing; the pin is looked for in the store, not only in the catalogue."""
+    world.plant(snapshot("2026-08-20 09:00", state="damaged"))
+    pin(world, world.planted[18])
+
+    with pytest.raises(UsageError) as caught:
+        delete(world, day)
+
+    assert way_on in caught.value.next_step
+    assert delete(world, day, force=True).is_deleted
+    assert world.planted[day].id not in world.ids
+
+
+def test_locked_one_cannot_be_forced(world: FourDays) -> None:
+    world.lock(19, "data", days=30)
+    before = world.store.keys
+
+    with pytest.raises(ObjectLocked) as caught:
+        delete(world, 19, force=True)
+
+    assert (caught.value.context["locked_until"], world.store.keys) == (UNTIL["locked_until"], before)

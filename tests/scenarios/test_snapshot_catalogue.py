@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import threading
+from collections import Counter
 from datetime import timedelta
 
 import pytest
 
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import DataPresence
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.catalogue import DataPresence, Snapshot
+from etcd_dr.domain.snapshots.proof import ProofLevel, ProofName, ProofResult
 from etcd_dr.domain.snapshots.selection import Latest, select
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, StoreUnreachable
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.commit import commit_snapshot
 from fakes.catalogue import moment, snapshot
+from fakes.shorthand import at, written
+from rows import rows
 from scenarios.kept_world import KeptWorld
 
 
@@ -22,16 +26,38 @@ def world() -> KeptWorld:
     return KeptWorld()
 
 
-def test_snapshots_come_in_order_of_time_with_proofs_and_pins(world: KeptWorld) -> None:
-    """Oldest first, each with what is known of it."""
-    later = world.plant(snapshot("2026-08-20 04:00", pinned=True))
-    earlier = world.plant(snapshot("2026-08-20 03:00", state="stored"))
+def plant(world: KeptWorld, words: str) -> list[Snapshot]:
+    return [world.plant(each) for each in written(words)]
 
-    found = world.catalogue.snapshots
 
-    assert [s.id for s in found] == [earlier.id, later.id]
-    assert [s.is_proven for s in found] == [False, True]
-    assert [s.pin is not None for s in found] == [False, True]
+def asked(world: KeptWorld) -> Counter[str]:
+    """Return how often the store was asked for what, since the last look."""
+    counted = Counter(operation for operation, _ in world.store.calls)
+    world.store.calls.clear()
+    return counted
+
+
+def test_snapshots_come_oldest_first_with_proofs_pins_and_what_the_listing_tells_of_their_data(
+    world: KeptWorld,
+) -> None:
+    """In doubt a snapshot is kept: a pin that cannot be read is a pin."""
+    assert world.catalogue.snapshots == ()
+    pinned, stored = plant(world, "17,pinned 16,stored")
+    garbled, lost, cut = world.plant_days(18, 19, 20).values()
+    world.store.plant(world.layout.pin(garbled.id), b"garbled")
+    world.store.lose(world.layout.data(lost.id))
+    world.store.truncate(world.layout.data(cut.id), size_bytes=3)
+
+    found = world.catalogue
+
+    assert [(s.id, s.is_proven, s.pin is not None, s.data) for s in found.snapshots] == [
+        (stored.id, False, False, DataPresence.PRESENT),
+        (pinned.id, True, True, DataPresence.PRESENT),
+        (garbled.id, True, True, DataPresence.PRESENT),
+        (lost.id, False, False, DataPresence.MISSING),
+        (cut.id, False, False, DataPresence.SIZE_DIFFERS),
+    ]
+    assert found.newest_proven.id == garbled.id
 
 
 @pytest.mark.parametrize(("first", "second"), [("000000000001", "ffffffffffff"), ("ffffffffffff", "000000000001")])
@@ -50,155 +76,91 @@ def test_of_two_snapshots_of_one_second_the_one_finished_later_is_newer(
     assert [decision.id for decision in world.prune(keep_last=1).removed] == [older.id]
 
 
-def test_data_that_are_gone_or_cut_off_show_in_the_listing(world: KeptWorld) -> None:
-    """The sizes are in the listing anyway; nobody should learn it from a failed restore."""
-    planted = world.plant_days(18, 19, 20)
-    world.store.lose(world.layout.data(planted[19].id))
-    world.store.truncate(world.layout.data(planted[20].id), size_bytes=3)
-
-    found = world.catalogue
-
-    assert [s.data for s in found.snapshots] == [DataPresence.PRESENT, DataPresence.MISSING, DataPresence.SIZE_DIFFERS]
-    assert [s.is_proven for s in found.snapshots] == [True, False, False]
-    assert found.newest_proven is not None
-    assert found.newest_proven.id == planted[18].id
-
-
-def test_store_that_goes_away_while_manifests_are_read_is_not_asked_for_each_of_them(world: KeptWorld) -> None:
+@pytest.mark.parametrize("store", ["20", "19T00..20T23"])
+def test_store_that_gives_nothing_back_is_an_error_and_is_not_asked_for_each_snapshot(
+    world: KeptWorld, store: str
+) -> None:
     """A thousand snapshots must not mean a thousand timeouts."""
-    for hour in range(24):
-        for day in (18, 19):
-            world.plant(snapshot(f"2026-08-{day} {hour:02d}:00"))
-    world.store.calls.clear()
+    plant(world, store)
     world.store.fail("get", StoreUnreachable("no answer"), times=1000)
 
     with pytest.raises(StoreUnreachable):
         _ = world.catalogue
 
-    assert sum(call[0] == "get" for call in world.store.calls) <= 16
+    assert asked(world)["get"] <= 16
 
 
-def test_store_that_takes_its_time_is_asked_for_several_records_at_once(
-    world: KeptWorld, monkeypatch: pytest.MonkeyPatch
+def test_one_manifest_that_the_store_does_not_give_back_hides_nothing(world: KeptWorld) -> None:
+    plant(world, "18..20")
+    world.store.fail("get", StoreUnreachable("internal error"))
+
+    catalogue = world.catalogue
+
+    assert (len(catalogue.snapshots), [e.code for e in catalogue.unreadable]) == (2, [StoreUnreachable.code])
+
+
+@pytest.mark.parametrize("is_slow", [True, False])
+def test_only_a_store_that_takes_its_time_is_asked_for_several_records_at_once(
+    world: KeptWorld, monkeypatch: pytest.MonkeyPatch, is_slow: bool
 ) -> None:
-    """The first answer tells: after it, two reads wait for each other here."""
-    planted = world.plant_days(18, 19, 20)
-    others = [world.layout.manifest(planted[day].id) for day in (19, 20)]
-    meeting = threading.Barrier(len(others), timeout=10)
-    read = world.store.get
+    """The first answer tells: after it, two reads wait for each other here. Threads that hardly wait only cost."""
+    ids = [each.id for each in plant(world, "18..20")]
+    meeting, readers, read = threading.Barrier(2, timeout=120), set(), world.store.get
 
     def get(key: str, *, limit_bytes: int) -> bytes:
-        if key in others:
+        readers.add(threading.current_thread())
+        if is_slow and key in map(world.layout.manifest, ids[1:]):
             meeting.wait()
         return read(key, limit_bytes=limit_bytes)
 
     monkeypatch.setattr(world.store, "get", get)
-    monkeypatch.setattr("etcd_dr.workflows.archive._AT_ONCE_SECONDS", -1)
+    monkeypatch.setattr("etcd_dr.workflows.archive._AT_ONCE_SECONDS", -1 if is_slow else 3600)
 
-    assert [s.id for s in world.catalogue.snapshots] == [planted[day].id for day in (18, 19, 20)]
-
-
-def test_store_that_answers_at_once_is_read_without_threads(world: KeptWorld, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Threads that hardly wait cost more than they bring."""
-    planted = world.plant_days(18, 19, 20)
-    readers = set()
-    read = world.store.get
-
-    def get(key: str, *, limit_bytes: int) -> bytes:
-        readers.add(threading.current_thread())
-        return read(key, limit_bytes=limit_bytes)
-
-    monkeypatch.setattr(world.store, "get", get)
-    monkeypatch.setattr("etcd_dr.workflows.archive._AT_ONCE_SECONDS", 3600)
-
-    assert len(world.catalogue.snapshots) == len(planted)
-    assert readers == {threading.current_thread()}
+    assert world.ids == ids
+    assert is_slow or readers == {threading.current_thread()}
 
 
-def test_empty_prefix_is_an_empty_catalogue(world: KeptWorld) -> None:
-    """Nothing stored yet is no error."""
-    assert world.catalogue.snapshots == ()
+ID = "20260820T030000Z-0123456789ab"
+# Keys that climb, carry control characters or are too long never get past the store.
+NEVER_LISTED = ["..", f"{ID}\x1b[31m", "x" * 900]
 
 
 @pytest.mark.parametrize(
     "name",
-    [
-        "not-a-snapshot",
-        "20260230T030000Z-0123456789ab",
-        "\u0662\u0660260820T030000Z-0123456789ab",
-        "20260820T030000Z-0123456789AB",
-        "x" * 200,
-    ],
+    ["not-a-snapshot", ID.replace("0820", "0230"), f"\u0662\u0660{ID[2:]}", ID.upper(), "x" * 200, *NEVER_LISTED],
 )
 def test_strange_names_are_reported_escaped_and_hide_nothing(world: KeptWorld, name: str) -> None:
-    """A name that etcd-dr would not give is shown so that a terminal survives it, once, and nothing of it is read."""
-    kept = world.plant(snapshot("2026-08-20 03:00"))
+    [kept] = plant(world, "20")
     for part in ("manifest.json", "data"):
         world.store.plant(f"{world.layout.snapshots}{name}/{part}", b"{}")
 
-    catalogue = world.catalogue
+    found = [(each.code, each.name.isprintable(), each.name.isascii()) for each in world.catalogue.unreadable]
 
-    [entry] = catalogue.unreadable
-    assert [s.id for s in catalogue.snapshots] == [kept.id]
-    assert entry.code == ManifestInvalid.code
-    assert entry.name.isprintable()
-    assert entry.name.isascii()
+    assert world.ids == [kept.id]
+    assert name in NEVER_LISTED or found == [(ManifestInvalid.code, True, True)]
 
 
-@pytest.mark.parametrize("name", ["..", "20260820T030000Z-0123456789ab\x1b[31m", "x" * 900])
-def test_names_that_no_store_lists_hide_nothing(world: KeptWorld, name: str) -> None:
-    """Keys that climb, carry control characters or are too long never get past the store."""
-    kept = world.plant(snapshot("2026-08-20 03:00"))
-    world.store.plant(f"{world.layout.snapshots}{name}/manifest.json", b"{}")
+# What lies in the place of the manifest of the 20th; the code and words of the reason.
+BAD_MANIFESTS = {
+    "empty": (b"", ManifestInvalid.code, ""),
+    "a list": (b"[]", ManifestInvalid.code, ""),
+    "deep": (b"{" * 100_000, ManifestInvalid.code, ""),
+    "newer": (b'{"version": 2}', ManifestVersionUnknown.code, ""),
+    "no fields": (b'{"version": 1}', ManifestInvalid.code, ""),
+    "not UTF-8": (b"\xff\xfe\x00", ManifestInvalid.code, ""),
+    "huge": (b"x" * (2 << 20), "store", ""),
+    "of another snapshot": (canonical_json(snapshot(at("19")).manifest), ManifestInvalid.code, ""),
+    "of another cluster": (canonical_json(snapshot(at("20"), cluster="edge").manifest), ManifestInvalid.code, "edge"),
+}
 
-    assert [s.id for s in world.catalogue.snapshots] == [kept.id]
 
-
-@pytest.mark.parametrize(
-    ("body", "code"),
-    [
-        (b"", ManifestInvalid.code),
-        (b"[]", ManifestInvalid.code),
-        (b"{" * 100_000, ManifestInvalid.code),
-        (b'{"version": 2}', ManifestVersionUnknown.code),
-        (b'{"version": 1}', ManifestInvalid.code),
-        (b"\xff\xfe\x00", ManifestInvalid.code),
-        (b"x" * (2 << 20), "store"),
-    ],
-    ids=["empty", "a list", "deep", "newer", "no fields", "not UTF-8", "huge"],
-)
-def test_manifest_that_cannot_be_read_is_reported_and_hides_nothing(world: KeptWorld, body: bytes, code: str) -> None:
-    """One bad manifest is one entry; the snapshot beside it stays selectable."""
-    kept = world.plant(snapshot("2026-08-20 03:00"))
-    bad = world.plant(snapshot("2026-08-20 04:00"))
+@rows("body, code, words", BAD_MANIFESTS)
+def test_bad_manifest_is_reported_and_hides_nothing(world: KeptWorld, body: bytes, code: str, words: str) -> None:
+    kept, bad = plant(world, "19..20")
     world.store.plant(world.layout.manifest(bad.id), body)
 
-    catalogue = world.catalogue
-
-    assert [s.id for s in catalogue.snapshots] == [kept.id]
-    assert [(e.name, e.code) for e in catalogue.unreadable] == [(str(bad.id), code)]
-
-
-def test_manifest_in_another_ones_place_is_reported(world: KeptWorld) -> None:
-    """A copied manifest would tie a snapshot to other bytes."""
-    first = world.plant(snapshot("2026-08-20 03:00"))
-    second = world.plant(snapshot("2026-08-20 04:00"))
-    world.store.plant(world.layout.manifest(second.id), canonical_json(first.manifest))
-
-    catalogue = world.catalogue
-
-    assert [s.id for s in catalogue.snapshots] == [first.id]
-    assert [e.name for e in catalogue.unreadable] == [str(second.id)]
-
-
-def test_manifest_of_another_cluster_is_reported(world: KeptWorld) -> None:
-    """What was copied in from another cluster's prefix is not ours to restore or prune."""
-    world.plant(snapshot("2026-08-20 03:00", cluster="staging"))
-
-    catalogue = world.catalogue
-
-    assert catalogue.snapshots == ()
-    assert "staging" in catalogue.unreadable[0].reason
+    assert world.ids == [kept.id]
+    assert [(e.name, e.code, words in e.reason) for e in world.catalogue.unreadable] == [(str(bad.id), code, True)]
 
 
 def test_bad_proof_hides_neither_snapshot_nor_other_proofs(world: KeptWorld) -> None:
@@ -212,14 +174,6 @@ def test_bad_proof_hides_neither_snapshot_nor_other_proofs(world: KeptWorld) -> 
 
     assert catalogue.snapshots[0].is_proven
     assert len(catalogue.unreadable) == 2
-
-
-def test_pin_that_cannot_be_read_is_a_pin(world: KeptWorld) -> None:
-    """In doubt a snapshot is kept."""
-    kept = world.plant(snapshot("2026-08-20 03:00"))
-    world.store.plant(world.layout.pin(kept.id), b"garbled")
-
-    assert world.catalogue.snapshots[0].pin is not None
 
 
 def test_folder_without_manifest_is_uncommitted(world: KeptWorld) -> None:
@@ -248,93 +202,82 @@ def test_snapshot_deleted_while_reading_is_left_out(world: KeptWorld) -> None:
     assert catalogue.unreadable == ()
 
 
-def test_one_manifest_that_the_store_does_not_give_back_hides_nothing(world: KeptWorld) -> None:
-    """A bad disk under one object does not take the others away."""
-    for hour in (3, 4, 5):
-        world.plant(snapshot(f"2026-08-20 0{hour}:00"))
-    world.store.fail("get", StoreUnreachable("internal error"))
-
-    catalogue = world.catalogue
-
-    assert len(catalogue.snapshots) == 2
-    assert [e.code for e in catalogue.unreadable] == [StoreUnreachable.code]
-
-
-def test_store_that_gives_nothing_back_is_an_error(world: KeptWorld) -> None:
-    """A failure is never turned into an empty list."""
-    world.plant(snapshot("2026-08-20 03:00"))
-    world.store.fail("get", StoreUnreachable("internal error"), times=10)
-
-    with pytest.raises(StoreUnreachable):
-        _ = world.catalogue
+def prove(world: KeptWorld, one: Snapshot, result: str, when: str, token: str = "0" * 12) -> None:
+    proof = one.newest_proofs[ProofLevel.STORED].but(at=at(when), result=ProofResult(result))
+    world.store.plant(f"{world.layout.proofs(one.id)}{ProofName(proof.level, proof.at, token)}", canonical_json(proof))
 
 
 def test_only_deciding_proofs_are_read(world: KeptWorld) -> None:
-    """A snapshot that was verified every day costs no more to list than a new one."""
-    kept = world.plant(snapshot("2026-08-01 03:00"))
-    passed = kept.newest_proofs[ProofLevel.STORED]
+    """A snapshot that was verified every day costs no more to list than a new one; an open question hides nothing."""
+    [kept] = plant(world, "01")
     for day in range(2, 20):
-        at = moment(f"2026-08-{day:02d} 03:00")
-        body = canonical_json(passed.but(at=at))
-        world.store.plant(
-            f"{world.layout.proofs(kept.id)}stored-202608{day:02d}T030000Z-00000000000{day % 10}.json", body
-        )
-    world.store.calls.clear()
+        prove(world, kept, "passed", f"{day:02}")
 
-    catalogue = world.catalogue
-
-    assert catalogue.snapshots[0].newest_proofs[ProofLevel.STORED].at == moment("2026-08-19 03:00")
-    assert sum(operation == "get" for operation, _ in world.store.calls) == 3
-
-
-def test_inconclusive_proof_does_not_hide_the_conclusive_one_before(world: KeptWorld) -> None:
-    """A store that could not be read today proves nothing about yesterday's answer."""
-    kept = world.plant(snapshot("2026-08-01 03:00"))
-    open_question = kept.newest_proofs[ProofLevel.STORED].but(
-        at=moment("2026-08-02 03:00"), result=ProofResult.INCONCLUSIVE
-    )
-    world.store.plant(
-        f"{world.layout.proofs(kept.id)}stored-20260802T030000Z-000000000000.json", canonical_json(open_question)
-    )
-
+    assert world.catalogue.snapshots[0].newest_proofs[ProofLevel.STORED].at == at("19")
+    assert asked(world)["get"] == 3
+    prove(world, kept, "inconclusive", "20")
     assert world.catalogue.snapshots[0].is_proven
 
 
-@pytest.mark.slow
-def test_two_thousand_snapshots_take_one_listing(world: KeptWorld) -> None:
-    """Requests grow with what is read, never with a listing per snapshot."""
-    for number in range(2000):
-        at = moment("2026-01-01 00:00") + timedelta(hours=number)
-        world.plant(snapshot(at, state="stored"))
-    world.store.calls.clear()
+@pytest.mark.parametrize("token_of_the_failed", ["000000000001", "ffffffffffff"])
+def test_later_proof_of_the_same_second_decides(world: KeptWorld, token_of_the_failed: str) -> None:
+    [planted] = plant(world, "20")
+    prove(world, planted, "passed", "20T04:00:00.2", "8" * 12)
+    prove(world, planted, "failed", "20T04:00:00.7", token_of_the_failed)
 
-    catalogue = world.catalogue
-
-    assert len(catalogue.snapshots) == 2000
-    assert [operation for operation, _ in world.store.calls if operation != "get"] == ["list"]
+    assert (world.catalogue.snapshots[0].is_damaged, world.catalogue.newest_proven) == (True, None)
 
 
-def test_cheap_reading_stops_at_the_newest(world: KeptWorld) -> None:
-    """A list of the newest five reads five manifests."""
-    for hour in range(10):
-        world.plant(snapshot(f"2026-08-20 {hour:02d}:00"))
-    world.store.calls.clear()
-
-    catalogue = read_catalogue(world.archive, newest=5, with_proofs=False)
-
-    assert [s.taken_at.hour for s in catalogue.snapshots] == [5, 6, 7, 8, 9]
-    assert sum(operation == "get" for operation, _ in world.store.calls) == 5
-
-
-def test_cache_makes_the_second_reading_one_listing(world: KeptWorld) -> None:
-    """Manifests and proofs never change, so a long process reads each of them once."""
-    for hour in range(5):
-        world.plant(snapshot(f"2026-08-20 {hour:02d}:00"))
+def test_requests_grow_with_what_is_read_and_a_process_reads_each_record_once(world: KeptWorld) -> None:
+    """Never a listing for each snapshot; a list of the newest five reads five manifests."""
+    plant(world, "10T00..19T23,stored")
     archive = world.archive
+
+    newest = read_catalogue(world.archive, newest=5, with_proofs=False)
+    assert ([s.taken_at for s in newest.snapshots], asked(world)["get"]) == ([at(f"19T{h}") for h in range(19, 24)], 5)
     first = read_catalogue(archive)
-    world.store.calls.clear()
+    assert (len(first.snapshots), asked(world)) == (240, {"list": 1, "get": 480})
+    assert (read_catalogue(archive), asked(world)) == (first, {"list": 1})
 
-    second = read_catalogue(archive)
 
-    assert second == first
-    assert [operation for operation, _ in world.store.calls] == ["list"]
+@pytest.fixture
+def committed() -> KeptWorld:
+    """A store with one snapshot, as it is committed with two proofs."""
+    world = KeptWorld()
+    made = snapshot("2026-08-20 03:00", state="proven")
+    world.store.plant(world.layout.data(made.id), b"x" * made.manifest.stored_size_bytes)
+    commit_snapshot(world.archive, made.manifest, made.proofs)
+    return world
+
+
+def test_proofs_that_the_manifest_holds_are_not_read_again(committed: KeptWorld) -> None:
+    """A list takes one request for each snapshot, and those over a long line are what somebody waits for."""
+    committed.store.calls.clear()
+
+    [found] = committed.catalogue.snapshots
+
+    assert found.is_proven
+    assert [key for how, key in committed.store.calls if how == "get"] == [committed.layout.manifest(found.id)]
+
+
+def test_proof_that_was_removed_counts_no_more(committed: KeptWorld) -> None:
+    """The objects are the proofs; the manifest only spares a reader their bytes."""
+    for key in committed.store.keys:
+        if "/proofs/" in key:
+            committed.store.lose(key)
+
+    [found] = committed.catalogue.snapshots
+
+    assert found.proofs == ()
+
+
+def test_copy_that_cannot_be_understood_is_read_from_its_object(committed: KeptWorld) -> None:
+    """Another etcd-dr may write what this one does not know; the snapshot stays readable."""
+    [known] = committed.catalogue.snapshots
+    copies = {name: {"version": 1, "level": "notarised"} for name in known.manifest.proofs_at_commit}
+    strange = known.manifest.but(proofs_at_commit=copies)
+    committed.store.plant(committed.layout.manifest(known.id), canonical_json(strange))
+
+    [found] = committed.catalogue.snapshots
+
+    assert found.proofs == known.proofs != ()

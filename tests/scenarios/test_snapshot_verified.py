@@ -1,114 +1,93 @@
-"""Verifying stored snapshots: damage is found and named, and nothing else is taken for damage."""
+"""Stored snapshots are verified and fetched: damage is found and named, and nothing else is taken for damage."""
 
 from __future__ import annotations
 
-import json
+import stat
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.proof import ProofLevel, ProofOrigin
 from etcd_dr.errors import (
     Cancelled,
     DecryptionFailed,
+    EtcdDrError,
+    FileExists,
     IdentityMissing,
-    ObjectLocked,
-    StoreDenied,
-    StoreError,
-    StoreFull,
-    StoreMisconfigured,
+    ObjectMissing,
+    SnapshotDamaged,
     StoreUnreachable,
     UnsupportedFormat,
 )
-from fakes.codec import FakeDecoder
+from etcd_dr.workflows.snapshots.verify import VerifyOutcome
+from fakes.etcd import snapshot_file
 from fakes.login import fake_hash
-from scenarios.world import World
+from fakes.shorthand import changed
+from rows import bend, rows
+from scenarios.snapshot_world import SnapshotWorld
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path, keys=500)
+def world(tmp_path: Path) -> SnapshotWorld:
+    return SnapshotWorld(tmp_path)
 
 
 @pytest.fixture
-def taken(world: World) -> Snapshot:
+def taken(world: SnapshotWorld) -> Snapshot:
     return world.take().snapshot
 
 
-def results(proofs: tuple[Proof, ...]) -> dict[ProofLevel, ProofResult]:
-    return {proof.level: proof.result for proof in proofs}
+def results(outcome: VerifyOutcome) -> str:
+    return " ".join(f"{proof.level}:{proof.result}" for proof in outcome.proofs)
 
 
-def edited(world: World, taken: Snapshot, **database: object) -> Snapshot:
-    """Return the snapshot as its manifest says after somebody edited it in the store."""
-    key = world.layout.manifest(taken.id)
-    document = json.loads(world.store.body(key))
-    document["database"].update(database)
-    world.store.plant(key, json.dumps(document).encode())
-    return Snapshot(parse_record(Manifest, world.store.body(key), subject=key), taken.proofs)
+SOUND = "stored:passed intact:passed"
 
 
-def test_sound_snapshot_gets_new_proofs_from_the_stored_object(world: World, taken: Snapshot) -> None:
-    """With an identity a verification goes all the way, and says from which bytes."""
+def test_sound_snapshot_gets_new_proofs_from_the_stored_object_unless_it_is_a_dry_look(
+    world: SnapshotWorld, taken: Snapshot
+) -> None:
+    keys = world.store.keys
+    world.verify(taken, record=False)
+    assert world.store.keys == keys
+
     outcome = world.verify(taken)
 
-    [found] = world.catalogue.snapshots
-    assert results(outcome.proofs) == {ProofLevel.STORED: ProofResult.PASSED, ProofLevel.INTACT: ProofResult.PASSED}
-    assert outcome.not_made == ()
-    assert found.newest_proofs[ProofLevel.INTACT].made_from is ProofOrigin.STORED_OBJECT
-    assert found.newest_proofs[ProofLevel.INTACT].at > taken.taken_at
-    assert world.scratch.left_behind == []
+    intact = world.catalogue.snapshots[0].newest_proofs[ProofLevel.INTACT]
+    assert (results(outcome), outcome.not_made, world.scratch.left_behind) == (SOUND, (), [])
+    assert (intact.made_from, intact.at > taken.taken_at) == (ProofOrigin.STORED_OBJECT, True)
 
 
-def test_stored_alone_reads_and_opens_nothing(world: World, taken: Snapshot) -> None:
-    """The cheap level needs neither identity nor scratch."""
-    world.decoder = FakeDecoder()
+def test_stored_alone_needs_neither_identity_nor_scratch(world: SnapshotWorld, taken: Snapshot) -> None:
+    world.hold_keys()
     expected_before = len(world.scratch.expected)
 
-    outcome = world.verify(taken, up_to=ProofLevel.STORED)
-
-    assert results(outcome.proofs) == {ProofLevel.STORED: ProofResult.PASSED}
+    assert results(world.verify(taken, up_to=ProofLevel.STORED)) == "stored:passed"
     assert len(world.scratch.expected) == expected_before
 
 
-def test_bit_rot_is_found(world: World, taken: Snapshot) -> None:
-    """One flipped bit fails `stored`, marks the snapshot, and is told as an error."""
-    world.store.flip_bit(world.layout.data(taken.id), offset=500)
+DAMAGE = {
+    "one flipped bit": ("spoil flip_bit offset=500", "stored.digest"),
+    "a short object": ("spoil truncate size_bytes=1000", "stored.size"),
+    "a manifest whose data is gone": ("spoil lose", "stored.missing"),
+}
 
-    outcome = world.verify(taken)
 
-    assert outcome.is_damaged
-    assert results(outcome.proofs) == {ProofLevel.STORED: ProofResult.FAILED}
+@rows("orders, finding", DAMAGE)
+def test_damage_fails_the_proof_and_marks_the_snapshot(
+    world: SnapshotWorld, taken: Snapshot, orders: str, finding: str
+) -> None:
+    outcome = bend(world, orders).verify(taken)
+
+    assert (results(outcome), outcome.proofs[0].findings, outcome.is_damaged) == ("stored:failed", (finding,), True)
     assert [n.level for n in outcome.not_made] == [ProofLevel.INTACT]
-    assert world.catalogue.snapshots[0].is_damaged
+    assert (world.catalogue.snapshots[0].is_damaged, world.catalogue.snapshots[0].level) == (True, None)
     assert world.events.of("snapshot.verified")[0].level == "error"
 
 
-def test_truncated_object_is_found(world: World, taken: Snapshot) -> None:
-    """A short object fails with the two sizes."""
-    world.store.truncate(world.layout.data(taken.id), size_bytes=1000)
-
-    [stored] = world.verify(taken).proofs
-
-    assert stored.result is ProofResult.FAILED
-    assert stored.findings == ("stored.size",)
-
-
-def test_missing_object_is_found(world: World, taken: Snapshot) -> None:
-    """A manifest whose data is gone is a failed proof, not an exception."""
-    world.store.lose(world.layout.data(taken.id))
-
-    outcome = world.verify(taken)
-
-    assert outcome.is_damaged
-    assert outcome.proofs[0].findings == ("stored.missing",)
-
-
-def test_data_of_another_snapshot_is_found(world: World, taken: Snapshot) -> None:
+def test_data_of_another_snapshot_is_found(world: SnapshotWorld, taken: Snapshot) -> None:
     """Swapped objects are each sound in themselves; the digest tells."""
     world.database.put(b"/registry/pods/default/new", b"new")
     world.share(world.database)
@@ -120,154 +99,86 @@ def test_data_of_another_snapshot_is_found(world: World, taken: Snapshot) -> Non
     assert outcome.is_damaged
 
 
-@pytest.mark.parametrize("field", ["revision", "status_hash", "live_keys", "all_records", "compact_revision"])
-def test_edited_manifest_is_found(world: World, taken: Snapshot, field: str) -> None:
-    """Numbers that the database contradicts fail `intact`, with the field's name."""
-    changed = edited(world, taken, **{field: 4711})
-
-    outcome = world.verify(changed)
-
-    assert results(outcome.proofs)[ProofLevel.INTACT] is ProofResult.FAILED
-    assert any(finding.startswith(f"manifest.{field}") for finding in outcome.proofs[-1].findings)
-
-
-def test_manifest_with_a_smaller_size_is_found(world: World, taken: Snapshot) -> None:
+@pytest.mark.parametrize(
+    "field", ["revision", "status_hash", "live_keys", "all_records", "compact_revision", "size_bytes"]
+)
+def test_number_of_the_manifest_that_the_database_contradicts_is_found(
+    world: SnapshotWorld, taken: Snapshot, field: str
+) -> None:
     """The size bounds what is unpacked; a database beyond it is a contradiction, not a full disk."""
-    changed = edited(world, taken, size_bytes=1000)
+    outcome = world.verify(changed(taken, database=taken.manifest.database.but(**{field: 4711})))
 
-    assert world.verify(changed).is_damaged
+    assert (results(outcome), outcome.is_damaged) == ("stored:passed intact:failed", True)
+    assert field == "size_bytes" or any(each.startswith(f"manifest.{field}") for each in outcome.proofs[-1].findings)
+
+
+# Orders; the proofs that are made where members are at hand; the code of the first one that is not, and words of why.
+NO_DAMAGE = {
+    "members that hold the revision agree": ("", f"{SOUND} consistent:passed", None, ""),
+    "members have compacted past it": (
+        "cluster.write 999; cluster.compact 999",
+        f"{SOUND} consistent:inconclusive",
+        None,
+        "",
+    ),
+    "members are of a recovered cluster": ("cluster.cluster_id=0x1234", SOUND, "etcd.foreign_cluster", ""),
+    "members refuse the login, and are not silent": ("set denies=True", SOUND, "etcd.denied", "refuses us"),
+    "no identity": ("hold_keys", "stored:passed", IdentityMissing.code, ""),
+    "a wrong identity": ("hold_keys age1mallory", "stored:passed", DecryptionFailed.code, ""),
+}
+
+
+@rows("orders, made, code, words", NO_DAMAGE)
+def test_what_is_no_damage(
+    world: SnapshotWorld, taken: Snapshot, orders: str, made: str, code: str | None, words: str
+) -> None:
+    outcome = bend(world, orders).verify(taken, up_to=ProofLevel.CONSISTENT, live=True)
+
+    assert (results(outcome), outcome.is_damaged, world.catalogue.snapshots[0].is_proven) == (made, False, True)
+    assert [n.level for n in outcome.not_made] == [ProofLevel.INTACT, ProofLevel.CONSISTENT][len(outcome.proofs) - 1 :]
+    assert [(n.code, words in n.reason) for n in outcome.not_made[:1]] == ([(code, True)] if code else [])
+
+
+def test_unknown_stage_and_hostile_ids_in_a_manifest_damage_nothing(world: SnapshotWorld, taken: Snapshot) -> None:
+    stages, source = taken.manifest.stages, taken.manifest.source.but(cluster_id="not hex", member_id="z" * 100)
+
+    newer = world.verify(changed(taken, stages=(*stages, stages[0].but(name="brotli"))))
+    hostile = world.verify(changed(taken, source=source), up_to=ProofLevel.CONSISTENT, live=True)
+
+    assert (newer.is_damaged, newer.not_made[0].code) == (False, UnsupportedFormat.code)
+    assert [n.code for n in hostile.not_made] == ["etcd.foreign_cluster"]
+
+
+def test_store_that_cannot_be_read_leaves_the_question_open_and_unrecorded(
+    world: SnapshotWorld, taken: Snapshot
+) -> None:
+    keys = world.store.keys
+
+    outcome = bend(world, "fail_store read StoreDenied").verify(taken)
+
+    assert (results(outcome), outcome.is_damaged, world.store.keys) == ("stored:inconclusive", False, keys)
 
 
 @pytest.mark.parametrize(
-    ("decoder", "code"),
-    [
-        (FakeDecoder(), IdentityMissing.code),
-        (FakeDecoder(identities=("age1mallory",)), DecryptionFailed.code),
-    ],
-    ids=["no identity", "wrong identity"],
+    "error", ["StoreDenied", "StoreMisconfigured", "StoreFull", "StoreUnreachable", "ObjectLocked"]
 )
-def test_wrong_key_damages_nothing(world: World, taken: Snapshot, decoder: FakeDecoder, code: str) -> None:
-    """Without the right identity `stored` is proven and `intact` left out with the reason."""
-    world.decoder = decoder
+def test_store_that_cannot_be_written_does_not_cost_the_verdict(
+    world: SnapshotWorld, taken: Snapshot, error: str
+) -> None:
+    outcome = bend(world, f"fail_store put {error}").verify(taken)
 
-    outcome = world.verify(taken)
-
-    assert not outcome.is_damaged
-    assert results(outcome.proofs) == {ProofLevel.STORED: ProofResult.PASSED}
-    assert [(n.level, n.code) for n in outcome.not_made] == [(ProofLevel.INTACT, code)]
-    assert world.catalogue.snapshots[0].is_proven
+    assert (results(outcome), outcome.not_recorded) == (SOUND, "fake://: the store will not")
 
 
-def test_unknown_stage_damages_nothing(world: World, taken: Snapshot) -> None:
-    """A format of a newer etcd-dr is named as such."""
-    manifest = taken.manifest.but(stages=(*taken.manifest.stages, taken.manifest.stages[0].but(name="brotli")))
-
-    outcome = world.verify(Snapshot(manifest))
-
-    assert not outcome.is_damaged
-    assert outcome.not_made[0].code == UnsupportedFormat.code
-
-
-def test_store_that_cannot_be_read_leaves_the_question_open(world: World, taken: Snapshot) -> None:
-    """A refusal today is recorded nowhere and changes nothing of what is known."""
-    world.store.fail("read", StoreDenied("no right to read"))
-    keys = world.store.keys
-
-    outcome = world.verify(taken)
-
-    assert results(outcome.proofs) == {ProofLevel.STORED: ProofResult.INCONCLUSIVE}
-    assert not outcome.is_damaged
-    assert world.store.keys == keys
-
-
-def test_live_members_that_hold_the_revision_are_compared(world: World, taken: Snapshot) -> None:
-    """Soon after a snapshot all three levels can be proven again."""
-    outcome = world.verify(taken, up_to=ProofLevel.CONSISTENT, live=True)
-
-    assert results(outcome.proofs)[ProofLevel.CONSISTENT] is ProofResult.PASSED
-
-
-def test_members_that_compacted_past_it_leave_consistency_open(world: World, taken: Snapshot) -> None:
-    """An old snapshot cannot be compared any more, and nobody calls that a failure."""
-    world.cluster.write(1000)
-    world.cluster.compact(world.cluster["m1"].revision)
-
-    outcome = world.verify(taken, up_to=ProofLevel.CONSISTENT, live=True)
-
-    assert results(outcome.proofs)[ProofLevel.CONSISTENT] is ProofResult.INCONCLUSIVE
-    assert not outcome.is_damaged
-
-
-def test_members_of_another_cluster_are_not_compared(world: World, taken: Snapshot) -> None:
-    """After a recovery the old snapshots have no live members any more."""
-    world.cluster.cluster_id = 0x1234
-
-    outcome = world.verify(taken, up_to=ProofLevel.CONSISTENT, live=True)
-
-    assert [n.code for n in outcome.not_made] == ["etcd.foreign_cluster"]
-
-
-def test_members_that_refuse_the_login_are_not_called_silent(world: World, taken: Snapshot) -> None:
-    """The password is looked for, not the members."""
-    for member in world.cluster.members:
-        member.denies = True
-
-    [missing] = world.verify(taken, up_to=ProofLevel.CONSISTENT, live=True).not_made
-
-    assert missing.code == "etcd.denied"
-    assert "refuses us" in missing.reason
-
-
-def test_hostile_ids_in_a_manifest_are_harmless(world: World, taken: Snapshot) -> None:
-    """Ids in a manifest are text from a bucket."""
-    source = taken.manifest.source.but(cluster_id="not hex", member_id="z" * 100)
-    changed = Snapshot(taken.manifest.but(source=source))
-
-    outcome = world.verify(changed, up_to=ProofLevel.CONSISTENT, live=True)
-
-    assert [n.code for n in outcome.not_made] == ["etcd.foreign_cluster"]
-
-
-def test_nothing_is_recorded_on_request(world: World, taken: Snapshot) -> None:
-    """A dry look leaves the store as it is."""
-    keys = world.store.keys
-
-    world.verify(taken, record=False)
-
-    assert world.store.keys == keys
-
-
-def test_stop_in_the_middle_leaves_no_scratch(world: World, taken: Snapshot) -> None:
-    """A shutdown during a long verification is obeyed between two chunks."""
-
-    def stop(operation: str, key: str) -> None:
-        world.cancellation.cancel("SIGTERM")
-
-    world.store.faults.on_chunk = stop
-    world.store._chunk_bytes = 1000
-
+def test_stop_in_the_middle_leaves_no_scratch(world: SnapshotWorld, taken: Snapshot) -> None:
     with pytest.raises(Cancelled):
-        world.verify(taken)
+        bend(world, "when read 'cancellation.cancel SIGTERM'").verify(taken)
 
     assert world.scratch.left_behind == []
 
 
-@pytest.mark.parametrize("kind", [StoreDenied, StoreMisconfigured, StoreFull, StoreUnreachable, ObjectLocked])
-def test_a_store_that_cannot_be_written_does_not_cost_the_verdict(
-    world: World, taken: Snapshot, kind: type[StoreError]
-) -> None:
-    """Keys that only read, a read-only mount, a full disk, a lock: it is said that nothing was recorded."""
-    world.store.fail("put", kind("may not write", subject="fake://"), times=10)
-
-    outcome = world.verify(taken)
-
-    assert results(outcome.proofs) == {ProofLevel.STORED: ProofResult.PASSED, ProofLevel.INTACT: ProofResult.PASSED}
-    assert outcome.not_recorded == "fake://: may not write"
-
-
-def test_what_an_older_snapshot_expects_is_found_by_a_verification(tmp_path: Path) -> None:
+def test_what_an_older_snapshot_expects_is_found_by_a_verification(world: SnapshotWorld) -> None:
     """Its manifest has no word of it. Each new proof has: of several, a catalogue reads only the newest."""
-    world = World(tmp_path)
     world.share(replace(world.database, users={"root": fake_hash("before")}))
     taken = world.take().snapshot
     older = replace(taken, manifest=taken.manifest.but(expects=None))
@@ -280,3 +191,60 @@ def test_what_an_older_snapshot_expects_is_found_by_a_verification(tmp_path: Pat
     assert first.expects == second.expects == taken.expects
     assert [proof.expects is not None for proof in second.proofs].count(True) == 2
     assert world.catalogue.snapshots[0].expects == taken.expects
+
+
+@pytest.fixture
+def target(tmp_path: Path) -> Path:
+    (tmp_path / "out").mkdir()
+    return tmp_path / "out" / "snapshot.db"
+
+
+def test_fetched_file_is_the_snapshot_with_its_trailer(world: SnapshotWorld, taken: Snapshot, target: Path) -> None:
+    """It is what `etcdctl snapshot save` would have written, and nobody else may read it."""
+    fetched = world.fetch(taken, target)
+
+    assert fetched.path.read_bytes() == snapshot_file(world.database.to_bytes())
+    assert fetched.digest == taken.manifest.plain_digest
+    assert stat.S_IMODE(target.stat().st_mode) == 0o600
+    assert [path.name for path in target.parent.iterdir()] == ["snapshot.db"]
+
+
+NOT_FETCHED = {
+    "changed bytes are blamed on the store, not on the key": (
+        "spoil flip_bit offset=300",
+        SnapshotDamaged,
+        "was written",
+    ),
+    "a short object": ("spoil truncate size_bytes=300", SnapshotDamaged, ""),
+    "a lost object": ("spoil lose", ObjectMissing, ""),
+    "a read that breaks off": (
+        "store._chunk_bytes=1000; store.faults.read_breaks_after_bytes=2000",
+        StoreUnreachable,
+        "",
+    ),
+    "a wrong identity": ("hold_keys age1mallory", DecryptionFailed, ""),
+}
+
+
+@rows("orders, kind, words", NOT_FETCHED)
+def test_whatever_goes_wrong_no_file_appears(
+    world: SnapshotWorld, taken: Snapshot, target: Path, orders: str, kind: type[EtcdDrError], words: str
+) -> None:
+    with pytest.raises(kind) as raised:
+        bend(world, orders).fetch(taken, target)
+
+    assert (words in raised.value.message, list(target.parent.iterdir())) == (True, [])
+
+
+def test_existing_file_is_kept_unless_overwriting_is_asked_for(
+    world: SnapshotWorld, taken: Snapshot, target: Path
+) -> None:
+    target.write_bytes(b"mine")
+
+    with pytest.raises(FileExists):
+        world.fetch(taken, target)
+    kept = target.read_bytes()
+    world.fetch(taken, target, overwrite=True)
+
+    assert kept == b"mine"
+    assert target.stat().st_size == taken.manifest.database.size_bytes

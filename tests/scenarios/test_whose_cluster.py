@@ -1,4 +1,4 @@
-"""A cluster is known again by what it holds: by hand it is restored under a new id, or under one that others have, too."""
+"""Whose prefix it is: the marker says it, and a cluster is known again by what it holds, under whichever id."""
 
 from __future__ import annotations
 
@@ -9,12 +9,15 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.records import canonical_json
+from etcd_dr.domain.signatures import SignedRecord, Standing
 from etcd_dr.domain.snapshots.catalogue import ClusterMarker
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.errors import ForeignCluster
+from etcd_dr.errors import ForeignCluster, ManifestInvalid, StoreDenied
 from fakes.codec import FakeDecoder
 from fakes.etcd_database import EtcdDatabase
+from fakes.signers import Person, signatures_of
 from scenarios.world import ALICE, World
 
 NEW_ID = 0x1234
@@ -85,6 +88,7 @@ def test_cluster_is_known_by_its_content(
     world.share(before or world.database)
     world.take()
     kept = world.store.keys
+    world.store.calls.clear()
     world.share(change(world.database))
     world.cluster.cluster_id = cluster_id or world.cluster.cluster_id
 
@@ -92,6 +96,8 @@ def test_cluster_is_known_by_its_content(
         with pytest.raises(ForeignCluster, match=why_not) as refused:
             world.take()
         assert world.store.keys == kept
+        is_uploaded = {"put", "commit"} & {operation for operation, _ in world.store.calls}
+        assert not (cluster_id and is_uploaded), "a bucket may keep for years what is put into it"
         assert "--accept-new-cluster-id" in refused.value.next_step
     outcome = world.take(accept_new_cluster_id=bool(why_not))
     again = world.take()
@@ -102,19 +108,6 @@ def test_cluster_is_known_by_its_content(
     assert bool(told and told[0]) == bool(cluster_id and not why_not)
     assert bool(outcome.warnings) == bool(cluster_id and not why_not)
     assert not again.warnings
-
-
-def test_nothing_of_an_unknown_cluster_is_uploaded_before_it_is_known(world: World) -> None:
-    """A bucket may keep for years what is put into it."""
-    world.take()
-    world.share(other(world.database))
-    world.cluster.cluster_id = NEW_ID
-    world.store.calls.clear()
-
-    with pytest.raises(ForeignCluster):
-        world.take()
-
-    assert not {"put", "commit"} & {operation for operation, _ in world.store.calls}
 
 
 def test_older_moment_goes_on_under_its_revisions(world: World) -> None:
@@ -163,10 +156,112 @@ def test_manifest_tells_no_key_and_confirms_no_guess(world: World) -> None:
 
     manifest = world.take().snapshot.manifest
 
-    assert manifest.expects is not None
     content = manifest.expects.content
-    assert content is not None
     assert 16 <= len(content.records) <= 32
     assert {len(noted.split(":")[1]) for noted in content.records} == {2}
     assert "pod" not in canonical_json(content).decode()
     assert Manifest.read(json.loads(canonical_json(manifest))) == manifest
+
+
+def test_first_snapshot_claims_the_prefix_and_the_first_one_with_a_key_signs_the_claim(world: World) -> None:
+    """An event says so, and the save after that finds nothing to do."""
+    world.take()
+    marker = ClusterMarker.read(json.loads(world.store.body(world.layout.marker)))
+    trust_owner(world)
+
+    for _ in range(2):
+        world.take()
+
+    signed = SignedRecord.of(world.store.body(world.layout.marker))
+    assert marker.etcd_cluster_ids == (id_text(world.cluster.cluster_id),)
+    assert world.store.signatures.judge(signed, place=world.layout.place(world.layout.marker)).signer == "owner"
+    assert [event.fields["change"] for event in world.events.of("prefix.claimed")] == ["created", "signed"]
+
+
+def trust_owner(world: World, *, has_key: bool = True) -> None:
+    owner = Person(world.directory, "owner")
+    world.store.signatures = signatures_of(world.directory, signing=owner if has_key else None, trusting=[owner])
+
+
+def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: World) -> None:
+    """It might be another cluster's in earnest; the error says that nobody vouches for it, and the way on signs it."""
+    trust_owner(world)
+    forged = ClusterMarker(
+        cluster="prod", etcd_cluster_ids=("1234",), created_at=world.clock.now(), created_by="mallory"
+    )
+    world.store.plant(world.layout.marker, canonical_json(forged))
+
+    with pytest.raises(ForeignCluster) as refused:
+        world.take()
+    world.take(accept_new_cluster_id=True)
+
+    assert "no trusted signer vouches" in refused.value.next_step
+    assert SignedRecord.of(world.store.body(world.layout.marker)).signature
+
+
+def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: World) -> None:
+    """Saved by hand before an upgrade, it looks proven, and no recovery would take it."""
+    trust_owner(world, has_key=False)
+
+    unsigned = world.take()
+
+    [warning] = unsigned.warnings
+    assert unsigned.snapshot.vouching.standing is Standing.UNSIGNED
+    assert warning.endswith(f"snapshot sign --cluster prod {unsigned.snapshot.id}")
+
+
+def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: World) -> None:
+    """That it may vanish unseen is an event."""
+    trust_owner(world)
+    world.store.fail_key("newest.json", StoreDenied("not allowed"))
+
+    outcome = world.take()
+
+    assert world.catalogue.snapshots[0].id == outcome.snapshot.id
+    assert world.events.of("snapshot.not_named")[0].fields["error_code"] == "store.denied"
+
+
+def test_old_cluster_after_a_recovery_is_warned_about(world: World) -> None:
+    """A straggler of the cluster before the recovery may still be running."""
+    world.take()
+    old = world.cluster.cluster_id
+    world.cluster.cluster_id = 0x1234
+    world.take(accept_new_cluster_id=True)
+    world.cluster.cluster_id = old
+
+    outcome = world.take()
+
+    assert any("recovery" in warning for warning in outcome.warnings)
+
+
+def test_named_cluster_is_saved_into_an_empty_store(world: World) -> None:
+    """A recovery knows which of two clusters it works on, also where the other one has the majority of endpoints."""
+    for name in ("m1", "m3"):
+        world.cluster[name].cluster_id = 0x9999
+
+    outcome = world.take(cluster_id=world.cluster.cluster_id)
+
+    assert outcome.source.observed.label == "m2"
+
+
+def test_marker_decides_between_endpoints_of_two_clusters(world: World) -> None:
+    """Once the prefix has an owner, members of another cluster are left out with a reason."""
+    world.take()
+    world.cluster["m2"].cluster_id = 0x9999
+
+    outcome = world.take()
+
+    assert outcome.source.observed.label == "m3"
+    assert any("9999" in refused.reason for refused in outcome.choice.refused)
+
+
+def test_a_damaged_marker_says_how_to_mend_it(world: World) -> None:
+    """Nothing is saved below a prefix of unknown ownership, and the way out is one deletion."""
+    world.store.plant(world.layout.marker, b"x")
+
+    with pytest.raises(ManifestInvalid) as caught:
+        world.take()
+    world.store.delete(world.layout.marker)
+
+    assert f"aws s3 rm {caught.value.subject}" in caught.value.next_step
+    assert world.take().snapshot.is_proven

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import timedelta
 
 import pytest
 
 from etcd_dr.domain.health.report import Severity, Thresholds
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, judge_rpo
-from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.judgement import judge_age, judge_clock, judge_drills
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.retention import ReasonCode, RetentionPolicy, decide_retention
@@ -32,23 +31,18 @@ def world() -> KeptWorld:
     return world
 
 
-def _seen(world: KeptWorld, *, at: datetime = NOON) -> tuple[Snapshot, ...]:
-    return world.catalogue_at(at).snapshots
-
-
 def test_the_stores_time_counts_where_only_the_snapshots_is_still_to_come(world: KeptWorld) -> None:
     """So its age and the loss are true again, in every command."""
     catalogue = world.catalogue_at(NOON + HOUR)
-    newest = catalogue.newest_proven
-    assert newest is not None
-
-    assert newest.taken_at == NOON - timedelta(minutes=3)
-    assert judge_rpo(catalogue, 2 * HOUR, now=NOON + HOUR).age == HOUR + timedelta(minutes=3)
     said = judge_clock(catalogue, now=NOON + HOUR)
-    assert said is not None
-    assert said.severity is Severity.INFO
-    assert "2031-01-01" in said.summary
-    assert "2026-08-20 13:00" in said.summary
+
+    assert catalogue.newest_proven.taken_at == NOON - timedelta(minutes=3)
+    assert judge_rpo(catalogue, 2 * HOUR, now=NOON + HOUR).age == HOUR + timedelta(minutes=3)
+    assert (said.severity, "2031-01-01" in said.summary, "2026-08-20 13:00" in said.summary) == (
+        Severity.INFO,
+        True,
+        True,
+    )
 
 
 def test_newer_snapshots_are_the_latest_again(world: KeptWorld) -> None:
@@ -91,25 +85,17 @@ def test_where_the_store_is_ahead_as_well_no_age_is_told(world: KeptWorld) -> No
 
 def test_higher_revision_tells_which_is_newer_where_no_clock_does(world: KeptWorld) -> None:
     """A directory's file times came from the same wrong clock."""
-    for name in ("manifest.json",):
-        key = next(
-            each.key for each in world.store.list(world.layout.snapshots) if "2031" in each.key and name in each.key
-        )
-        body = world.store.get(key, limit_bytes=1 << 20)
-        world.store.plant(key, body, modified_at=FUTURE)
+    key = world.layout.manifest(snapshot(FUTURE).id)
+    world.store.plant(key, world.store.body(key), modified_at=FUTURE)
     world.plant(snapshot(NOON + HOUR, revision=300))
 
-    assert [s.manifest.database.revision for s in _seen(world, at=NOON + HOUR)] == [100, 200, 300]
+    assert [s.manifest.database.revision for s in world.catalogue_at(NOON + HOUR).snapshots] == [100, 200, 300]
 
 
 def test_retention_keeps_it_and_lets_it_stand_for_nothing(world: KeptWorld) -> None:
-    """Good ones never go because of one from the future."""
-    catalogue = world.catalogue
+    plan = decide_retention(world.catalogue, RetentionPolicy(keep_last=1), now=NOON)
 
-    plan = decide_retention(catalogue, RetentionPolicy(keep_last=1), now=NOON)
-
-    assert plan.removed == ()
-    assert {reason.code for reason in plan.decisions[-1].reasons} == {ReasonCode.FUTURE}
+    assert (plan.removed, {reason.code for reason in plan.decisions[-1].reasons}) == ((), {ReasonCode.FUTURE})
 
 
 def test_drill_from_the_future_is_no_recent_one(world: KeptWorld) -> None:
@@ -128,19 +114,13 @@ def test_clocks_may_differ_by_minutes() -> None:
     ahead = NOON + timedelta(minutes=2)
 
     assert time_since(ahead, now=NOON) == timedelta(0)
-    assert (ago(ahead, now=NOON), table_age(ahead, now=NOON), table_age(FUTURE, now=NOON)) == (
-        "0s ago",
-        "0s",
-        "unknown",
-    )
+    assert (ago(ahead, now=NOON), table_age(ahead, now=NOON)) == ("0s ago", "0s")
+    assert table_age(FUTURE, now=NOON) == "unknown"
     assert believed(ahead, stored_at=NOON, now=NOON) == ahead
     assert "2031-01-01" in ago(FUTURE, now=NOON)
 
 
 def test_whose_clock_is_likely_wrong_is_said() -> None:
     """One leap ahead was the writer's fault; where everything is to come, this machine's clock is behind."""
-    told = [
-        likely_wrong(at, others=others, now=NOON) for at, others in ((FUTURE, NOON - HOUR), (FUTURE, FUTURE - HOUR))
-    ]
-
-    assert ["this machine" in each for each in told] == [False, True]
+    assert "this machine" not in likely_wrong(FUTURE, others=NOON - HOUR, now=NOON)
+    assert "this machine" in likely_wrong(FUTURE, others=FUTURE - HOUR, now=NOON)
