@@ -27,9 +27,7 @@ def test_kubeadm_upgrades_etcd_as_the_check_foretold(protected_cluster: Callable
     before = answer(protected, "check", "--to", "3.6", "--keep")
 
     assert before["not_looked_at"] == []
-    assert [finding["code"] for finding in before["findings"]] == ["upgrade.cluster_unwell"], (
-        "one node cannot be spared"
-    )
+    assert [each["code"] for each in before["findings"]] == ["upgrade.cluster_unwell"], "one node cannot be spared"
     assert before["members"][0]["program"].startswith(f"{REGISTRY}/etcd:3.5")
 
     upgrade_etcd(protected, new)
@@ -47,8 +45,7 @@ def test_kubeadm_upgrades_etcd_as_the_check_foretold(protected_cluster: Callable
 def answer(protected: ProtectedCluster, *words: str) -> dict[str, Any]:
     done = protected.run("upgrade", *words, "-o", "json")
     assert done.stdout, done.stderr
-    found: dict[str, Any] = json.loads(done.stdout)
-    return found
+    return json.loads(done.stdout)
 
 
 def upgrade_etcd(protected: ProtectedCluster, new: EtcdBinaries) -> None:

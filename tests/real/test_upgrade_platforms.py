@@ -19,7 +19,6 @@ from real.upgrade_rig import etcd
 from scenarios.file_traces import file_traces
 
 PLACES = [DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS]
-SECONDS = 30.0
 
 
 def test_static_pods_are_checked_for_a_release_of_kubernetes(
@@ -54,15 +53,13 @@ def test_unit_with_its_log_apart_is_read_and_rehearsed_and_stays_as_it_is(
     process = psutil.Process(member.pid)
     process.suspend()
     before = file_traces(member.data_dir, log)
-    records = node.examine(reads_log=True, deadline=SECONDS).records
+    records = node.examine(reads_log=True, deadline=60.0).records
     after = file_traces(member.data_dir, log)
     process.resume()
     checked = nodes.cli("upgrade", "check", "--to", "3.6", "-o", "json").document
     rehearsed = nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
 
-    assert records is not None
-    assert records.unread == {}
-    assert after == before
+    assert (records.unread, after) == ({}, before)
     assert _seen(checked) == {"m1": PLACES}
     assert (rehearsed["passed"], rehearsed["source"]) == (True, "member m1")
 

@@ -1,11 +1,10 @@
-"""Real snapshots by etcdctl, as k3s, a cron job and talos-backup pack them: watched with credentials that can only read, and restored."""
+"""Real snapshots as other tools pack them: dated, watched with credentials that can only read, and restored."""
 
 from __future__ import annotations
 
 import json
 import os
 import subprocess
-import zipfile
 from collections.abc import Callable
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
@@ -16,6 +15,7 @@ import pytest
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.raised_revisions import LEAST_BUMP
 from etcd_dr.domain.yaml_text import yaml_text
+from fakes.backup_files import zipped
 from real.etcd_command_line import command_line
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdBinaries, LocalCluster
@@ -34,13 +34,11 @@ def test_backups_in_a_bucket_are_proven_drilled_and_listed_by_a_reader(
     s3_bucket: str,
     tmp_path: Path,
 ) -> None:
-    """Equal to the live members, restorable out of k3s' zip, and a source for every other command; the bucket is as it was."""
-    plain, packed, an_hour_ago = tmp_path / "saved.db", tmp_path / "saved.zip", datetime.now(UTC) - timedelta(hours=1)
-    stock_tools.save_snapshot(shared_cluster, plain)
-    with zipfile.ZipFile(packed, "w", zipfile.ZIP_DEFLATED) as archive:
-        archive.write(plain, "etcd-snapshot")
+    """Equal to the live members, restorable out of k3s' zip, a source for every command; the bucket is as it was."""
+    plain = stock_tools.save_snapshot(shared_cluster, tmp_path / "saved.db")
+    an_hour_ago = datetime.now(UTC) - timedelta(hours=1)
     names = {
-        f"edge/etcd-snapshot-node-1-{int(datetime.now(UTC).timestamp())}.zip": packed.read_bytes(),
+        f"edge/etcd-snapshot-node-1-{int(datetime.now(UTC).timestamp())}.zip": zipped({"db": plain.read_bytes()}),
         f"edge/snapshot_{an_hour_ago:%Y-%m-%d_%H%M%S}.db": plain.read_bytes(),
         f"edge/etcd-snapshot-node-1-{int((an_hour_ago - timedelta(hours=1)).timestamp())}.zip": b"",
     }
@@ -53,12 +51,8 @@ def test_backups_in_a_bucket_are_proven_drilled_and_listed_by_a_reader(
         watched = {"name": "theirs", "prefix": "edge", "s3": keys.model_dump(mode="json", exclude_unset=True)}
         own = {"name": "proofs", "directory": {"path": cli.store}}
         tls = shared_cluster.client_tls
-        etcd = {
-            "endpoints": list(shared_cluster.endpoints),
-            "cacert": str(tls.ca),
-            "cert": str(tls.certificate),
-            "key": str(tls.key),
-        }
+        files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
+        etcd = {"endpoints": list(shared_cluster.endpoints), **files}
         cluster = {"name": "edge", "watch": {"store": "theirs"}, "etcd": etcd}
         (tmp_path / "etcd-dr.yaml").write_text(yaml_text({"clusters": [cluster], "stores": [watched, own]}))
         cli.environment = {"ETCD_DR_TEST_ETCD_DIRS": str(etcd_binaries.etcd.parent), "PATH": ""}
@@ -71,9 +65,8 @@ def test_backups_in_a_bucket_are_proven_drilled_and_listed_by_a_reader(
     assert looked.status == 0, looked.err + looked.out
     found = looked.document
     assert found["drill_problem"] is None
-    assert [(each["proven"], each["is_good"]) for each in found["files"]] == [
-        ("restorable", True), ("consistent", True), (None, False),
-    ]  # fmt: skip
+    files = [(each["proven"], each["is_good"]) for each in found["files"]]
+    assert files == [("restorable", True), ("consistent", True), (None, False)]
     assert found["restored_in_seconds"] > 0
     assert len(listed.document["snapshots"]) == 2
     assert fetched.status == 0, fetched.err
@@ -100,8 +93,7 @@ def test_lost_cluster_comes_back_from_a_backup_that_nothing_had_read_before(
         gateway.put_through(b"/registry/pods/shop/web", b"as it was")
     saved = stock_tools.save_snapshot(nodes.cluster, tmp_path / "saved.db")
     an_hour_ago = int(datetime.now(UTC).timestamp()) - 3600
-    with zipfile.ZipFile(theirs / f"etcd-snapshot-m1-{an_hour_ago}.zip", "w", zipfile.ZIP_DEFLATED) as archive:
-        archive.write(saved, "etcd-snapshot")
+    (theirs / f"etcd-snapshot-m1-{an_hour_ago}.zip").write_bytes(zipped({"etcd-snapshot": saved.read_bytes()}))
     (theirs / f"etcd-snapshot-m1-{an_hour_ago + 1800}.zip").touch()
     for file in theirs.iterdir():
         os.utime(file, (an_hour_ago + 1800, an_hour_ago + 1800))
