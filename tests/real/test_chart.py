@@ -1,121 +1,189 @@
-"""The chart over the examples: what helm renders from them is whole, and starts an operator that reads its file."""
+"""The chart over the examples: the kept renderings are current and valid, and start an operator without privileges."""
 
 from __future__ import annotations
 
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 
+from etcd_dr import __version__
 from etcd_dr.config import parse_config
 from etcd_dr.config.model import PageSection
-from real.chart_rig import CHART, EVERYTHING, EXAMPLES, MONITORING, PROJECT, Chart
+from real.chart_rig import ALONE, CHART, EVERYTHING, EXAMPLES, KUBEADM, PROJECT, Chart, Manifest, Rendered, manifests
+from rows import rows
+from scenarios.command_line import CommandLine
+from tools.chart_renderings import Rendering, renderings
+from tools.kubernetes_schemas import NAME
+from tools.release import Release, make_chart, make_manifest
 
-pytestmark = pytest.mark.quick
-_RUNBOOKS = PROJECT / "docs" / "runbooks"
-_ALL = pytest.mark.parametrize("values", [*EXAMPLES.values(), EVERYTHING], ids=lambda path: path.stem)
+each_example = pytest.mark.parametrize("values", [*EXAMPLES.values(), EVERYTHING], ids=lambda path: path.stem)
 
 
-@_ALL
-def test_values_are_accepted_without_a_warning(chart: Chart, values: Path) -> None:
-    """They pass `helm lint --strict`."""
-    done = chart.run("lint", "--strict", CHART, "--values", values)
+@pytest.mark.parametrize("rendering", list(renderings()), ids=lambda rendering: rendering.values.stem)
+def test_kept_rendering_is_what_the_chart_gives_today(chart: Chart, rendering: Rendering) -> None:
+    """After a change of the chart, and a look at what it changes: make chart."""
+    kept = rendering.manifest.read_text(encoding="utf-8")
+
+    assert kept == rendering.text(chart.helm)
+    for manifest in manifests(kept):  # `kubectl apply -f` puts each object into its namespace
+        is_cluster_wide = manifest["kind"] in ("ClusterRole", "CustomResourceDefinition")
+        assert (manifest["metadata"].get("namespace") is None) is is_cluster_wide, manifest["kind"]
+
+
+@pytest.mark.parametrize("kubernetes", ["1.25", "1.37"])
+def test_manifests_are_valid_for_the_oldest_and_the_newest_kubernetes(kubernetes: str) -> None:
+    assert_valid([each.manifest for each in renderings()], kubernetes)
+
+
+def assert_valid(files: list[Path], kubernetes: str) -> None:
+    """No field is unknown, misplaced or of a wrong type; only the kinds of others are passed over."""
+    packages = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or PROJECT / ".tools").absolute() / NAME
+    if not packages.is_dir():
+        pytest.skip(f"no {NAME} at hand: run `make tools-all`")
+    command = [sys.executable, "-m", "kubernetes_validate", "--strict", "-k", kubernetes, *files]
+
+    done = subprocess.run(command, env={"PYTHONPATH": str(packages)}, capture_output=True, text=True, check=False)
+
+    groups = [each["apiVersion"] for file in files for each in manifests(file.read_text(encoding="utf-8"))]
+    expected = ["WARN" if each.startswith(("monitoring.coreos.com", "talos.dev")) else "INFO" for each in groups]
+    assert (done.returncode, re.findall(r"^(INFO|WARN) ", done.stdout, re.MULTILINE)) == (0, expected), done.stdout
+
+
+def test_release_names_its_published_image_and_waits_to_be_filled_in(tmp_path: Path) -> None:
+    """Its manifest is valid as it is, and the program refuses to start before a person has said whose cluster it is."""
+    release = Release(__version__, commit="c0ffee", committed_at=1_700_000_000, registry="registry.example/team")
+    make_chart(release, tmp_path)
+    make_manifest(release, tmp_path)
+    [file] = tmp_path.glob("*.yaml")
+
+    assert_valid([file], "1.31")
+    assert "image: registry.example/team/etcd-dr:" in file.read_text("utf-8")
+    [configured] = [each["data"] for each in manifests(file.read_text("utf-8")) if each["kind"] == "ConfigMap"]
+    (tmp_path / "etcd-dr.yaml").write_text(configured["etcd-dr.yaml"])
+    refused = CommandLine(tmp_path)("operator")
+    assert (refused.status, "encryption.recipients" in refused.err) == (78, True)
+
+
+@pytest.mark.quick
+@rows("words", {"as it is": (), "with every value": ("--values", EVERYTHING)})
+def test_chart_lints_without_a_warning(chart: Chart, words: tuple[str, ...]) -> None:
+    done = chart.run("lint", "--strict", CHART, *words)
 
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-@_ALL
-def test_configuration_in_the_pod_is_one_that_the_operator_reads(chart: Chart, values: Path) -> None:
-    """What lands in the ConfigMap is a whole configuration, unchanged."""
-    [config_map] = chart.rendered(values)["ConfigMap"]
-
-    config = parse_config(config_map["data"]["etcd-dr.yaml"], {}, subject=values.name)
-
-    assert config == parse_config(yaml.safe_dump(yaml.safe_load(values.read_text())["config"]), {}, subject=values.name)
-
-
-@_ALL
-def test_files_that_the_configuration_names_are_mounted(chart: Chart, values: Path) -> None:
-    """A path in the configuration leads below a mount of the pod: a missing Secret is seen before it is needed."""
+@pytest.mark.quick
+@each_example
+def test_operator_reads_its_configuration_environment_and_files(chart: Chart, values: Path) -> None:
+    """The configuration arrives unchanged, each variable leads to a field, and each path below a mount."""
     found = chart.rendered(values)
-    [container] = found["Deployment"][0]["spec"]["template"]["spec"]["containers"]
-    mounts = [mount["mountPath"] for mount in container["volumeMounts"]]
+    text, written = yaml.safe_dump(found.config), yaml.safe_dump(yaml.safe_load(values.read_text())["config"])
+    mounts = tuple(f"{mount['mountPath']}/" for mount in found.container["volumeMounts"])
 
-    named = list(_paths(yaml.safe_load(found["ConfigMap"][0]["data"]["etcd-dr.yaml"])))
+    config = parse_config(text, found.env, subject=values.name)
 
-    assert named or values.stem == "external"
-    assert all(any(path.startswith(f"{mount}/") for mount in mounts) for path in named), named
-
-
-@_ALL
-def test_environment_of_the_pod_is_one_that_the_operator_reads(chart: Chart, values: Path) -> None:
-    """Every override leads to a field; the program refuses one that leads nowhere."""
-    found = chart.rendered(values)
-    [container] = found["Deployment"][0]["spec"]["template"]["spec"]["containers"]
-    environ = {each["name"]: each["value"] for each in container["env"]}
-
-    config = parse_config(found["ConfigMap"][0]["data"]["etcd-dr.yaml"], environ, subject=values.name)
-
-    assert config.operator.listen == "[::]:9379"
-    assert str(config.scratch_dir) in [mount["mountPath"] for mount in container["volumeMounts"]]
-    assert config.page.is_on_loopback is not (config.page != PageSection())
+    assert parse_config(text, {}, subject=values.name) == parse_config(written, {}, subject=values.name)
+    assert {path.startswith(mounts) for path in re.findall(r" (/etc/\S+)", text)} == {True}
+    assert (config.operator.listen, f"{config.scratch_dir}/" in mounts) == ("[::]:9379", True)
+    assert config.page.is_on_loopback is (config.page == PageSection())
 
 
-def test_every_alert_says_what_to_do(chart: Chart) -> None:
-    """Summary, description, severity, and a runbook page that exists."""
-    [rules] = chart.rendered(EXAMPLES["kubeadm"])["PrometheusRule"]
-    alerts = [rule for group in rules["spec"]["groups"] for rule in group["rules"] if "alert" in rule]
+@pytest.mark.quick
+def test_alerts_say_what_to_do_and_can_be_left_out_and_labelled(chart: Chart) -> None:
+    said = {"disabled": {"EtcdDRQuorumLost": True}, "additionalRuleLabels": {"team": "platform"}}
 
-    assert len({alert["alert"] for alert in alerts}) >= 10
-    for alert in alerts:
-        assert alert["labels"]["severity"] in ("info", "warning", "critical"), alert["alert"]
-        assert alert["annotations"]["summary"]
-        assert alert["annotations"]["description"]
-        page = alert["annotations"]["runbook_url"].rpartition("/")[2]
-        assert (_RUNBOOKS / page).is_file(), page
+    def alerts(found: Rendered) -> list[Manifest]:
+        groups = found["PrometheusRule"][0]["spec"]["groups"]
+        return [rule for group in groups for rule in group["rules"] if "alert" in rule]
 
+    usual = alerts(chart.rendered(KUBEADM))
+    changed = alerts(chart.rendered(KUBEADM, {f"metrics.prometheusRule.{key}": each for key, each in said.items()}))
 
-def test_alerts_can_be_left_out_and_labelled(chart: Chart) -> None:
-    """`disabled` and `additionalRuleLabels` reach the rules."""
-    prefix = "metrics.prometheusRule"
-    [before] = chart.rendered(EXAMPLES["kubeadm"])["PrometheusRule"]
-    dropped = next(rule["alert"] for rule in before["spec"]["groups"][0]["rules"] if "alert" in rule)
-
-    said = {f"{prefix}.disabled": {dropped: True}, f"{prefix}.additionalRuleLabels": {"team": "platform"}}
-    [after] = chart.rendered(EXAMPLES["kubeadm"], said=said)["PrometheusRule"]
-    alerts = [rule for group in after["spec"]["groups"] for rule in group["rules"] if "alert" in rule]
-
-    assert dropped not in [alert["alert"] for alert in alerts]
-    assert {alert["labels"]["team"] for alert in alerts} == {"platform"}
+    for alert in usual:
+        assert alert["labels"]["severity"] in ("info", "warning", "critical"), alert
+        assert all(alert["annotations"][name] for name in ("summary", "description")), alert
+        assert (PROJECT / "docs" / "runbooks" / Path(alert["annotations"]["runbook_url"]).name).is_file(), alert
+    assert {each["alert"] for each in usual} - {each["alert"] for each in changed} == {"EtcdDRQuorumLost"}
+    assert {each["labels"]["team"] for each in changed} == {"platform"}
 
 
-def test_monitoring_objects_need_their_resources(chart: Chart) -> None:
-    """Without the Prometheus operator nothing of its kinds is rendered, whatever the values say."""
-    done = chart.template(EXAMPLES["kubeadm"], said={"metrics.podMonitor.enabled": True})
+@pytest.mark.quick
+def test_dashboards_arrive_as_they_are_and_monitors_need_their_operator(chart: Chart) -> None:
+    """Grafana's sidecar finds each file in a ConfigMap with its label."""
+    done = chart.template(KUBEADM, {"grafana.dashboards.enabled": True, "metrics.podMonitor.enabled": True})
 
+    labelled = [each for each in manifests(done.stdout) if each["metadata"]["labels"].get("grafana_dashboard") == "1"]
+    carried = {name: text.strip() for each in labelled for name, text in each["data"].items()}
+    assert carried == {path.name: path.read_text("utf-8").strip() for path in CHART.glob("files/dashboards/*.json")}
     assert "monitoring.coreos.com" not in done.stdout
-    assert "monitoring.coreos.com" in chart.template(EXAMPLES["kubeadm"], *MONITORING).stdout
 
 
-def test_dashboards_arrive_as_they_are(chart: Chart) -> None:
-    """Grafana's sidecar finds each file in a ConfigMap with its label, byte for byte but for the last newline."""
-    files = sorted((CHART / "files" / "dashboards").glob("*.json"))
-    before = len(chart.rendered(EXAMPLES["kubeadm"])["ConfigMap"])
+@pytest.mark.quick
+@each_example
+def test_pods_have_no_privilege_that_is_not_justified(chart: Chart, values: Path) -> None:
+    """They write to two emptyDirs. kubeadm's keys belong to root; everywhere else the API is asked for leases."""
+    found = chart.rendered(values)
+    scratch = {"writes /var/lib/etcd-dr/scratch", "writes /tmp"}
+    needed = {"user 0", "mounts /etc/kubernetes/pki/etcd"} if values == ALONE else {"automountServiceAccountToken"}
 
-    found = chart.rendered(EXAMPLES["kubeadm"], said={"grafana.dashboards.enabled": True})["ConfigMap"]
-    dashboards = [each for each in found if each["metadata"]["labels"].get("grafana_dashboard") == "1"]
-
-    assert (before, len(dashboards)) == (1, len(files))
-    carried = {name: text for each in dashboards for name, text in each["data"].items()}
-    assert {name: text.strip() for name, text in carried.items()} == {
-        path.name: path.read_text(encoding="utf-8").strip() for path in files
-    }
+    assert set(departures(found.pod)) == scratch | needed
+    assert set(departures(found["Pod"][0]["spec"])) <= scratch | needed
 
 
-def _paths(value: Any) -> list[str]:
-    if isinstance(value, dict):
-        return [path for each in value.values() for path in _paths(each)]
-    if isinstance(value, list):
-        return [path for each in value for path in _paths(each)]
-    return [value] if isinstance(value, str) and value.startswith("/etc/") else []
+def departures(pod: Manifest) -> Iterator[str]:
+    """Yield whatever in a pod goes beyond Pod Security "restricted", or beyond a read-only root and no token."""
+    yield from (name for name in ("hostNetwork", "hostPID", "hostIPC", "shareProcessNamespace") if pod.get(name))
+    yield from (name for name in ("automountServiceAccountToken", "enableServiceLinks") if pod.get(name, True))
+    yield from (f"mounts {each['hostPath']['path']}" for each in pod.get("volumes", []) if "hostPath" in each)
+    assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+    if not pod["securityContext"].get("runAsNonRoot"):
+        yield f"user {pod['securityContext'].get('runAsUser')}"
+    strict = {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True, "capabilities": {"drop": ["ALL"]}}
+    for container in [*pod.get("initContainers", []), *pod["containers"]]:
+        assert container["securityContext"] == strict
+        for kind in ("requests", "limits"):  # a ResourceQuota may ask for each of them
+            assert container["resources"][kind].keys() == {"cpu", "memory", "ephemeral-storage"}
+        yield from (f"host port {port['hostPort']}" for port in container.get("ports", []) if "hostPort" in port)
+        mounts = container.get("volumeMounts", [])
+        yield from (f"writes {each['mountPath']}" for each in mounts if not each.get("readOnly"))
+
+
+RIGHTS = {
+    "etcdsnapshots": {"get", "list", "watch", "create", "patch", "delete"},  # requests are read, records made and ended
+    "etcddrills": {"get", "list", "watch", "delete"},  # requests are read, finished ones end
+    "etcdsnapshots/status": {"patch"},
+    "etcddrills/status": {"patch"},
+    "events": {"create"},
+    "leases": {"get", "list", "create", "update"},
+}
+
+
+@pytest.mark.quick
+def test_roles_have_no_right_that_is_not_justified(chart: Chart) -> None:
+    """One Role in one namespace. ClusterRoles are bound to nobody: they join people's roles, for requests alone."""
+    found = chart.rendered(EVERYTHING)
+    [role], [binding] = found["Role"], found["RoleBinding"]
+
+    given = {(resource, verb) for rule in role["rules"] for resource in rule["resources"] for verb in rule["verbs"]}
+    assert given == {(resource, verb) for resource, verbs in RIGHTS.items() for verb in verbs}
+    assert [each["kind"] for each in binding["subjects"]] == ["ServiceAccount"]
+    assert "ClusterRoleBinding" not in found
+    for each in found["ClusterRole"]:
+        assert all(rule["apiGroups"] == ["etcd-dr.io"] and "*" not in rule["verbs"] for rule in each["rules"])
+
+
+def test_pod_of_helm_test_is_no_replica_and_may_read_metrics(chart: Chart) -> None:
+    """The kept renderings are made without it."""
+    found = chart.rendered(EVERYTHING)
+    labels, policy = found["Pod"][0]["metadata"]["labels"].items(), found["NetworkPolicy"][0]["spec"]
+
+    allowed = [peer["podSelector"]["matchLabels"] for peer in policy["ingress"][0]["from"] if "podSelector" in peer]
+    assert any(each.items() <= labels for each in allowed)
+    assert not found["Service"][0]["spec"]["selector"].items() <= labels
+    assert not found["Deployment"][0]["spec"]["selector"]["matchLabels"].items() <= labels

@@ -34,6 +34,7 @@ key = re.fullmatch(r"jsonpath=[{{][.]data[.](.+)[}}]", words[-1])[1].replace("\\
 value = objects[kind][name][key]
 print(value if kind == "configmap" else base64.b64encode(value.encode()).decode(), end="")
 """
+_OTHERS = ("kubeadm-host-certificates", "external-etcd")
 Secrets = dict[str, dict[str, str]]
 _SECRETS: Secrets = {
     "etcd-client": {"ca.crt": "ca", "tls.crt": "certificate", "tls.key": "key"},
@@ -73,16 +74,7 @@ def fetch(said: str, config_map: dict[str, Any], directory: Path, secrets: Secre
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize(
-    "example",
-    [
-        *(
-            pytest.param(name, marks=pytest.mark.slow)
-            for name in ("kubeadm", "kubeadm-host-certificates", "external-etcd")
-        ),
-        "talos",
-    ],
-)
+@pytest.mark.parametrize("example", [*(pytest.param(name, marks=pytest.mark.slow) for name in _OTHERS), "talos"])
 def test_configuration_can_be_taken_to_another_machine(chart: Chart, tmp_path: Path, example: str) -> None:
     """The printed commands fetch it with every file that it names, and nobody else can read them."""
     made = fetch(*notes(chart, EXAMPLES[example]), tmp_path, _SECRETS)
@@ -112,6 +104,7 @@ def test_kit_is_made_where_it_is_needed(chart: Chart, tmp_path: Path, s3_server:
     line = check.replace("IDENTITY", "../etcd-dr.key")
     checked = subprocess.run(["sh", "-c", line], cwd=made, env=environ, capture_output=True, text=True, check=False)
 
+    assert "export AWS_ACCESS_KEY_ID=" not in said
     assert created.returncode == 0, created.stderr
     assert (made / "kit" / "RECOVER.md").is_file()
     assert "no proven snapshot" in checked.stdout, checked.stdout + checked.stderr
@@ -123,15 +116,8 @@ def test_notes_say_what_to_keep_outside(chart: Chart) -> None:
     """Bucket, key, configuration, command, and on Talos the talosconfig; with commands that can be pasted."""
     said, _ = notes(chart, EXAMPLES["talos"])
 
-    for kept in (
-        "company-backups",
-        "age identity",
-        "etcdutl",
-        "os:admin",
-        "etcd-dr.yaml kit check",
-        "get tsa etcd-dr-talos",
-    ):
-        assert kept in said, kept
+    kept = ("company-backups", "age identity", "etcdutl", "os:admin", "etcd-dr.yaml kit check", "get tsa etcd-dr-talos")
+    assert [each for each in kept if each not in said] == []
 
 
 def test_commands_name_one_of_several_clusters(chart: Chart) -> None:
@@ -140,11 +126,5 @@ def test_commands_name_one_of_several_clusters(chart: Chart) -> None:
 
     commands = re.findall(r"etcd-dr.* (?:snapshot list|kit create kit)$", said, re.MULTILINE)
 
-    assert len(commands) == 2
-    assert all("--cluster prod" in each for each in commands)
-
-
-def test_rights_from_the_cloud_are_not_those_of_a_person(chart: Chart) -> None:
-    """Where the pod has no keys, the machine outside needs some."""
-    assert "export AWS_ACCESS_KEY_ID=" in notes(chart, EXAMPLES["external-etcd"])[0]
-    assert "export AWS_ACCESS_KEY_ID=" not in notes(chart, EXAMPLES["kubeadm"])[0]
+    assert ["--cluster prod" in each for each in commands] == [True, True]
+    assert "export AWS_ACCESS_KEY_ID=" in said, "where the pod has no keys, the machine outside needs some"

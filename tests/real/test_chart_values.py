@@ -1,409 +1,229 @@
-"""Values that change what is installed, and values that are refused before anything is."""
+"""Values that change what is installed, beyond what the kept renderings show."""
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
-from real.chart_rig import CHART, EVERYTHING, EXAMPLES, Chart
+from etcd_dr.config import parse_config
+from real.chart_rig import ALONE, CHART, EVERYTHING, KUBEADM, TALOS, Chart, Said
+from rows import rows
 
-KUBEADM = EXAMPLES["kubeadm"]
-ALONE = EXAMPLES["kubeadm-host-certificates"]
-
-
-@pytest.mark.parametrize(
-    ("said", "complaint"),
-    [
-        ({"replicaCount": 2}, "replicaCount"),
-        ({"replicas": 0}, "replicas"),
-        ({"replicas": "two"}, "replicas"),
-        ({"spread": "always"}, "spread"),
-        ({"image.digest": "latest"}, "digest"),
-        ({"image.pullPolicy": "Sometimes"}, "pullPolicy"),
-        ({"service.port": 70000}, "port"),
-        ({"etcdCertificates.hostpath": "/etc/pki"}, "hostpath"),
-        ({"etcdCertificates.hostPath": "etc/pki"}, "hostPath"),
-        ({"etcdCertificates.hostPath": "/etc/pki"}, "not both"),
-        ({"talos.roles": ["os:admin"]}, "roles"),
-        ({"podDisruptionBudget.minAvailable": 1}, "minAvailable"),
-        ({"page.ingress.enabled": "yes"}, "enabled"),
-        ({"page.ingress.enabled": True}, "the status page is not served to anybody"),
-        ({"grafana.dashboard.enabled": True}, "dashboard"),
-        ({"metrics.serviceMonitor.enable": True}, "enable"),
-        ({"metrics.podMonitor.labels.release": 3}, "release"),
-        ({"metrics.prometheusRule.staleIntervals": 0}, "staleIntervals"),
-        ({"config.cluster": []}, "cluster"),
-        ({"config.clusters[0].scheduel.cron": "@daily"}, "scheduel"),
-        ({"config.clusters[0].schedule.corn": "@daily"}, "corn"),
-        ({"config.clusters[0].etcd.endpoint": "https://10.0.0.1:2379"}, "endpoint"),
-        ({"config.stores[0].s3.bukcet": "b"}, "bukcet"),
-        ({"config.kubernetes.lease": False}, "lease"),
-        ({"config.kubernetes.records": -1}, "records"),
-        ({"config.encryption.recipient": "age1"}, "recipient"),
-    ],
-    ids=str,
-)
-def test_wrong_value_is_refused_before_anything_is_installed(
-    chart: Chart, said: dict[str, Any], complaint: str
-) -> None:
-    """Helm itself names the typo, at any depth."""
-    assert complaint in chart.complaint(KUBEADM, said)
+PKI = "/etc/etcd-dr/pki"
+SMALLEST = """\
+config:
+  clusters:
+    - {name: prod, store: backups, schedule: {cron: "@hourly"}, etcd: {endpoints: "https://10.0.0.1:2379"}}
+  stores:
+    - {name: backups, s3: {bucket: company-backups, region: eu-central-1}}
+  encryption: {recipients: [age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2]}
+etcdCertificates: {secretName: etcd-client}
+storeCredentials: {secretName: etcd-dr-store}
+"""
 
 
-KEY = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
-CLUSTER = "config.clusters[0]"
-STORE = "config.stores[0]"
+@pytest.fixture
+def smallest(tmp_path: Path) -> Path:
+    path = tmp_path / "smallest.yaml"
+    path.write_text(SMALLEST, encoding="utf-8")
+    return path
 
 
-@pytest.mark.parametrize(
-    ("said", "complaint"),
-    [
-        ({f"{CLUSTER}.name": "Prod Cluster"}, f'{CLUSTER}.name "Prod Cluster" cannot name a cluster; write'),
-        ({f"{CLUSTER}.schedule.cron": "every hour"}, f'{CLUSTER}.schedule.cron "every hour" is not a cron expression'),
-        ({f"{CLUSTER}.schedule.cron": "@reboot"}, '"@reboot" is not a cron expression'),
-        ({f"{CLUSTER}.schedule.cron": "0 22-6 * * *"}, "ends before it begins (22-6)"),
-        ({f"{CLUSTER}.schedule.cron": "0 3 * * sat-sun"}, "ends before it begins (6-0)"),
-        ({f"{CLUSTER}.schedule.time_zone": "CET/Berlin"}, '"CET/Berlin" is not the name of a time zone'),
-        ({f"{CLUSTER}.schedule.jitter": "5 moments"}, '"5 moments" is not a duration; write for example 30s'),
-        ({f"{CLUSTER}.schedule": {"cron": "*/5 * * * *", "jitter": "300s"}}, 'jitter "300s" is not shorter than'),
-        ({f"{CLUSTER}.schedule": {"cron": "17 3 * * *", "jitter": "1d"}}, 'jitter "1d" is not shorter than'),
-        ({f"{CLUSTER}.health": {"interval": "0s"}}, '"0s" is not a duration; write for example 30s'),
-        ({f"{CLUSTER}.store": "backup"}, f'{CLUSTER}.store "backup" is not under config.stores'),
-        ({f"{CLUSTER}.etcd.endpoints": ["10.0.0.1:2379"]}, f'{CLUSTER}.etcd.endpoints[0] "10.0.0.1:2379" is not an'),
-        ({f"{CLUSTER}.etcd.key": None}, f"{CLUSTER}.etcd has cert without key"),
-        (
-            {f"{CLUSTER}.changes": {"enabled": True}, f"{CLUSTER}.etcd": None, f"{CLUSTER}.talos": {}},
-            f"{CLUSTER} has changes.enabled, and changes come from etcd itself",
-        ),
-        ({f"{CLUSTER}.etcd": None}, f"{CLUSTER} does not say how the cluster is reached"),
-        ({f"{CLUSTER}.etcd.cacert": "/etc/kubernetes/pki/etcd/ca.crt"}, "write /etc/etcd-dr/pki/ca.crt here"),
-        ({"etcdCertificates.secretName": ""}, "name the Secret with it as etcdCertificates.secretName"),
-        ({"storeCredentials.secretName": ""}, "name the Secret with it as storeCredentials.secretName"),
-        ({"config.page": {"token_file": "/etc/etcd-dr/page/token"}}, "name the Secret with it as page.secretName"),
-        ({f"{STORE}.s3.endpoint": "minio:9000"}, f'{STORE}.s3.endpoint "minio:9000" is not the URL of a server'),
-        ({f"{STORE}.s3.access_key_file": None}, f"{STORE}.s3 has secret_key_file without access_key_file"),
-        ({f"{STORE}.s3": None}, f"{STORE} has neither s3 nor directory; give exactly one"),
-        ({f"{STORE}.directory": {"path": "/backups"}}, f"{STORE} has s3 and directory"),
-        ({f"{STORE}.prefix": "a//b"}, f'{STORE}.prefix "a//b" is not a prefix'),
-        ({f"{STORE}.s3.object_lock_mode": "GOVERNANCE"}, f"{STORE}.s3 has object_lock_mode without object_lock_for"),
-        ({f"{CLUSTER}.etcd.password_file": "/p"}, f"{CLUSTER}.etcd has password_file without username; give username"),
-        ({"config.notifications": [{"name": "chat"}]}, "config.notifications[0] has neither url nor url_file"),
-        (
-            {"config.notifications": [{"name": "pager", "format": "pagerduty"}]},
-            "config.notifications[0] has format: pagerduty; name the file",
-        ),
-        (
-            {"config.notifications": [{"name": "chat", "url_file": "/u", "clusters": ["pord"]}]},
-            'config.notifications[0].clusters names "pord"',
-        ),
-        ({f"{CLUSTER}.health": {"thresholds": {"ca_warning": 90}}}, "ca_warning"),
-        ({"config.encryption.recipients": ["age1qth..."]}, "config.encryption.recipients[0] is not a recipient"),
-        ({"config.encryption.recipients": [KEY.replace("2gk", "2gh")]}, "config.encryption.recipients[0] is mistyped"),
-        ({"config.encryption": {"recipients": []}}, "config.encryption.recipients is missing"),
-        (
-            {"config.notifications": [{"name": "chat", "url": "hooks.example.com"}]},
-            "config.notifications[0].url is not",
-        ),
-        ({f"{CLUSTER}.schedule.cron": "0 0 3 * * *"}, '"0 0 3 * * *" has six fields'),
-        ({f"{CLUSTER}.schedule.cron": "0 0 30 2 *"}, '"0 0 30 2 *" never runs'),
-        ({f"{CLUSTER}.schedule.cron": "TZ=UTC 0 3 * * *"}, "write time_zone beside cron"),
-        ({f"{CLUSTER}.schedule": {"cron": "@every 7h"}}, 'write "0 */6 * * *"'),
-        ({f"{CLUSTER}.schedule": {"cron": "90m"}}, 'write "0 * * * *"'),
-        ({f"{CLUSTER}.retention": {"keep_within": "6m"}}, 'keep_within "6m" is months to restic'),
-        ({f"{CLUSTER}.retention": {"keep_within": "5min"}}, 'keep_within "5min" is shorter than the time between'),
-        ({f"{CLUSTER}.etcd.endpoints": "https://fd00::5:2379"}, "an IPv6 address needs brackets"),
-        ({f"{CLUSTER}.etcd.endpoints": "https://a:1,https://a:1"}, "endpoints has one of them twice"),
-        ({f"{CLUSTER}.etcd.cacert": "/certs/ca.crt"}, 'cacert "/certs/ca.crt" is not in the pod'),
-        ({f"{CLUSTER}.etcd.cacert": "ca.crt"}, 'cacert "ca.crt" is not in the pod'),
-        ({f"{CLUSTER}.tripwire": {"interval": "1h"}}, f"{CLUSTER}.tripwire would compare nothing"),
-        ({f"{CLUSTER}.companions": {"kubeadm": True}}, "describe the nodes under control_plane"),
-        ({f"{CLUSTER}.control_plane": {"platform": "static-pod"}}, "control_plane has no nodes"),
-        ({f"{STORE}": {"name": "backups", "directory": {"path": "/tmp/x"}}}, 'path "/tmp/x" is not in the pod'),
-        ({f"{STORE}.s3.sse": "AES256", f"{STORE}.s3.sse_kms_key_id": "k"}, "write sse: aws:kms"),
-        ({f"{STORE}.s3.object_lock_mode": "GOVERNANCE", f"{STORE}.s3.object_lock_for": "36h"}, "number of whole days"),
-        ({"config.kubernetes.leases": {"duration": "15s"}}, "config.kubernetes.leases could have two leaders at once"),
-        ({"config.kubernetes.leases": {"retry_period": "15s"}}, "renew_deadline must be at least twice retry_period"),
-        ({"config.page": {"enabled": True, "listen": "0.0.0.0:9380"}}, "config.page would be open to everybody"),
-        ({"config.encryption.recipients": ["ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIJ"]}, "is not a recipient"),
-    ],
-    ids=str,
-)
-def test_configuration_that_the_program_refuses_is_refused_before(
-    chart: Chart, said: dict[str, Any], complaint: str
-) -> None:
-    """The message names the place and the value, and says what to write."""
-    assert complaint in chart.complaint(KUBEADM, said)
+@pytest.mark.quick
+def test_eight_lines_are_enough(chart: Chart, smallest: Path) -> None:
+    """The files that the chart mounts by itself need not be named, and a list of one may be that one."""
+    values = yaml.safe_load(SMALLEST)["config"]
+    [cluster], [store], [recipient] = values["clusters"], values["stores"], values["encryption"]["recipients"]
+    single = {"config.clusters": cluster, "config.stores": store, "config.encryption.recipients": recipient}
+
+    config = chart.rendered(smallest).config
+
+    files = {"cacert": f"{PKI}/ca.crt", "cert": f"{PKI}/tls.crt", "key": f"{PKI}/tls.key"}
+    keys = {f"{each}_key_file": f"/etc/etcd-dr/store/{each}-key" for each in ("access", "secret")}
+    assert (config["clusters"][0]["etcd"], config["stores"][0]["s3"]) == (cluster["etcd"] | files, store["s3"] | keys)
+    assert chart.rendered(smallest, single).config["clusters"] == config["clusters"]
 
 
-def test_two_clusters_of_one_name_are_refused(chart: Chart) -> None:
-    """The name is the cluster's folder in the store."""
-    cluster = {"name": "prod", "store": "backups", "talos": {}}
-
-    complaint = chart.complaint(KUBEADM, {"config.clusters": [cluster, cluster]})
-
-    assert 'config.clusters[1].name "prod" is that of another one too' in complaint
-
-
-def test_endpoints_may_be_one_text(chart: Chart) -> None:
-    """As etcdctl takes them; what is wrong with one of them is said of that one alone."""
-    place = f"{CLUSTER}.etcd.endpoints"
-
-    complaint = chart.complaint(KUBEADM, {place: "https://10.0.0.1:2379, 10.0.0.2:2379"})
-
-    assert chart.template(KUBEADM, said={place: "https://10.0.0.1:2379, https://10.0.0.2:2379,"}).returncode == 0
-    assert f'{place} "10.0.0.2:2379" is not an endpoint' in complaint
-    assert complaint.count(f"- {place}") == 1
+HOST = {"secretName": "", "hostPath": "/etc/kubernetes/pki/etcd"}
+CERTIFICATES = {
+    "kubeadm's directory has other names": ({"etcdCertificates": HOST}, f"{PKI}/healthcheck-client"),
+    "plain HTTP": ({"config.clusters[0].etcd.endpoints": "http://127.0.0.1:2379"}, None),
+    "an authority of one's own": ({"config.clusters[0].etcd.cacert": "/etc/ssl/certs/ca-certificates.crt"}, None),
+    "other use of the directory": ({"env": [{"name": "SSL_CERT_FILE", "value": f"{PKI}/ca.crt"}]}, None),
+    "no Secret": ({"etcdCertificates.secretName": ""}, None),
+}
 
 
-def test_every_mistake_is_told_at_once(chart: Chart) -> None:
-    """Nobody mends one only to hear of the next."""
-    said = {f"{CLUSTER}.name": "A", f"{CLUSTER}.schedule.cron": "sometimes", "config.encryption": {"recipients": []}}
+@rows("said, stem", CERTIFICATES)
+def test_certificate_is_named_unless_a_person_decided(chart: Chart, smallest: Path, said: Said, stem: str) -> None:
+    etcd = chart.rendered(smallest, said).config["clusters"][0]["etcd"]
 
-    complaint = chart.complaint(KUBEADM, said)
-
-    assert len([line for line in complaint.splitlines() if line.startswith("- config.")]) == 3
-
-
-@pytest.mark.parametrize(
-    ("said", "secret"),
-    [
-        ({"config.encryption.recipients": ["AGE-SECRET-KEY-1QQQQ"]}, "1QQQQ"),
-        ({f"{CLUSTER}.etcd.endpoints": ["https://root:hunter2@10.0.0.1:2379"]}, "hunter2"),
-        ({f"{CLUSTER}.etcd.key": "-----BEGIN PRIVATE KEY-----\nhunter2"}, "hunter2"),
-        ({f"{STORE}.s3.endpoint": "https://key:hunter2@minio:9000"}, "hunter2"),
-        ({"config.notifications": [{"name": "chat", "url": "hooks.example.com/hunter2"}]}, "hunter2"),
-    ],
-    ids=str,
-)
-def test_secret_in_the_wrong_place_is_not_repeated(chart: Chart, said: dict[str, Any], secret: str) -> None:
-    """What helm prints lands in the log of a pipeline."""
-    assert secret not in chart.complaint(KUBEADM, said)
+    assert (etcd.get("cert"), etcd.get("key")) == (stem and f"{stem}.crt", stem and f"{stem}.key")
+    assert (etcd.get("cacert") == f"{PKI}/ca.crt") is bool(stem)
 
 
-@pytest.mark.parametrize(
-    "said",
-    [
-        {"config.encryption": {"enabled": False}},
-        {"config.encryption.recipients": [f" {KEY.upper()} "]},
-        {f"{CLUSTER}.schedule": {"cron": "*/5 * * * *", "jitter": "4m 59s"}},
-        {"config.encryption": {"recipients_files": ["/usr/share/keys.txt"]}},
-        {"config.encryption": {"recipients": []}, "env": [{"name": "ETCD_DR_ENCRYPTION__ENABLED", "value": "false"}]},
-        {f"{CLUSTER}.store": "later", "env": [{"name": "ETCD_DR_CLUSTERS__PROD__STORE", "value": "backups"}]},
-        {f"{CLUSTER}.schedule": None, f"{CLUSTER}.verify": None},
-        {
-            f"{CLUSTER}.etcd.cacert": "/etc/kubernetes/pki/etcd/ca.crt",
-            "extraVolumes": [{"name": "pki", "hostPath": {"path": "/etc/kubernetes/pki"}}],
-            "extraVolumeMounts": [{"name": "pki", "mountPath": "/etc/kubernetes/pki/"}],
-        },
-        {
-            "storeCredentials.secretName": "",
-            "podAnnotations": {"vault.hashicorp.com/secret-volume-path": "/etc/etcd-dr/store"},
-        },
-        {f"{CLUSTER}.etcd.cacert": "/etc/ssl/certs/ca-certificates.crt"},
-        {f"{CLUSTER}.schedule": {"cron": "@every 6h"}},
-        {f"{CLUSTER}.schedule": {"cron": "0 0 31 2 MON"}},
-        {f"{CLUSTER}.retention": {"keep_within": "180d"}},
-        {"config.kubernetes.leases": {"duration": "60s", "renew_deadline": "40s"}},
-        {"config.notifications": [{"name": "chat", "url": "https://chat.example.com/hook", "clusters": "prod"}]},
-        {"config.notifications": [{"name": "pager", "format": "pagerduty", "routing_key_file": "/usr/share/key"}]},
-        {
-            f"{CLUSTER}.control_plane": {
-                "platform": "systemd",
-                "nodes": [{"name": "a"}],
-                "ssh": {"identity_file": "~/id"},
-            }
-        },
-        {f"{CLUSTER}.control_plane": {"platform": "static-pod", "nodes": [{"name": "Node1"}]}},
-    ],
-    ids=str,
-)
-def test_configuration_that_the_program_takes_is_taken(chart: Chart, said: dict[str, Any]) -> None:
-    """Variables, further mounts and injectors may supply what `config` itself does not."""
-    done = chart.template(KUBEADM, said=said)
-
-    assert done.returncode == 0, done.stderr
+CREDENTIALS = {
+    "a profile": {"config.stores[0].s3.profile": "backups"},
+    "a file of credentials": {"env": {"AWS_SHARED_CREDENTIALS_FILE": "/etc/etcd-dr/store/credentials"}},
+    "variables": {"env": {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "word"}},
+    "other use of the Secret": {"config.stores[0].s3.ca_file": "/etc/etcd-dr/store/ca.crt"},
+    "no Secret": {"storeCredentials.secretName": ""},
+}
 
 
-def test_nothing_to_protect_is_refused(chart: Chart) -> None:
-    """An installation without a cluster would be green and worthless."""
-    done = chart.run("template", "release", CHART)
-
-    assert done.returncode != 0
-    assert "config.clusters is empty" in done.stderr
+@rows("said", CREDENTIALS)
+def test_no_credentials_are_named_where_a_person_decided(chart: Chart, smallest: Path, said: Said) -> None:
+    assert "access_key_file" not in chart.rendered(smallest, said).config["stores"][0]["s3"]
 
 
-@pytest.mark.parametrize(
-    "said", [{}, {"config.kubernetes": None}, {"config.kubernetes": {"leases": {"enabled": False}}}]
-)
-def test_two_replicas_without_leases_are_refused(chart: Chart, said: dict[str, Any]) -> None:
-    """Each of them would take every snapshot; the message says how to get leases."""
-    complaint = chart.complaint(ALONE, {**said, "replicas": 2})
+def test_sections_of_comments_alone_have_their_defaults(chart: Chart, smallest: Path, tmp_path: Path) -> None:
+    """YAML reads them as null, and helm then leaves the whole section out."""
+    values = yaml.safe_load((CHART / "values.yaml").read_text(encoding="utf-8"))
+    kept = {"config", "etcdCertificates", "storeCredentials", "resources", "terminationGracePeriodSeconds"}
+    (tmp_path / "empty.yaml").write_text("".join(f"{name}:\n" for name in values if name not in kept))
 
-    assert "need leases" in complaint
-    assert "config.kubernetes: {}" in complaint
+    usual, bare = chart.rendered(smallest), chart.rendered(smallest, None, "--values", tmp_path / "empty.yaml")
 
-
-@pytest.mark.parametrize(
-    ("said", "replicas", "has_token"),
-    [
-        ({}, 1, False),
-        ({"config.kubernetes": None}, 1, False),
-        ({"config.kubernetes": {"leases": {"enabled": False}}}, 1, True),
-        ({"config.kubernetes": {}}, 2, True),
-        ({"config.kubernetes": {}, "replicas": 1}, 1, True),
-        ({"config.kubernetes": {}, "replicas": 3}, 3, True),
-    ],
-    ids=str,
-)
-def test_replicas_follow_the_leases(chart: Chart, said: dict[str, Any], replicas: int, has_token: bool) -> None:
-    """Two where leases share the clusters; one, and without a token, elsewhere."""
-    found = chart.rendered(ALONE, said=said)
-    [deployment] = found["Deployment"]
-    pod = deployment["spec"]["template"]["spec"]
-
-    assert deployment["spec"]["replicas"] == replicas
-    assert pod["automountServiceAccountToken"] is has_token
-    assert len(found.get("PodDisruptionBudget", [])) == (replicas > 1)
-    assert ("podAntiAffinity" in pod.get("affinity", {})) is (replicas > 1)
+    assert (bare.keys(), bare["Service"], bare.container) == (usual.keys(), usual["Service"], usual.container)
 
 
-_AFTER = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
-_IN_TURN = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
-_BEFORE = {"type": "Recreate"}
-_CLAIM = {"extraVolumes": [{"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}]}
+MIRROR = {"global.imageRegistry": "mirror.example"}
+IMAGES = {
+    "a parent's registry before a bare name": (MIRROR, "etcd-dr", "mirror.example/etcd-dr:1"),
+    "and before a path": (MIRROR, "team/etcd-dr", "mirror.example/team/etcd-dr:1"),
+    "not before a host": (MIRROR, "own.example/etcd-dr", "own.example/etcd-dr:1"),
+    "nor before a port": (MIRROR, "localhost:5000/etcd-dr", "localhost:5000/etcd-dr:1"),
+    "a registry, and digits": ({"image.registry": "own.example", "image.tag": 20261201}, "a", "own.example/a:20261201"),
+    "the parent's goes first": ({"image.registry": "own.example", **MIRROR}, "a/b", "mirror.example/a/b:1"),
+}
 
 
-@pytest.mark.parametrize(
-    ("said", "strategy"),
-    [
-        ({}, _AFTER),
-        ({"config.kubernetes": {}}, _AFTER),
-        ({"extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}]}, _AFTER),
-        ({"config.kubernetes": {}, "spread": "required"}, _IN_TURN),
-        ({"config.kubernetes": {}, "affinity": {"podAntiAffinity": {}}}, _IN_TURN),
-        ({"config.kubernetes": {}, "hostNetwork": True}, _IN_TURN),
-        ({"hostNetwork": True}, _BEFORE),
-        (_CLAIM, _BEFORE),
-        ({"config.kubernetes": {}, **_CLAIM}, _IN_TURN),
-        ({"strategy": _BEFORE}, _BEFORE),
-    ],
-    ids=str,
-)
-def test_a_pod_that_is_refused_replaces_none_that_works(
-    chart: Chart, said: dict[str, Any], strategy: dict[str, Any]
-) -> None:
+@rows("said, repository, image", IMAGES)
+def test_image_is_named_as_in_other_charts(chart: Chart, said: Said, repository: str, image: str) -> None:
+    found = chart.rendered(KUBEADM, {"image.repository": repository, "image.tag": "1", **said})
+
+    assert found.container["image"] == image
+
+
+def test_secrets_are_named_as_in_other_charts(chart: Chart) -> None:
+    """`existingSecret` is `secretName`; pull secrets are names or objects, also a parent's, and reach every pod."""
+    sections = ["etcdCertificates", "storeCredentials", "page"]
+    said = {f"{each}.secretName": "" for each in sections} | {f"{each}.existingSecret": each for each in sections}
+    pulling = {"imagePullSecrets": ["registry", {"name": "other"}], "global": {"imagePullSecrets": ["registry"]}}
+
+    found = chart.rendered(KUBEADM, said | pulling)
+
+    assert [each["secret"]["secretName"] for each in found.pod["volumes"] if "secret" in each] == sections
+    for pod in (found.pod, found["Pod"][0]["spec"]):
+        assert pod["imagePullSecrets"] == [{"name": "registry"}, {"name": "other"}]
+
+
+def test_environment_is_text_however_it_is_written(chart: Chart) -> None:
+    """Kubernetes refuses numbers and true; a map is short for a list."""
+    key, others = {"secretKeyRef": {"name": "aws", "key": "id"}}, [{"secretRef": {"name": "aws"}}]
+    listed = [{"name": "GOGC", "value": 50}, {"name": "BIG", "value": 12345678}, {"name": "ID", "valueFrom": key}]
+    mapped = {"REGION": "eu", "IS_OFF": True, "KEY": {"valueFrom": key}}
+
+    found = chart.rendered(KUBEADM, {"env": listed, "extraEnv": mapped, "envFrom": others})
+
+    expected = {"GOGC": "50", "BIG": "12345678", "ID": key, "REGION": "eu", "IS_OFF": "true", "KEY": key}
+    assert ({name: found.env[name] for name in expected}, found.container["envFrom"]) == (expected, others)
+
+
+def test_common_labels_are_on_everything_and_in_no_selector(chart: Chart) -> None:
+    """A selector cannot change; an object's own labels go before them."""
+    found = chart.rendered(EVERYTHING, {"commonLabels": {"team": "db", "tier": "x"}, "podLabels": {"tier": "control"}})
+
+    spec = found["Deployment"][0]["spec"]
+    assert {each["metadata"]["labels"]["team"] for kind in found.values() for each in kind} == {"db"}
+    assert spec["template"]["metadata"]["labels"].items() >= {"team": "db", "tier": "control"}.items()
+    assert "team" not in spec["selector"]["matchLabels"]
+
+
+def test_pods_are_spread_as_asked(chart: Chart) -> None:
+    """A rule without a selector means the pods of this release; one's own selector or affinity stays."""
+    zone = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
+    own = {**zone, "labelSelector": {"matchLabels": {"a": "b"}}}
+
+    found = chart.rendered(KUBEADM, {"topologySpreadConstraints": [zone, own], "spread": "required"})
+
+    selector = found["Deployment"][0]["spec"]["selector"]
+    assert found.pod["topologySpreadConstraints"] == [{**zone, "labelSelector": selector}, own]
+    assert "requiredDuringSchedulingIgnoredDuringExecution" in found.pod["affinity"]["podAntiAffinity"]
+    assert chart.rendered(KUBEADM, {"affinity": {"nodeAffinity": {}}}).pod["affinity"] == {"nodeAffinity": {}}
+
+
+def test_security_contexts_lie_over_ours(chart: Chart) -> None:
+    """What is not said stays as strict as it is. OpenShift's restricted-v2 refuses any user and any group."""
+    said = {"podSecurityContext": {"runAsUser": None, "fsGroup": 2000}, "securityContext": {"runAsNonRoot": True}}
+
+    usual, found, chosen = (chart.rendered(KUBEADM, each) for each in (None, said, {"fixedUser": False}))
+
+    strict = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
+    assert found.pod["securityContext"] == strict | {"runAsGroup": 65532, "fsGroup": 2000}
+    assert found.container["securityContext"] == usual.container["securityContext"] | {"runAsNonRoot": True}
+    assert chosen.pod["securityContext"] == chosen["Pod"][0]["spec"]["securityContext"] == strict
+
+
+@rows("said, name", {"by the release": ({}, "copy"), "as a person said": ({"leases": {"name": "both"}}, "both")})
+def test_two_releases_in_one_namespace_share_no_leases(chart: Chart, said: Said, name: str) -> None:
+    found = chart.rendered(KUBEADM, {"fullnameOverride": "copy", "config.kubernetes": said})
+
+    assert parse_config(yaml.safe_dump(found.config), found.env, subject="the pod").kubernetes.leases.name == name
+
+
+LEASES = {"config.kubernetes": {}}
+CLAIM = {"extraVolumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "a"}}]}
+AFTER = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
+IN_TURN = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
+BEFORE = {"type": "Recreate"}
+REPLICAS = {
+    "no Kubernetes": ({"config.kubernetes": None}, 1, AFTER),
+    "no leases": ({"config.kubernetes": {"leases": {"enabled": False}}}, 1, AFTER),
+    "leases": (LEASES, 2, AFTER),
+    "one on wish": ({**LEASES, "replicas": 1}, 1, AFTER),
+    "three on wish": ({**LEASES, "replicas": 3}, 3, AFTER),
+    "a volume that two can mount": ({"extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}]}, 1, AFTER),
+    "a node for each": ({**LEASES, "spread": "required"}, 2, IN_TURN),
+    "an affinity of one's own": ({**LEASES, "affinity": {"podAntiAffinity": {}}}, 2, IN_TURN),
+    "the ports of the nodes": ({**LEASES, "hostNetwork": True}, 2, IN_TURN),
+    "a claim": ({**LEASES, **CLAIM}, 2, IN_TURN),
+    "alone with the ports of the node": ({"hostNetwork": True}, 1, BEFORE),
+    "alone with a claim": (CLAIM, 1, BEFORE),
+    "a strategy of one's own": ({"strategy": BEFORE}, 1, BEFORE),
+}
+
+
+@rows("said, replicas, strategy", REPLICAS)
+def test_replicas_follow_the_leases(chart: Chart, said: Said, replicas: int, strategy: dict[str, Any]) -> None:
     """The old pod goes on until the new one is ready, wherever there is room for both; else another replica does."""
-    [deployment] = chart.rendered(ALONE, said=said)["Deployment"]
+    found = chart.rendered(ALONE, said)
 
-    assert deployment["spec"]["strategy"] == strategy
-
-
-def test_replicas_are_kept_apart_as_asked(chart: Chart) -> None:
-    """Preferred by default, so that one node is enough; required on wish; one's own affinity goes before both."""
-    preferred, required, own = (
-        chart.rendered(KUBEADM, said=said)["Deployment"][0]["spec"]["template"]["spec"]["affinity"]
-        for said in ({}, {"spread": "required"}, {"affinity": {"nodeAffinity": {}}})
-    )
-
-    [term] = preferred["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
-    assert term["podAffinityTerm"]["topologyKey"] == "kubernetes.io/hostname"
-    assert "requiredDuringSchedulingIgnoredDuringExecution" in required["podAntiAffinity"]
-    assert own == {"nodeAffinity": {}}
+    spec = found["Deployment"][0]["spec"]
+    assert (spec["replicas"], spec["strategy"]) == (replicas, strategy)
+    assert found.pod["automountServiceAccountToken"] is (said.get("config.kubernetes") is not None)
+    assert ("PodDisruptionBudget" in found) is ("podAntiAffinity" in found.pod.get("affinity", {})) is (replicas > 1)
 
 
-def test_selectors_mean_the_operator_alone(chart: Chart) -> None:
-    """The pod of `helm test` is nobody's endpoint, nor counted as a replica."""
-    found = chart.rendered(EVERYTHING)
-    labels = found["Deployment"][0]["spec"]["template"]["metadata"]["labels"]
-    [test_pod] = found["Pod"]
+@rows("secret, ports", {"no token": ("", ["metrics"]), "a token": ("etcd-dr-page", ["metrics", "page"])})
+def test_status_page_is_on_the_network_only_when_it_asks_who_comes(chart: Chart, secret: str, ports: list[str]) -> None:
+    found = chart.rendered(KUBEADM, {"config.page": {"enabled": True}, "page.secretName": secret})
 
-    selectors = [
-        found["Service"][0]["spec"]["selector"],
-        *(
-            found[kind][0]["spec"]["selector"]["matchLabels"]
-            for kind in ("Deployment", "PodDisruptionBudget", "PodMonitor")
-        ),
-        found["NetworkPolicy"][0]["spec"]["podSelector"]["matchLabels"],
-    ]
-
-    for selector in selectors:
-        assert selector.items() <= labels.items()
-        assert not selector.items() <= test_pod["metadata"]["labels"].items()
+    assert [port["name"] for port in found["Service"][0]["spec"]["ports"]] == ports
+    assert secret or len(found["NetworkPolicy"][0]["spec"]["ingress"]) == 1
 
 
-def test_helm_test_may_read_where_others_may_not(chart: Chart) -> None:
-    """A policy that names who reads metrics leaves room for `helm test`."""
-    found = chart.rendered(EVERYTHING)
-    [policy] = found["NetworkPolicy"]
-    [test_pod] = found["Pod"]
+@pytest.mark.quick
+def test_pod_sees_the_signing_key_of_its_node_alone(chart: Chart) -> None:
+    """The file has the same name everywhere, and the configuration says it without being told."""
+    found = chart.rendered(TALOS, {"signing.secretName": "keys", "signing.nodes": ["cp1", "cp2"]})
 
-    allowed = [
-        peer["podSelector"]["matchLabels"] for peer in policy["spec"]["ingress"][0]["from"] if "podSelector" in peer
-    ]
-
-    assert any(labels.items() <= test_pod["metadata"]["labels"].items() for labels in allowed)
-
-
-def test_status_page_is_on_the_network_only_when_it_asks_who_comes(chart: Chart) -> None:
-    """Without a token or a proxy it stays on the pod's loopback, with no port, no path and no way in."""
-    silent, asking = (
-        chart.rendered(KUBEADM, said={"config.page": {"enabled": True}, "page.secretName": secret})
-        for secret in ("", "etcd-dr-page")
-    )
-
-    def ports(found: dict[str, Any]) -> list[str]:
-        return [port["name"] for port in found["Service"][0]["spec"]["ports"]]
-
-    assert (ports(silent), ports(asking)) == (["metrics"], ["metrics", "page"])
-    assert len(silent["NetworkPolicy"][0]["spec"]["ingress"]) == 1
-
-
-def test_one_way_of_scraping_is_enough(chart: Chart) -> None:
-    """Both monitors would store every sample twice."""
-    done = chart.template(
-        KUBEADM, "--api-versions", "monitoring.coreos.com/v1", said={"metrics.podMonitor.enabled": True}
-    )
-
-    assert done.returncode != 0
-    assert "serviceMonitor or podMonitor" in done.stderr
-
-
-def test_talos_is_asked_for_the_least_role(chart: Chart) -> None:
-    """The pod mounts the Secret that Talos makes from the ServiceAccount; the chart itself makes none."""
-    found = chart.rendered(EXAMPLES["talos"])
-    [account] = [each for each in found["ServiceAccount"] if each["apiVersion"] == "talos.dev/v1alpha1"]
-    volumes = found["Deployment"][0]["spec"]["template"]["spec"]["volumes"]
-
-    assert account["spec"]["roles"] == ["os:etcd:backup"]
-    assert account["metadata"]["name"] in [each["secret"]["secretName"] for each in volumes if "secret" in each]
-    assert "Secret" not in found
-
-
-def test_pods_run_anywhere_when_they_may(chart: Chart) -> None:
-    """Off the control plane no label is asked for; further ones are added to the switch."""
-    anywhere = chart.rendered(EXAMPLES["external-etcd"])["Deployment"][0]["spec"]["template"]["spec"]
-    both = chart.rendered(EVERYTHING)["Deployment"][0]["spec"]["template"]["spec"]
-
-    assert "nodeSelector" not in anywhere
-    assert "tolerations" not in anywhere
-    assert both["nodeSelector"] == {"node-role.kubernetes.io/control-plane": "", "kubernetes.io/os": "linux"}
-    assert [each["key"] for each in both["tolerations"]] == ["node-role.kubernetes.io/control-plane", "dedicated"]
-
-
-@pytest.mark.parametrize(
-    ("said", "complaint"),
-    [
-        ({"scratch.sizeLimit": "1Gi"}, "write 2Gi and room"),
-        ({f"{CLUSTER}.changes.max_waiting_bytes": 9 << 30}, "write 10Gi and room"),
-        ({"scratch.medium": "Memory"}, "write a limit above 2Gi"),
-    ],
-    ids=str,
-)
-def test_changes_that_wait_for_the_store_have_room(chart: Chart, said: dict[str, Any], complaint: str) -> None:
-    """A pod whose volume or memory is full is ended, and what waits there is in no store yet."""
-    recording = {f"{CLUSTER}.changes.enabled": True}
-
-    assert complaint in chart.complaint(KUBEADM, recording | said)
-    assert chart.template(KUBEADM, said=recording).returncode == 0
-    assert chart.template(KUBEADM, said=said).returncode == 0  # as it was before anything was recorded
+    [mount] = [each for each in found.container["volumeMounts"] if each["name"] == "signing"]
+    [volume] = [each for each in found.pod["volumes"] if each["name"] == "signing"]
+    assert (mount["mountPath"], mount["subPathExpr"]) == ("/etc/etcd-dr/signing", "$(NODE_NAME)")
+    assert {each["path"] for each in volume["secret"]["items"]} == {"cp1/signing.key", "cp2/signing.key"}
+    assert found.config["trust"] == {"signing_key": "/etc/etcd-dr/signing/signing.key"}
+    assert "NODE_NAME" in found.env

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
+import filecmp
 import json
 import os
 import re
@@ -46,21 +46,15 @@ def tree(room: Path) -> Path:
 
 
 def test_command_runs_for_somebody_who_can_write_nothing(tree: Path, room: Path) -> None:
-    """It starts from a tree that is not its own, says its version, and leaves no file there."""
+    """It starts from a tree that is not its own, says its version, has its runbooks, and leaves no file there."""
     before = _facts(tree)
 
     done = _as_in_a_pod([tree / "bin" / "etcd-dr", "version", "-o", "json"], home=room)
 
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["version"] == __version__
+    assert _as_in_a_pod([tree / "bin" / "etcd-dr", "docs", "EtcdDRQuorumLost"], home=room).stdout.startswith("# Quorum")
     assert _facts(tree) == before
-
-
-def test_runbooks_came_with_the_program(tree: Path, room: Path) -> None:
-    """Somebody in a shell of the pod has no browser."""
-    done = _as_in_a_pod([tree / "bin" / "etcd-dr", "docs", "EtcdDRQuorumLost"], home=room)
-
-    assert done.stdout.startswith("# Quorum is lost\n"), done.stderr
 
 
 def test_nothing_that_is_loaded_was_left_out(tree: Path, room: Path) -> None:
@@ -81,10 +75,7 @@ print(*(session.client(name).meta.service_model.service_name for name in ("s3", 
 def test_whole_story_happens_from_that_tree(tree: Path, room: Path, etcd_binaries: EtcdBinaries) -> None:
     """Snapshots, proofs, a recovery and a drill need nothing that the tree and etcd's programs do not bring."""
     programs, home = room / "programs", room / "home"
-    for program in (etcd_binaries.etcd, etcd_binaries.etcdctl, etcd_binaries.etcdutl):
-        if program is not None:
-            programs.mkdir(exist_ok=True)
-            shutil.copy(program, programs)
+    shutil.copytree(etcd_binaries.etcd.parent, programs, ignore=lambda _, names: [n for n in names if "etcd" not in n])
     home.mkdir()
     home.chmod(0o777)
     before = _facts(tree)
@@ -106,23 +97,15 @@ def test_tree_tells_what_it_is_made_of(tree: Path) -> None:
     assert ("etcd-dr", __version__) in there
     assert there - locked == {("etcd-dr", __version__)}
     assert not list(tree.glob("**/direct_url.json"))
+    with pytest.raises(AssertionError, match="already there"):  # no other is laid over it
+        _made("python-tree.sh", tree)
 
 
-def test_tree_is_never_laid_over_another(tree: Path) -> None:
-    """What is there already is left alone."""
-    done = subprocess.run(["sh", IMAGE / "python-tree.sh", tree], capture_output=True, text=True, check=False)
-
-    assert done.returncode != 0
-    assert "already there" in done.stderr
-
-
+@pytest.mark.skipif(shutil.which("go") is None, reason="Go is not installed")
 def test_programs_of_etcd_are_built_the_same_each_time(room: Path) -> None:
     """The pinned release comes out, is found on PATH, and a second build gives the same bytes."""
-    if shutil.which("go") is None:
-        pytest.skip("Go is not installed")
     minor = "3.7"
     pinned = re.search(r"etcd/server/v3 v(\S+)", (IMAGE / "etcd" / minor / "go.mod").read_text())
-    assert pinned
 
     for build in ("first", "second"):
         _made("etcd-programs.sh", room / build, minor)
@@ -131,17 +114,12 @@ def test_programs_of_etcd_are_built_the_same_each_time(room: Path) -> None:
     for name in ("etcd", "etcdctl", "etcdutl"):
         assert [str(program.version) for program in found.find(name)] == [pinned[1]], name
         once, again = (room / build / f"etcd-{minor}" / name for build in ("first", "second"))
-        assert _digest(once) == _digest(again), name
+        assert filecmp.cmp(once, again, shallow=False), name
 
 
 def _made(script: str, *words: str | Path) -> None:
-    done = subprocess.run(
-        ["sh", IMAGE / script, *words],
-        env={**os.environ, "PYTHON": sys.executable},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    environ = {**os.environ, "PYTHON": sys.executable}
+    done = subprocess.run(["sh", IMAGE / script, *words], env=environ, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
 
 
@@ -157,9 +135,11 @@ def _as_in_a_pod(command: list[str | Path], *, home: Path, path: str = "") -> su
     elif os.geteuid() == 0:
         command = [shutil.which("setpriv") or "setpriv", "--bounding-set=-all", "--inh-caps=-all", *command]
     environ = {"HOME": str(home), "TMPDIR": str(home), "PATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
-    return subprocess.run(
-        command, env=environ, cwd="/", capture_output=True, text=True, check=False, timeout=240, **other
-    )
+    return subprocess.run(command, env=environ, cwd="/", capture_output=True, text=True, check=False, **other)
+
+
+def _facts(tree: Path) -> dict[str, int]:
+    return {str(path): path.lstat().st_mtime_ns for path in tree.rglob("*")}
 
 
 def _may_run(python: Path) -> bool:
@@ -167,11 +147,3 @@ def _may_run(python: Path) -> bool:
         return subprocess.run([python, "-c", ""], check=False, cwd="/", **_NOBODY).returncode == 0
     except PermissionError:
         return False
-
-
-def _facts(tree: Path) -> dict[str, int]:
-    return {str(path): path.lstat().st_mtime_ns for path in tree.rglob("*")}
-
-
-def _digest(path: Path) -> str:
-    return hashlib.sha256(path.read_bytes()).hexdigest()

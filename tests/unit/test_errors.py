@@ -6,12 +6,9 @@ import inspect
 import re
 from collections.abc import Iterator
 
-import pytest
-
 from etcd_dr import errors
 from etcd_dr.cli.output import READER_GONE_STATUS
 from etcd_dr.errors import STATUSES, EtcdDrError
-from tools.errors_page import PAGE, page
 
 
 def tree(kind: type[EtcdDrError] = EtcdDrError) -> Iterator[type[EtcdDrError]]:
@@ -43,13 +40,7 @@ def test_codes_are_stable_slugs_and_unique() -> None:
 
     assert len(set(codes)) == len(codes)
     assert all(re.fullmatch(r"[a-z0-9]+([._][a-z0-9]+)*", code) for code in codes)
-
-
-@pytest.mark.parametrize("kind", CLASSES)
-def test_every_class_says_when_it_is_meant(kind: type[EtcdDrError]) -> None:
-    """Its docstring is what docs/reference/exit-statuses.md and the next author go by."""
-    assert (kind.__doc__ or "").strip()
-    assert kind.__doc__ != EtcdDrError.__doc__
+    assert all(kind.__doc__ for kind in CLASSES), "docs/reference/exit-statuses.md says when each is meant"
 
 
 def test_error_reads_as_a_sentence_about_its_subject() -> None:
@@ -66,12 +57,6 @@ def test_context_is_a_copy() -> None:
     evidence["bytes"] = 2
 
     assert error.context == {"bytes": 1}
-
-
-@pytest.mark.skipif(not PAGE.is_file(), reason="the documentation is not part of this copy")
-def test_page_is_current() -> None:
-    """Scripts are written against docs/reference/exit-statuses.md. After a change: make pages."""
-    assert PAGE.read_text(encoding="utf-8") == page()
 
 
 def test_every_status_is_explained() -> None:

@@ -1,4 +1,4 @@
-"""What the image is made from, without making it (tests/real/test_image.py makes it)."""
+"""What the chart and the image are made from, without helm and without making it (tests/real/test_image.py does)."""
 
 from __future__ import annotations
 
@@ -7,8 +7,12 @@ import tomllib
 from pathlib import Path
 
 import pytest
+import yaml
 
 import left_out
+from etcd_dr import __version__
+from tools.chart_values_page import CHART, values
+from tools.image_archive import read_config
 
 PROJECT = Path(__file__).resolve().parents[2]
 DOCKERFILE = PROJECT / "deploy" / "Dockerfile"
@@ -22,14 +26,10 @@ def test_libraries_of_the_image_are_those_of_the_tests() -> None:
 
     assert shipped <= tested
     assert not {"pytest", "hypothesis", "ruff", "mypy", "hatchling"} & {name for name, _ in shipped}
-
-
-def test_image_has_every_library_that_the_program_names() -> None:
-    """No dependency of pyproject.toml is missing from the lock of the image."""
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    named = {re.split(r"[<>=\[ ;]", line)[0] for line in project["dependencies"]}
-
-    assert named <= {name for name, _ in _pinned(IMAGE / "requirements.lock")}
+    assert {re.split(r"[<>=\[ ;]", line)[0] for line in project["dependencies"]} <= {name for name, _ in shipped}
+    for lock in IMAGE.glob("*.lock"):
+        assert all("--hash=sha256:" in block for block in re.split(r"\n(?=[a-z0-9])", lock.read_text().strip()))
 
 
 def test_what_is_left_out_is_there_and_refused_to_the_program() -> None:
@@ -41,57 +41,48 @@ def test_what_is_left_out_is_there_and_refused_to_the_program() -> None:
         exec("import aiohttp", {"__name__": "etcd_dr.any"})
 
 
-@pytest.mark.parametrize("lock", ["requirements.lock", "build.lock"])
-def test_every_package_is_checked_against_a_hash(lock: str) -> None:
-    """pip refuses what differs, and so does a reader: no package stands without one."""
-    blocks = re.split(r"\n(?=[a-z0-9])", (IMAGE / lock).read_text(encoding="utf-8").strip())
-
-    assert all("--hash=sha256:" in block for block in blocks)
-
-
 @pytest.mark.parametrize("minor", MINORS)
 def test_programs_of_a_minor_are_of_one_release(minor: str) -> None:
     """Server and tools are pinned together, with the checksums of their sources."""
     requirements = (IMAGE / "etcd" / minor / "go.mod").read_text(encoding="utf-8")
     checksums = (IMAGE / "etcd" / minor / "go.sum").read_text(encoding="utf-8")
 
-    releases = {
-        re.search(rf"go\.etcd\.io/etcd/{module}/v3 (v\S+)", requirements)[1]  # type: ignore[index]  # it must be there
-        for module in ("server", "etcdctl", "etcdutl")
-    }
-
-    [release] = releases
+    pinned = dict(re.findall(r"go\.etcd\.io/etcd/(\w+)/v3 (v\S+)", requirements))
+    [release] = {pinned[module] for module in ("server", "etcdctl", "etcdutl")}
     assert release.startswith(f"v{minor}.")
     assert f"go.etcd.io/etcd/server/v3 {release} h1:" in checksums
 
 
-def test_programs_of_every_minor_are_found_at_run_time() -> None:
-    """Each directory that is copied into the image is on PATH, the newest first; 3.4 comes from Debian."""
-    text = DOCKERFILE.read_text(encoding="utf-8")
-    [search] = re.findall(r"^ENV PATH=(\S+)", text, re.MULTILINE)
-
-    on_path = re.findall(r"/opt/etcd/etcd-([\d.]+)", search)
-
-    assert on_path == sorted([*MINORS, "3.4"], reverse=True)
-    assert re.findall(r'^ARG ETCD_MINORS="(.*)"', text, re.MULTILINE) == [" ".join(MINORS)]
-
-
-def test_image_runs_without_root_and_without_a_shell() -> None:
-    """A user by number, so that Kubernetes can check it, and an entry point that no shell interprets."""
-    final = DOCKERFILE.read_text(encoding="utf-8").rpartition("\nFROM ")[2]
-
-    assert re.findall(r"^USER (.*)", final, re.MULTILINE) == ["65532:65532"]
-    assert re.findall(r"^ENTRYPOINT (.*)", final, re.MULTILINE) == ['["etcd-dr"]']
-    assert not re.search(r"^(RUN|ADD|SHELL) ", final, re.MULTILINE)
-
-
-def test_every_base_can_be_replaced() -> None:
-    """A site with a registry of its own names its images; none is written into a FROM."""
-    named = re.findall(r"^FROM (?:--platform=\S+ )?(\S+)", DOCKERFILE.read_text(encoding="utf-8"), re.MULTILINE)
-
-    assert named
-    assert all(re.fullmatch(r"\$\{[A-Z0-9_]+\}", image) for image in named)
-
-
 def _pinned(lock: Path) -> set[tuple[str, str]]:
     return set(re.findall(r"^([a-z0-9][a-z0-9._-]*)==([^\s;\\]+)", lock.read_text(encoding="utf-8"), re.MULTILINE))
+
+
+def test_image_runs_without_root_and_shell_and_finds_every_etcd() -> None:
+    """A user by number, so that Kubernetes can check it. The newest etcd is first on PATH; 3.4 comes from Debian."""
+    text, config = DOCKERFILE.read_text(encoding="utf-8"), read_config({"VERSION": "1.2.3", "REVISION": "abc"})
+
+    assert (config["User"], config["Entrypoint"], config["Cmd"]) == ("65532:65532", ["etcd-dr"], ["--help"])
+    assert not re.search(r"^(RUN|ADD|SHELL) ", text.rpartition("\nFROM ")[2], re.MULTILINE)
+    assert config["Env"][0].startswith("PATH=/opt/etcd-dr/bin:")
+    assert re.findall(r"/opt/etcd/etcd-([\d.]+)", config["Env"][0]) == sorted([*MINORS, "3.4"], reverse=True)
+    assert f'\nARG ETCD_MINORS="{" ".join(MINORS)}"' in text
+    assert config["Labels"]["org.opencontainers.image.version"] == "1.2.3"
+    assert "org.opencontainers.image.base.name" not in config["Labels"], "nothing fills it in"
+    bases = re.findall(r"^FROM (?:--platform=\S+ )?(\S+)", text, re.MULTILINE)
+    assert {bool(re.fullmatch(r"\$\{\w+\}", each)) for each in bases} == {True}, "a site names its own images"
+
+
+def test_chart_says_its_version_values_and_resources() -> None:
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text(encoding="utf-8"))
+    lists = ("images", "links", "crds", "crdsExamples", "recommendations", "changes")
+    told = {name: yaml.safe_load(chart["annotations"][f"artifacthub.io/{name}"]) for name in lists}
+    brought = [yaml.safe_load(path.read_text(encoding="utf-8")) for path in CHART.glob("files/crds/*.yaml")]
+
+    assert {type(each) for each in chart["annotations"].values()} == {str}
+    assert {type(each) for each in told.values()} == {list}
+    assert chart["appVersion"] == told["images"][0]["image"].rpartition(":")[2] == __version__
+    assert {(each["name"], each["kind"], each["version"]) for each in told["crds"]} == {
+        (each["metadata"]["name"], each["spec"]["names"]["kind"], each["spec"]["versions"][0]["name"])
+        for each in brought
+    }
+    assert [each.path for each in values() if len(each.meaning) < 5] == [], "each value says what it is for"

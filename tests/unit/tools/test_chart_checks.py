@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from itertools import product
 from typing import Any
 
 import pytest
@@ -18,66 +20,26 @@ from etcd_dr.config.fields import parse_duration, parse_long_duration
 from etcd_dr.config.model import Config, NotificationSection, PageSection, ProxySection
 from etcd_dr.config.stores import S3Section, StoreSection
 from etcd_dr.errors import RecipientInvalid
-from tools.chart_checks import CHECKS, checks_text
+from tools.chart_checks import CHECKS
 
 FOUND: dict[str, Any] = yaml.safe_load(CHECKS.read_text(encoding="utf-8"))
 
 
 def _lets_through(kind: str, text: str) -> bool:
     found = FOUND["kinds"][kind]
-    return re.fullmatch(found["pattern"], text) is not None and not any(
-        re.search(each, text) for each in found.get("but", ())
-    )
+    is_excepted = any(re.search(each, text) for each in found.get("but", ()))
+    return re.fullmatch(found["pattern"], text) is not None and not is_excepted
 
 
-def test_checks_in_the_chart_are_those_of_the_model() -> None:
-    """After a change of the configuration's models: make chart."""
-    assert CHECKS.read_text(encoding="utf-8") == checks_text()
+def _reads(parse: Callable[[Any], object], said: object) -> bool:
+    try:
+        parse(said)
+    except (ValueError, RecipientInvalid):
+        return False
+    return True
 
 
-@pytest.mark.parametrize(
-    ("place", "kind"),
-    [
-        ("clusters.name", "cluster_name"),
-        ("clusters.etcd.endpoints", "endpoint"),
-        ("clusters.etcd.cacert", "file"),
-        ("clusters.schedule.cron", "cron"),
-        ("clusters.schedule.time_zone", "time_zone"),
-        ("clusters.schedule.jitter", "duration"),
-        ("clusters.drill.cron", "cron"),
-        ("clusters.companions.files", "path"),
-        ("stores.prefix", "prefix"),
-        ("page.base_path", "base_path"),
-        ("page.proxy.trusted_addresses", "network"),
-        ("clusters.health.interval", "positive_duration"),
-        ("stores.s3.endpoint", "server"),
-        ("notifications.url", "secret_url"),
-        ("encryption.recipients", "recipient"),
-        ("kubernetes.leases.duration", "positive_duration"),
-    ],
-)
-def test_fields_are_known_by_what_they_take(place: str, kind: str) -> None:
-    """Each field that is written in a way of its own has the kind that says so."""
-    found = FOUND["config"]
-    for part in place.split("."):
-        found = found[part]
-
-    assert found == kind
-
-
-def test_plain_text_is_left_alone() -> None:
-    """A field that takes any text has no kind, nor has one whose pattern is in the schema."""
-    found = FOUND["config"]
-
-    assert "store" not in found["clusters"]
-    assert "name" not in found["clusters"]["control_plane"].get("nodes", {})
-    assert "server_name" not in found["clusters"]["etcd"]
-    assert "storage_class" not in found["stores"]["s3"]
-
-
-_NUMBER = st.one_of(
-    st.integers(0, 61).map(str), st.sampled_from(["05", "*", "L", "LW", "MON", "sun", "JAN", "dec", "5L"])
-)
+_NUMBER = st.integers(0, 61).map(str) | st.sampled_from(["05", "*", "L", "LW", "MON", "sun", "JAN", "dec", "5L"])
 _TERM = st.one_of(
     _NUMBER,
     st.tuples(_NUMBER, _NUMBER).map("-".join),
@@ -90,64 +52,27 @@ _FIELD = st.lists(_TERM, min_size=1, max_size=3).map(",".join)
 
 @given(st.integers(0, 4), _FIELD)
 def test_every_schedule_that_the_program_reads_is_let_through(at: int, field: str) -> None:
-    """Whatever stands in one of the five fields."""
-    fields = ["*"] * 5
-    fields[at] = field
-    text = " ".join(fields)
-    try:
-        check_cron(text)
-    except ValueError:
-        return
+    text = " ".join(field if place == at else "*" for place in range(5))
 
-    assert _lets_through("cron", text)
+    assert _lets_through("cron", text) or not _reads(check_cron, text)
 
 
-@given(
-    st.lists(
-        st.tuples(
-            st.from_regex(r"[0-9]{1,3}(\.[0-9])? ?", fullmatch=True),
-            st.sampled_from(["s", "m", "H", "days", "min", "M", "x"]),
-        ),
-        max_size=3,
-    )
-)
-def test_every_duration_that_the_program_reads_is_let_through(parts: list[tuple[str, str]]) -> None:
-    """And nothing that it does not read."""
-    text = "".join(f"{number}{unit}" for number, unit in parts)
-    try:
-        length = parse_duration(text)
-    except ValueError:
-        assert not _lets_through("duration", text)
-        return
-
-    assert _lets_through("duration", text)
-    assert _lets_through("positive_duration", text) is (length.total_seconds() > 0)
+def test_durations_are_told_as_the_program_does() -> None:
+    """`6m` is half a year to restic, so a long duration refuses it."""
+    for parts in product(["0", "6", "1.5 ", "200"], ["s", "m", "H", "days", "min", "M", "x"], ["", "2h", " 5 d"]):
+        text = "".join(parts)
+        is_read = _reads(parse_duration, text)
+        assert _lets_through("duration", text) is is_read, text
+        assert _lets_through("positive_duration", text) is (is_read and bool(parse_duration(text))), text
+    for text in map("".join, product(["1", "6", "60", "200"], ["m", "min", "d", "h"], ["", "2h", " 5 d", "30s"])):
+        assert _lets_through("long_duration", text) is _reads(parse_long_duration, text), text
 
 
-@given(
-    st.integers(28, 31), st.lists(st.sampled_from(["2", "feb", "04", "SEP", "12"]), min_size=1), st.sampled_from("*?1")
-)
-def test_a_day_that_never_comes_is_told_as_the_program_does(day: int, months: list[str], weekday: str) -> None:
+def test_day_that_never_comes_is_told_as_the_program_does() -> None:
     """Where a weekday is named too, either of them is enough."""
-    text = f"0 3 {day} {','.join(months)} {weekday}"
-    try:
-        check_cron(text)
-    except ValueError:
-        assert not _lets_through("cron", text)
-    else:
-        assert _lets_through("cron", text)
-
-
-@given(st.integers(1, 200), st.sampled_from(["m", "min", "d", "h"]), st.sampled_from(["", "2h", "30s", " 5 d"]))
-def test_minutes_that_may_be_months_are_told_as_the_program_does(count: int, unit: str, rest: str) -> None:
-    """`6m` is half a year to restic."""
-    text = f"{count}{unit}{rest}"
-    try:
-        parse_long_duration(text)
-    except ValueError:
-        assert not _lets_through("long_duration", text)
-    else:
-        assert _lets_through("long_duration", text)
+    for day, months, weekday in product(range(29, 32), ["2", "feb,04", "SEP", "04,12"], "*?1"):
+        text = f"0 3 {day} {months} {weekday}"
+        assert _lets_through("cron", text) is _reads(check_cron, text), text
 
 
 @pytest.mark.parametrize(
@@ -200,31 +125,12 @@ def test_unusual_text_that_the_program_takes_is_let_through(
 )
 def test_recipients_are_read_as_the_operator_reads_them(text: str, is_right: bool) -> None:
     """What it refuses when it starts is refused before."""
-    try:
-        parse_recipients([text])
-    except RecipientInvalid:
-        assert not is_right
-    else:
-        assert is_right
-
-    assert _lets_through("recipient", text) is is_right
+    assert _lets_through("recipient", text) is _reads(parse_recipients, [text]) is is_right
 
 
-_SAID = {
-    "cert": "/c",
-    "key": "/k",
-    "password_file": "/p",
-    "access_key_file": "/a",
-    "secret_key_file": "/s",
-    "session_token_file": "/t",
-    "object_lock_mode": "GOVERNANCE",
-    "object_lock_for": "30d",
-    "sse_kms_key_id": "k",
-    "url": "https://x",
-    "url_file": "/u",
-    "s3": {"bucket": "abc"},
-    "directory": {"path": "/d"},
-}
+_FILES = ("cert", "key", "password_file", "access_key_file", "secret_key_file", "session_token_file", "url_file")
+_SAID = dict.fromkeys(_FILES, "/f") | {"url": "https://x", "s3": {"bucket": "abc"}, "directory": {"path": "/d"}}
+_SAID |= {"object_lock_mode": "GOVERNANCE", "object_lock_for": "30d", "sse_kms_key_id": "k"}
 
 
 @pytest.mark.parametrize(

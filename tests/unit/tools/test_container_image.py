@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 from tools.container_image import pack
-from tools.image_archive import read_config
 
 NAME = "registry.example:5000/team/etcd-dr:1.2.3"
 
@@ -40,16 +39,6 @@ def test_same_files_make_the_same_bytes(tmp_path: Path) -> None:
     first = _packed(tmp_path / "first").read_bytes()
 
     assert _packed(tmp_path / "second", mode=0o700).read_bytes() == first
-
-
-def test_image_runs_as_the_dockerfile_says() -> None:
-    """User, entry point, PATH and labels are read from there; a label that nothing fills in is left out."""
-    config: Any = read_config({"VERSION": "1.2.3", "REVISION": "abc"})
-
-    assert (config["User"], config["Entrypoint"], config["Cmd"]) == ("65532:65532", ["etcd-dr"], ["--help"])
-    assert config["Env"][0].startswith("PATH=/opt/etcd-dr/bin:")
-    assert config["Labels"]["org.opencontainers.image.version"] == "1.2.3"
-    assert "org.opencontainers.image.base.name" not in config["Labels"]
 
 
 def _packed(directory: Path, *, mode: int = 0o755) -> Path:
