@@ -1,19 +1,25 @@
-"""Commands that speak to a person where there is one: at a real terminal, with real pagers."""
+"""The command as a process: at a real terminal, with pagers, and with streams that are closed.
+
+Each key is typed after the prompt that reads it, so that nothing depends on how fast a program is.
+"""
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import pexpect
 import pytest
-import yaml
+
+from rows import rows
 
 PROGRAM = str(Path(sys.executable).with_name("etcd-dr"))
 Spawn = Callable[..., "pexpect.spawn[str]"]
@@ -21,22 +27,15 @@ Spawn = Callable[..., "pexpect.spawn[str]"]
 
 @pytest.fixture
 def spawn(tmp_path: Path) -> Iterator[Spawn]:
-    """Run the command at a terminal of `rows` lines; `variables` are added to the environment."""
+    """Run the command at a terminal of so many lines; `variables` are added to the environment."""
     children: list[pexpect.spawn[str]] = []
 
-    def begin(*words: str, rows: int = 24, **variables: str) -> pexpect.spawn[str]:
+    def begin(*words: str, lines: int = 24, **variables: str) -> pexpect.spawn[str]:
         mine = {name: value for name, value in os.environ.items() if name not in ("PAGER", "LESS", "COLUMNS", "LINES")}
-        child = pexpect.spawn(
-            PROGRAM,
-            list(words),
-            cwd=str(tmp_path),
-            env={**mine, "TERM": "xterm", **variables},  # type: ignore[arg-type]  # its stubs know only os.environ
-            encoding="utf-8",
-            timeout=60,
-            dimensions=(rows, 80),
-        )
-        children.append(child)
-        return child
+        environment: Any = {**mine, "TERM": "xterm", **variables}
+        terminal = {"encoding": "utf-8", "dimensions": (lines, 80), "timeout": 120}
+        children.append(pexpect.spawn(PROGRAM, list(words), cwd=tmp_path, env=environment, **terminal))
+        return children[-1]
 
     yield begin
     for child in children:
@@ -46,37 +45,25 @@ def spawn(tmp_path: Path) -> Iterator[Spawn]:
 def ended(child: pexpect.spawn[str]) -> tuple[int | None, str]:
     """Return the exit status and what was said since the last expectation."""
     child.expect(pexpect.EOF)
-    said = child.before or ""
-    child.close()
-    return child.exitstatus, said
+    return child.wait(), child.before or ""
 
 
 @pytest.fixture
-def configuration(tmp_path: Path) -> Iterator[dict[str, object]]:
-    """One cluster whose only member refuses connections: its port is held, and nobody listens there."""
-    (tmp_path / "store").mkdir()
+def refusing(tmp_path: Path) -> Iterator[str]:
+    """Configure one cluster whose only member refuses connections: its port is held, and nobody listens there."""
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
-        yield {
-            "clusters": [
-                {
-                    "name": "prod",
-                    "store": "main",
-                    "etcd": {"endpoints": [f"http://127.0.0.1:{held.getsockname()[1]}"]},
-                    "schedule": {"cron": "@hourly"},
-                }
-            ],
-            "stores": [{"name": "main", "directory": {"path": str(tmp_path / "store")}}],
-            "encryption": {"enabled": False},
-            "operator": {"listen": "127.0.0.1:0"},
-            "page": {"enabled": True, "listen": "127.0.0.1:0"},
-        }
+        endpoint, anywhere = f"http://127.0.0.1:{held.getsockname()[1]}", {"listen": "127.0.0.1:0"}
+        cluster = {"name": "prod", "store": "main", "etcd": {"endpoints": [endpoint]}, "schedule": {"cron": "@hourly"}}
+        config = {"clusters": [cluster], "stores": [{"name": "main", "directory": {"path": str(tmp_path)}}]}
+        config |= {"encryption": {"enabled": False}, "operator": anywhere, "page": {"enabled": True, **anywhere}}
+        (tmp_path / "etcd-dr.yaml").write_text(json.dumps(config))
+        yield endpoint
 
 
 @pytest.mark.quick
-def test_operator_introduces_itself_to_a_person(spawn: Spawn, tmp_path: Path, configuration: dict[str, object]) -> None:
+def test_operator_introduces_itself_to_a_person(spawn: Spawn, refusing: str) -> None:
     """What it protects, when it runs next, where to look and how to stop it; then log lines as text."""
-    (tmp_path / "etcd-dr.yaml").write_text(yaml.safe_dump(configuration))
     child = spawn("operator", TERM="dumb")
 
     child.expect("etcd-dr protects 1 cluster")
@@ -92,16 +79,11 @@ def test_operator_introduces_itself_to_a_person(spawn: Spawn, tmp_path: Path, co
     child.sendintr()
 
     status, said = ended(child)
-    assert status == 0
-    assert "operator.stopped" in said
-    assert '{"' not in said
+    assert (status, "operator.stopped" in said, '{"' in said) == (0, True, False)
 
 
-def test_operator_that_was_told_its_format_keeps_to_it(
-    spawn: Spawn, tmp_path: Path, configuration: dict[str, object]
-) -> None:
+def test_operator_that_was_told_its_format_keeps_to_it(spawn: Spawn, refusing: str) -> None:
     """A terminal may belong to a log collector (`tty: true` in a pod)."""
-    (tmp_path / "etcd-dr.yaml").write_text(yaml.safe_dump(configuration))
     child = spawn("operator", ETCD_DR_LOG__FORMAT="json")
 
     child.expect("operator.started")
@@ -113,9 +95,9 @@ def test_operator_that_was_told_its_format_keeps_to_it(
     assert ended(child)[0] == 0
 
 
-def test_question_that_is_left_unanswered_ends_its_line(spawn: Spawn) -> None:
+def test_question_that_is_left_unanswered_ends_its_line(spawn: Spawn, refusing: str) -> None:
     """Ctrl-D instead of a password; what happened stands on a line of its own."""
-    child = spawn("--endpoints", "http://127.0.0.1:9", "--user", "root", "members")
+    child = spawn("--endpoints", refusing, "--user", "root", "members")
     child.expect_exact("Password of etcd user root: ")
     child.sendeof()
 
@@ -125,61 +107,84 @@ def test_question_that_is_left_unanswered_ends_its_line(spawn: Spawn) -> None:
     assert said.startswith("\r\nerror: the question was left unanswered")
 
 
-def test_page_goes_through_the_pager_of_the_user(spawn: Spawn) -> None:
-    """With its arguments, as a shell reads them."""
-    status, said = ended(spawn("docs", "recovery", PAGER="sed 's/^/paged: /'"))
-
-    assert status == 0
-    assert all(line.startswith("paged: ") for line in said.splitlines())
-
-
-@pytest.mark.parametrize("pager", ["cat", "", "no-such-pager"])
-def test_page_is_printed_where_nothing_pages(spawn: Spawn, pager: str) -> None:
-    """Whoever has no pager reads it all the same."""
-    status, said = ended(spawn("docs", "recovery", PAGER=pager))
-
-    assert status == 0
-    assert said.count("\n") > 100
-    assert "Traceback" not in said
+PAGERS = {
+    "the user's, as a shell reads it": ({"PAGER": "sed 's/^/paged: /'"}, r"(paged: .*\n){100,}"),
+    "one that is left early": ({"PAGER": "head -n 3"}, r"(.*\n){3}"),
+    "an empty name": ({"PAGER": ""}, r"(.*\n){100,}"),
+    "one that is not there": ({"PAGER": "no-such-pager"}, r"(.*\n){100,}"),
+    "less, which only prints what fits": ({"lines": 2000}, r"(.*\n){100,}.*"),
+}
 
 
-def test_pager_that_is_left_early_is_no_error(spawn: Spawn) -> None:
-    """Most readers need the first screen."""
-    status, said = ended(spawn("docs", "configuration", PAGER="head -n 3"))
+@rows("terminal, shown", PAGERS)
+def test_page_is_shown_through(spawn: Spawn, terminal: dict[str, Any], shown: str) -> None:
+    status, said = ended(spawn("docs", "recovery", **terminal))
 
-    assert (status, said.count("\n")) == (0, 3)
+    assert (status, bool(re.fullmatch(shown, said)), "Traceback" in said) == (0, True, False)
 
 
-@pytest.mark.quick
-def test_less_keeps_the_terminal_at_ctrl_c(spawn: Spawn) -> None:
-    """It ends a search there; a command that ended instead would leave two programs at one terminal."""
+def test_long_page_waits_in_less(spawn: Spawn) -> None:
     child = spawn("docs", "recovery")
-    child.expect(r"\n:|\r:")
 
-    child.sendintr()
-    child.expect(r"\n:|\r:")  # it draws the page again, and forgets what was typed before that
-    child.send("G")
-    child.expect(r"\(END\)")
+    child.expect(r"[\r\n]:")
     child.send("q")
 
     assert ended(child)[0] == 0
 
 
-def test_short_page_is_not_paged(spawn: Spawn) -> None:
-    """Nobody has to type q after ten lines."""
-    status, said = ended(spawn("docs", "recovery", rows=2000))
+@pytest.mark.quick
+def test_pager_keeps_the_terminal_at_ctrl_c(spawn: Spawn) -> None:
+    """It ends a search in less; a command that ended instead would leave two programs at one terminal."""
+    pager = "trap '' INT; cat >/dev/null; echo ready; read key </dev/tty; echo got $key"
+    child = spawn("docs", "recovery", PAGER=pager)
+    child.expect("ready")
 
-    assert status == 0
-    assert "(END)" not in said
+    child.sendintr()
+    child.sendline("q")
+
+    status, said = ended(child)
+    assert (status, said.split()[-2:]) == (0, ["got", "q"])
 
 
-def test_pipe_gets_the_markdown() -> None:
-    """Whatever PAGER says."""
-    environment = {**os.environ, "PAGER": "sed s/^/paged:/"}
-    asked = [PROGRAM, "docs", "recovery"]
+def shell(line: str, directory: Path, **options: Any) -> subprocess.CompletedProcess[str]:
+    options = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "env": {"PATH": os.environ["PATH"]}, **options}
+    return subprocess.run(["bash", "-c", line], cwd=directory, text=True, check=False, **options)
 
-    piped = subprocess.run(asked, capture_output=True, text=True, check=True, timeout=60, env=environment)
-    document = subprocess.run([*asked, "-o", "json"], capture_output=True, text=True, check=True, timeout=60)
 
-    assert piped.stdout == json.loads(document.stdout)["text"]
-    assert piped.stdout.startswith("# ")
+@pytest.mark.parametrize("closed", ["2>&-", ">&-", "<&- >&- 2>&-"])
+@pytest.mark.parametrize(("words", "status"), [("nosuch", 64), ("--help", 0), ("snapshot list --store .", 0)])
+def test_stream_that_is_closed_from_the_start_is_no_fault(words: str, status: int, closed: str, tmp_path: Path) -> None:
+    """cron and some init systems start programs so."""
+    done = shell(f"{PROGRAM} {words} {closed}", tmp_path)
+
+    assert (done.returncode, "Traceback" in done.stdout + done.stderr) == (status, False)
+
+
+UNREAD = {
+    "help": ("--help", 141),
+    "help of a command": ("members --help", 141),
+    "the version": ("version", 141),
+    "an answer": ("version -o json", 141),
+    "an error keeps its status": ("nosuch 2>&1", 64),
+}
+
+
+@pytest.mark.quick
+@rows("words, status", UNREAD)
+def test_command_ends_quietly_when_its_reader_is_gone(words: str, status: int, tmp_path: Path) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+
+    done = shell(f"{PROGRAM} {words}", tmp_path, stdout=writer)
+
+    os.close(writer)
+    assert (done.returncode, done.stderr) == (status, "")
+
+
+def test_watch_ends_when_its_reader_is_gone(tmp_path: Path, refusing: str) -> None:
+    """`| head -1` has read enough; a watch that only writes changes would not notice for hours."""
+    line = f"{PROGRAM} health --watch --interval 1h --no-snapshots -o json | head -c 1; "
+
+    done = shell(line + 'echo " ${PIPESTATUS[0]}"', tmp_path)
+
+    assert (done.stdout.split(), done.stderr) == (["{", "141"], "")

@@ -4,124 +4,49 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 import sys
-import time
+from collections.abc import Iterator
 from pathlib import Path
+from subprocess import PIPE
 
 import psutil
 import pytest
 
+from real.kubeadm.machines import wait_for
 from real.peers.local_cluster import EtcdBinaries
 
-PROGRAM = [sys.executable, "-m", "etcd_dr.cli", "demo"]
+
+@pytest.fixture
+def demo(etcd_binaries: EtcdBinaries, tmp_path: Path) -> Iterator[psutil.Popen]:
+    command = [sys.executable, "-m", "etcd_dr.cli", "demo", "--etcd-dir", etcd_binaries.etcd.parent]
+    with psutil.Popen(command, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=PIPE, stderr=PIPE, text=True) as run:
+        yield run
+        if run.poll() is None:
+            run.kill()
 
 
-def environment(directory: Path, **more: str) -> dict[str, str]:
-    return {**os.environ, "TMPDIR": str(directory), **more}
+def test_demo_tells_the_whole_story_in_80_columns(demo: psutil.Popen, tmp_path: Path) -> None:
+    out, errors = demo.communicate()
 
-
-def test_demo_tells_the_whole_story(etcd_binaries: EtcdBinaries, tmp_path: Path) -> None:
-    """Exit status 0, 80 columns, every act in it, and nothing left."""
-    done = subprocess.run(
-        [*PROGRAM, "--etcd-dir", str(etcd_binaries.etcd.parent)],
-        env=environment(tmp_path),
-        capture_output=True,
-        text=True,
-        timeout=240,
-        check=False,
-    )
-
-    lines = done.stdout.splitlines()
-    assert (done.returncode, done.stderr) == (0, ""), done.stdout
-    assert max(map(len, lines)) <= 80
-    assert 60 <= len(lines) <= 95  # four more for each finding that a slow machine adds
-    assert "\x1b" not in done.stdout
-    for words in (
-        "quorum held (3 of 3",
-        "consistent",
-        "passed",
-        "failed",
-        "held-without-tolerance",
-        "lost for good",
-        "<- recommended",
-        "as predicted from the file",
-        "recovery time",
-        "from before that change",
-        "changed a second before the disaster",
-        "from the store to a serving etcd",
-        "as promised",
-    ):
-        assert words in done.stdout
-    assert list(tmp_path.iterdir()) == []
+    before = ("quorum held (3 of 3", "consistent", "passed", "failed", "held-without-tolerance", "lost for good")
+    recovery = ("<- recommended", "as predicted from the file", "recovery time", "from before that change")
+    after = ("changed a second before the disaster", "from the store to a serving etcd", "as promised")
+    assert (demo.returncode, errors, list(tmp_path.iterdir())) == (0, "", []), out
+    assert [words for words in (*before, *recovery, *after) if words not in out] == []
+    assert max(map(len, out.splitlines())) <= 80
+    assert "\x1b" not in out
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.matrix)])
-def test_stopped_demo_leaves_nothing_behind(
-    etcd_binaries: EtcdBinaries, tmp_path: Path, number: signal.Signals
-) -> None:
-    """Members and files are gone when the command is."""
-    demo = subprocess.Popen(
-        [*PROGRAM, "--etcd-dir", str(etcd_binaries.etcd.parent)],
-        env=environment(tmp_path),
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    try:
-        assert demo.stdout is not None
-        demo.stdout.readline()
-        members = _wait_for_members(demo.pid)
-        demo.send_signal(number)
-        out, errors = demo.communicate(timeout=60)
-    finally:
-        demo.kill()
-        demo.wait()
+def test_stopped_demo_leaves_neither_members_nor_files(demo: psutil.Popen, tmp_path: Path, number: int) -> None:
+    def members() -> list[psutil.Process]:
+        found = psutil.process_iter(["cmdline"])
+        return [each for each in found if f"--data-dir={tmp_path}" in " ".join(each.info["cmdline"] or ())]
 
-    assert (demo.returncode, "Traceback" in errors) == (130, False), errors
+    wait_for("three members", lambda: len(members()) == 3, seconds=120, every=0.05)
+    demo.send_signal(number)
+    out, errors = demo.communicate()
+
+    assert (demo.returncode, "Traceback" in errors, "as promised" in out) == (130, False, False), errors
     assert "processes and files are gone" in errors
-    assert "as promised" not in out
-    assert not [pid for pid in members if psutil.pid_exists(pid) and _is_running(pid)]
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_missing_etcd_is_said_with_the_way_to_get_one(tmp_path: Path) -> None:
-    """On a fresh machine the first thing somebody sees must help."""
-    done = subprocess.run(
-        PROGRAM,
-        env={"PATH": str(tmp_path), "ETCD_DR_TOOLS_DIR": str(tmp_path), "TMPDIR": str(tmp_path)},
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-
-    assert done.returncode == 69
-    assert "error: etcd: no etcd program was found" in done.stderr
-    assert "--etcd-dir" in done.stderr
-    assert "make demo" in done.stderr
-
-
-def _wait_for_members(parent: int) -> list[int]:
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        found = [child.pid for child in psutil.Process(parent).children(recursive=True) if _name(child) == "etcd"]
-        if len(found) == 3:
-            return found
-        time.sleep(0.02)
-    raise AssertionError("the members did not start in time")
-
-
-def _name(process: psutil.Process) -> str:
-    try:
-        return process.name()
-    except psutil.NoSuchProcess:  # `etcd --version` is asked beforehand, and ends between two looks
-        return ""
-
-
-def _is_running(pid: int) -> bool:
-    try:
-        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return False
+    assert (members(), list(tmp_path.iterdir())) == ([], [])

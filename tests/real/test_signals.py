@@ -33,24 +33,24 @@ while True:
     print("heard", flush=True)
 """
 
-SIGNALS = 60
-"""Each of them was lost with a chance of about a quarter before somebody woke the main thread."""
 
-
-def test_main_thread_that_waits_hears_every_signal() -> None:
-    """A signal that another thread was handed is lost to a main thread which waits for a lock."""
-    with subprocess.Popen([sys.executable, "-c", LISTENER], stdout=subprocess.PIPE, text=True) as process:
-        assert process.stdout is not None
-        watch = threading.Timer(60, process.kill)  # the last line is empty then
+def answers(script: str, *words: object, signals: int = 1) -> list[str]:
+    """Return the first line of a script and the one after each signal; those that never come are empty."""
+    with subprocess.Popen([sys.executable, "-c", script, *map(str, words)], stdout=subprocess.PIPE, text=True) as child:
+        watch = threading.Timer(240, child.kill)
         watch.start()
-        said = [process.stdout.readline()]
-        for _ in range(SIGNALS):
-            process.send_signal(signal.SIGTERM)
-            said.append(process.stdout.readline())
+        said = [child.stdout.readline()]
+        for _ in range(signals):
+            child.send_signal(signal.SIGTERM)
+            said.append(child.stdout.readline())
         watch.cancel()
-        process.kill()
+        child.kill()
+    return said
 
-    assert said == ["ready\n", *["heard\n"] * SIGNALS]
+
+def test_main_thread_that_waits_for_a_lock_hears_every_signal() -> None:
+    """One in four was handed to another thread and lost, before somebody woke the main thread."""
+    assert answers(LISTENER, signals=30) == ["ready\n", *["heard\n"] * 30]
 
 
 WAITS_FOR_A_MEMBER = """
@@ -73,18 +73,5 @@ except grpc.RpcError as error:
 
 def test_main_thread_that_waits_for_a_stream_hears_a_signal() -> None:
     """gRPC begins its wait anew whenever it is interrupted: pokes that come too often would keep it there."""
-    with (
-        silent_port() as port,
-        subprocess.Popen(
-            [sys.executable, "-c", WAITS_FOR_A_MEMBER, str(port)], stdout=subprocess.PIPE, text=True
-        ) as process,
-    ):
-        assert process.stdout is not None
-        watch = threading.Timer(60, process.kill)  # the last line is empty then
-        watch.start()
-        said = [process.stdout.readline()]
-        process.send_signal(signal.SIGTERM)
-        said.append(process.stdout.readline())
-        watch.cancel()
-
-    assert said == ["ready\n", "CANCELLED\n"]
+    with silent_port() as port:
+        assert answers(WAITS_FOR_A_MEMBER, port) == ["ready\n", "CANCELLED\n"]

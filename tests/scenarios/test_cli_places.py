@@ -1,110 +1,102 @@
-"""Where snapshots are looked for and where they land: the ways to name a place, and what each leads to."""
+"""A store with one snapshot: the ways to name it, where the snapshot lands, what else lies there, and the JSON keys."""
 
 from __future__ import annotations
 
 import hashlib
 import io
+import json
 import shlex
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from etcd_dr.cli.process import Process
 from etcd_dr.cli.program import run
-from fakes.etcd_database import EtcdDatabase
+from etcd_dr.commands import ROOT
+from fakes.backup_files import snapshot_bytes
 from scenarios.command_line import CommandLine, Stream
+from scenarios.documented_json import differences, examples
 
-
-class BinaryStream(io.TextIOWrapper):
-    """A standard output that takes bytes, as a process has it."""
-
-    def __init__(self) -> None:
-        super().__init__(io.BytesIO(), encoding="utf-8")
-
-    @property
-    def written(self) -> bytes:
-        self.flush()
-        assert isinstance(self.buffer, io.BytesIO)
-        return self.buffer.getvalue()
+SNAPSHOT = snapshot_bytes(300)
 
 
 @pytest.fixture
-def snapshot(tmp_path: Path) -> Path:
-    database = EtcdDatabase.of_keys(300).to_bytes()
-    path = tmp_path / "etcd.db"
-    path.write_bytes(database + hashlib.sha256(database).digest())
-    return path
-
-
-@pytest.fixture
-def cli(tmp_path: Path, snapshot: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
+def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
     """A command line whose store holds one snapshot of cluster prod."""
     monkeypatch.chdir(tmp_path)
-    cli = CommandLine(tmp_path)
-    done = cli("snapshot", "import", snapshot, "--store", cli.store, "--cluster", "prod", "--no-encryption")
-    assert done.status == 0, done.err
+    Path("etcd.db").write_bytes(SNAPSHOT)
+    cli = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store"), "ETCD_DR_ENCRYPTION__ENABLED": "false"})
+    assert cli("snapshot", "import", "etcd.db", "--cluster", "prod", "--label", "a=b").status == 0
     return cli
 
 
+@pytest.fixture
+def manifest(cli: CommandLine) -> Path:
+    [file] = Path(cli.store).rglob("manifest.json")
+    file.chmod(0o600)
+    return file
+
+
+def listed(cli: CommandLine, *words: object) -> dict[str, Any]:
+    done = cli("snapshot", "list", *words, "-o", "json")
+    assert done.status == 0, done.err
+    return done.document
+
+
 def fetch(cli: CommandLine, *words: str) -> tuple[int, bytes, str]:
-    out, err = BinaryStream(), Stream()
+    out, err = io.TextIOWrapper(io.BytesIO(), encoding="utf-8"), Stream()
     status = run(["snapshot", "fetch", "--store", cli.store, *words], Process({}, Stream(), out, err, ()))
-    return status, out.written, err.getvalue()
+    return status, out.detach().getvalue(), err.getvalue()
 
 
 @pytest.mark.parametrize("words", [("--to", "-"), ("--to", "/dev/stdout"), ("--to", "-", "-o", "json")])
-def test_fetch_to_standard_output_writes_the_bytes_and_nothing_else(
-    cli: CommandLine, snapshot: Path, words: tuple[str, ...]
-) -> None:
+def test_fetch_to_standard_output_writes_the_bytes_alone(cli: CommandLine, words: tuple[str, ...]) -> None:
     """What belongs to people goes to standard error, and no file named - appears."""
     status, out, err = fetch(cli, *words)
 
-    assert (status, out) == (0, snapshot.read_bytes())
+    assert (status, out) == (0, SNAPSHOT)
     assert "sha256:" in err
     assert not Path("-").exists()
 
 
-def test_damaged_snapshot_on_standard_output_lacks_its_end(cli: CommandLine, snapshot: Path) -> None:
+def test_damaged_snapshot_on_standard_output_lacks_its_end(cli: CommandLine, manifest: Path) -> None:
     """What was written cannot be taken back, so a reader must not take it for whole."""
-    manifest = next((cli.directory / "store").rglob("manifest.json"))
-    digest = hashlib.sha256(snapshot.read_bytes()).hexdigest()
+    digest = hashlib.sha256(SNAPSHOT).hexdigest()
     manifest.write_text(manifest.read_text().replace(digest, "0" * 64))
 
     status, out, _ = fetch(cli, "latest", "--to", "-")
 
     assert status == 65
-    assert len(out) < snapshot.stat().st_size
-    assert snapshot.read_bytes().startswith(out)
+    assert len(out) < len(SNAPSHOT)
+    assert SNAPSHOT.startswith(out)
 
 
 def test_snapshot_is_never_written_to_a_terminal_or_over_a_device(cli: CommandLine) -> None:
     """It is binary, and holds every Secret; and a device would be replaced by a file."""
-    out = Stream(is_terminal=True)
-    process = Process({}, Stream(), out, Stream(), ())
+    process = Process(cli.environment, Stream(), Stream(is_terminal=True), Stream(), ())
 
-    assert run(["snapshot", "fetch", "--store", cli.store, "--to", "-"], process) == 64
-    assert out.getvalue() == ""
+    assert (run(["snapshot", "fetch", "--to", "-"], process), process.stdout.getvalue()) == (64, "")
     assert cli("snapshot", "fetch", "--store", cli.store, "--to", "/dev/null", "--overwrite").status == 64
     for file in ("-", "/dev/null"):
         done = cli("snapshot", "save", file, "--overwrite", "--endpoints", "http://127.0.0.1:1")
-        assert done.status == 64, done.err
-        assert "--to -" in done.err
+        assert (done.status, "--to -" in done.err) == (64, True), done.err
     assert not Path("-").exists()
 
 
-def test_store_as_it_is_printed_is_taken(cli: CommandLine, snapshot: Path) -> None:
+def test_store_as_it_is_printed_is_taken(cli: CommandLine) -> None:
     """A list, a new snapshot and an empty store: all lead back to the place that was printed."""
-    printed = cli("snapshot", "list", "--store", cli.store, "-o", "json").document["store"]
+    printed = listed(cli)["store"]
 
-    again = cli("snapshot", "list", "--store", printed, "-o", "json").document
-    taken = cli("snapshot", "import", snapshot, "--store", printed, "--no-encryption", "-o", "json")
+    again = listed(cli, "--store", printed)
+    taken = cli("snapshot", "import", "etcd.db", "--store", printed, "--no-encryption", "-o", "json")
     other = cli("snapshot", "list", "--store", printed, "--cluster", "lab")
 
     assert (again["store"], again["cluster"], len(again["snapshots"])) == (printed, "prod", 1)
     assert not taken.document["imported"][0]["is_new"]
     assert [path.name for path in (cli.directory / "store" / "v1").iterdir()] == ["prod"]
-    assert other.status == 64
-    assert "folder of cluster prod" in other.err
+    assert (other.status, "folder of cluster prod" in other.err) == (64, True)
+    assert again["elsewhere"] == [], "a list that has snapshots looks nowhere else"
 
 
 def test_store_that_can_be_read_in_two_ways_is_refused_only_where_it_is_opened(cli: CommandLine) -> None:
@@ -112,11 +104,8 @@ def test_store_that_can_be_read_in_two_ways_is_refused_only_where_it_is_opened(c
     done = cli("snapshot", "list", "--store", "backups")
     members = cli("members", environment={"ETCD_DR_STORE": "backups"})
 
-    assert done.status == 78
-    assert "./backups" in done.err
-    assert "s3://backups" in done.err
-    assert "--endpoints" in members.err
-    assert "backups" not in members.err
+    assert (done.status, "./backups" in done.err, "s3://backups" in done.err) == (78, True, True)
+    assert ("--endpoints" in members.err, "backups" in members.err) == (True, False)
 
 
 @pytest.mark.parametrize("place", [".", "store", "store/v1", "store/new"])
@@ -138,7 +127,7 @@ def test_other_clusters_of_a_configured_store_are_listed_with_its_settings(cli: 
     """The file knows one cluster, and its store holds another."""
     (cli.directory / "bucket" / "etcd").mkdir(parents=True)
     (cli.directory / "store" / "v1").rename(cli.directory / "bucket" / "etcd" / "v1")
-    config = cli.directory / "lab.yaml"
+    cli, config = CommandLine(cli.directory), cli.directory / "lab.yaml"
     config.write_text(
         "clusters: [{name: lab, store: here, etcd: {endpoints: ['http://127.0.0.1:1']}}]\n"
         f"stores: [{{name: here, prefix: ectd, directory: {{path: {cli.directory}/bucket}}}}]\n"
@@ -151,6 +140,71 @@ def test_other_clusters_of_a_configured_store_are_listed_with_its_settings(cli: 
     assert len(cli(*words, "-o", "json").document["snapshots"]) == 1
 
 
-def test_list_that_has_snapshots_looks_nowhere_else(cli: CommandLine) -> None:
-    """The answer is there."""
-    assert cli("snapshot", "list", "--store", cli.store, "-o", "json").document["elsewhere"] == []
+def test_existing_file_is_not_replaced_unless_asked(cli: CommandLine) -> None:
+    """Somebody's last copy may have that name."""
+    Path("mine.db").write_text("precious")
+
+    refused = cli("snapshot", "fetch", "--to", "mine.db")
+
+    assert (refused.status, refused.out, "exists" in refused.err) == (73, "", True)
+    assert Path("mine.db").read_text() == "precious"
+    assert cli("snapshot", "fetch", "--to", "mine.db", "--overwrite").status == 0
+
+
+def test_manifest_that_cannot_be_read_is_named_and_left_alone(cli: CommandLine, manifest: Path) -> None:
+    """That of a newer version, or whatever somebody put there."""
+    name = manifest.parent.name
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"version": 2}))
+
+    shown = cli("snapshot", "show", name)
+
+    assert (shown.status, shown.out, name in shown.err) == (65, "", True)
+    assert [each["name"] for each in listed(cli)["unreadable"]] == [name]
+    assert cli("snapshot", "verify", "--all").status in (1, 65, 66)
+    for body in ("", "{", "[]", "null", '{"version": "1"}', '{"version": 1}', "[" * 100_000):
+        manifest.write_text(body)
+        done = cli("snapshot", "list")
+        assert (done.status, f"unreadable: {name}" in done.out) == (0, True)
+
+
+def test_files_of_others_are_no_clusters_and_cannot_rewrite_the_terminal(cli: CommandLine) -> None:
+    for name in ("v1/NOT A NAME/x", "v2/lab/x", "readme.txt", "v1/file", "v1/prod/snapshots/\x1b[2Jwell/manifest.json"):
+        Path(cli.store, name).parent.mkdir(parents=True, exist_ok=True)
+        Path(cli.store, name).write_text("{}")
+
+    done = cli("snapshot", "list")
+
+    assert (done.status, "\x1b" in done.out + done.err, listed(cli)["cluster"]) == (0, False, "prod")
+
+
+ANSWERS = {
+    **dict.fromkeys(("snapshot list", "snapshot show", "snapshot verify", "version", "docs"), ""),
+    **dict.fromkeys(("snapshot status", "snapshot import"), "etcd.db"),
+    "snapshot fetch": "--to fetched.db",
+    "snapshot pin": "latest --yes",
+    "snapshot prune": "--keep-last 1 --dry-run",
+    "snapshot unpin": "latest --yes",
+    "snapshot delete": "latest --force --dry-run",
+    "report": "--month 2026-01",
+}
+
+
+def test_answers_have_the_documented_keys(cli: CommandLine, manifest: Path) -> None:
+    """Programs are written against docs/reference/json-output.md. A pin and a leftover fill what may be empty."""
+    documented, leftover = examples(), manifest.parent.with_name("20260101T000000Z-0123456789ab")
+    leftover.mkdir()
+    (leftover / "data").touch()
+    cli("snapshot", "pin", "latest", "--yes")
+
+    for name, words in ANSWERS.items():
+        done = cli(*name.split(), *words.split(), "-o", "json")
+        assert (done.status, list(differences(documented[name], done.document))) == (0, []), name
+    error = cli("snapshot", "show", "20260820T030000Z-0123456789ab", "-o", "json").error
+    assert list(differences(documented["error"], {"error": error})) == []
+    assert list(differences(documented["docs page"], cli("docs", "quorum", "-o", "json").document)) == []
+
+
+def test_every_command_has_its_example() -> None:
+    names = {command.words for command in ROOT.every()} - {"completion", "demo", "operator"}
+
+    assert set(examples()) == names | {"error", "doctor over ssh", "docs page", "report file"}

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 import pytest
 
 from etcd_dr.adapters.manual import NAMED_SECTIONS, PURPOSES, Manual
 from etcd_dr.errors import FileUnreadable, UsageError
+from scenarios.command_line import CommandLine
 
 ALERTS = """# All alerts
 
@@ -47,47 +48,32 @@ installed = cache(Manual.installed)
 
 @pytest.fixture
 def manual(tmp_path: Path) -> Manual:
-    pages = {
-        "recovery.md": RECOVERY,
-        "reference/alerts.md": ALERTS,
-        "runbooks/README.md": "# Runbooks\n",
-        "runbooks/quorum.md": "# Quorum is lost\n\n![the page](../images/page.png)\n",
-        "images/page.png": "",
-    }
+    quorum = "# Quorum is lost\n\n![the page](../images/page.png)\n"
+    pages = {"recovery.md": RECOVERY, "reference/alerts.md": ALERTS, "images/page.png": ""}
+    pages |= {"runbooks/README.md": "# Runbooks\n", "runbooks/quorum.md": quorum}
     for name, text in pages.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
     return Manual(tmp_path)
 
 
-def test_pages_stand_in_the_order_in_which_they_are_wanted(manual: Manual) -> None:
-    """Pages, then runbooks; with their titles."""
-    assert [(page.name, page.title) for page in manual.pages] == [
-        ("recovery", "How a recovery runs"),
-        ("runbooks", "Runbooks"),
-        ("reference/alerts", "All alerts"),
-        ("runbooks/quorum", "Quorum is lost"),
-    ]
+def test_pages_come_before_runbooks_with_their_titles(manual: Manual) -> None:
+    assert [page.name for page in manual.pages] == ["recovery", "runbooks", "reference/alerts", "runbooks/quorum"]
+    assert [page.title for page in manual.pages] == ["How a recovery runs", "Runbooks", "All alerts", "Quorum is lost"]
 
 
-@pytest.mark.parametrize(
-    ("word", "name"),
-    [
-        ("recovery", "recovery"),
-        ("docs/recovery.md", "recovery"),
-        ("quorum", "runbooks/quorum"),
-        ("runbooks/quorum.md", "runbooks/quorum"),
-        ("docs/runbooks/README.md", "runbooks"),
-        ("EtcdDRQuorumLost", "runbooks/quorum"),
-        ("recovery/the-journal", "recovery/the-journal"),
-        ("recovery.md#the-journal", "recovery/the-journal"),
-        ("../recovery.md#the-journal", "recovery/the-journal"),
-    ],
-)
-def test_page_is_found_by_what_is_at_hand(manual: Manual, word: str, name: str) -> None:
-    """Names, parts of names, paths, links, alerts."""
-    assert manual.page(word).name == name
-    assert [page.name for page in manual.find(word)] == [name]
+NAMES = {
+    "recovery": ["recovery", "docs/recovery.md"],
+    "runbooks": ["docs/runbooks/README.md"],
+    "runbooks/quorum": ["quorum", "runbooks/quorum.md", "EtcdDRQuorumLost"],
+    "recovery/the-journal": ["recovery/the-journal", "recovery.md#the-journal", "../recovery.md#the-journal"],
+}
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_page_is_found_by_a_name_a_path_a_link_or_an_alert(manual: Manual, name: str) -> None:
+    for word in NAMES[name]:
+        assert [manual.page(word).name] == [page.name for page in manual.find(word)] == [name]
 
 
 def test_section_has_all_that_stands_below_its_heading(manual: Manual) -> None:
@@ -99,21 +85,16 @@ def test_section_has_all_that_stands_below_its_heading(manual: Manual) -> None:
     assert section.text.endswith("## no heading\n```\n")
 
 
-@pytest.mark.parametrize(
-    ("question", "found"),
-    [
-        ("journal", ["recovery/the-journal"]),
-        ("what are journals?", ["recovery/the-journal"]),
-        ("jurnal", ["recovery/the-journal"]),
-        ("promoting a learner", ["recovery"]),
-        ("state_dir", ["recovery/where-it-lies"]),
-        ("what is state_dir for", ["recovery/where-it-lies"]),
-        ("the lock of the journal", ["recovery/the-journal", "recovery/the-lock"]),
-    ],
-)
-def test_question_is_answered_by_a_section_or_by_a_choice(manual: Manual, question: str, found: list[str]) -> None:
+def test_question_is_answered_by_a_section_or_by_a_choice(manual: Manual) -> None:
     """Endings and typos do not matter, and what fits equally well is left to the reader."""
-    assert sorted(page.name for page in manual.find(question)) == found
+
+    def found(question: str) -> list[str]:
+        return sorted(page.name for page in manual.find(question))
+
+    assert found("journal") == found("what are journals?") == found("jurnal") == ["recovery/the-journal"]
+    assert found("promoting a learner") == ["recovery"]
+    assert found("state_dir") == found("what is state_dir for") == ["recovery/where-it-lies"]
+    assert found("the lock of the journal") == ["recovery/the-journal", "recovery/the-lock"]
 
 
 @pytest.mark.parametrize("word", ["nothing-like-it", "runbooks/nothing", "nosuchpage", "", "of the", "a b c"])
@@ -170,63 +151,59 @@ def test_section_is_found_under_the_name_that_it_had_as_a_page(word: str) -> Non
 
 
 QUESTIONS = {
-    "restore": "recovery",
-    "all members are gone": "recovery",
-    "how do I restore into a new cluster?": "new-cluster",
-    "lost key": "lost-key",
-    "i lost the age key": "lost-key",
-    "undelete deployment": "objects",
-    "restore a deleted namespace": "objects",
-    "point in time recovery": "changes",
-    "break glass": "break-glass-kit",
-    "quorum lost": "runbooks/quorum",
-    "member does not answer": "runbooks/members",
-    "learner not promoted": "runbooks/members",
-    "etcd keeps crashing": "runbooks/members",
-    "defragment": "runbooks/space",
-    "nospace": "runbooks/space",
-    "etcdserver: mvcc: database space exceeded": "runbooks/space",
-    "x509: certificate has expired or is not yet valid": "runbooks/certificates",
-    "many keys vanished": "runbooks/mass-deletion",
-    "EtcdDRSnapshotStale": "runbooks/snapshots",
-    "s3": "stores",
-    "minio": "stores",
-    "object lock": "stores/object-lock",
-    "change the bucket": "another-bucket",
-    "what does it cost my etcd?": "cost",
-    "iam policy": "security",
-    "who can read my secrets": "security",
-    "rotate the encryption key": "security",
-    "how long are snapshots kept?": "retention",
-    "delete old snapshots": "retention",
-    "my bucket is full": "retention",
-    "test a restore": "drills",
-    "install on kubernetes": "install",
-    "air gapped": "install",
-    "leader election": "high-availability",
-    "k3s": "watching",
-    "upgrade etcd to 3.6": "upgrades",
-    "roll back an upgrade": "upgrades",
-    "rpo": "objectives",
-    "audit report": "report",
-    "prometheus": "alerts",
-    "grafana": "dashboards",
-    "slack": "notifications",
-    "recvoery": "recovery",
-    "snapshot fetch": "reference/cli/snapshot-fetch",
-    "db.near_quota": "reference/findings",
-    "etcd_dr_snapshot_failures_in_a_row": "reference/metrics",
-    "--keep-last": "reference/cli/snapshot-prune",
-    "objectives.rpo": "reference/configuration",
-    "exit code": "reference/exit-statuses",
-    "json output": "reference/json-output",
+    "recovery": ["restore", "all members are gone", "recvoery"],
+    "new-cluster": ["how do I restore into a new cluster?"],
+    "lost-key": ["lost key", "i lost the age key"],
+    "objects": ["undelete deployment", "restore a deleted namespace"],
+    "changes": ["point in time recovery"],
+    "break-glass-kit": ["break glass"],
+    "runbooks/quorum": ["quorum lost"],
+    "runbooks/members": ["member does not answer", "learner not promoted", "etcd keeps crashing"],
+    "runbooks/space": ["defragment", "nospace", "etcdserver: mvcc: database space exceeded"],
+    "runbooks/certificates": ["x509: certificate has expired or is not yet valid"],
+    "runbooks/mass-deletion": ["many keys vanished"],
+    "runbooks/snapshots": ["EtcdDRSnapshotStale"],
+    "stores": ["s3", "minio"],
+    "stores/object-lock": ["object lock"],
+    "another-bucket": ["change the bucket"],
+    "cost": ["what does it cost my etcd?"],
+    "security": ["iam policy", "who can read my secrets", "rotate the encryption key"],
+    "retention": ["how long are snapshots kept?", "delete old snapshots", "my bucket is full"],
+    "drills": ["test a restore"],
+    "install": ["install on kubernetes", "air gapped"],
+    "high-availability": ["leader election"],
+    "watching": ["k3s"],
+    "upgrades": ["upgrade etcd to 3.6", "roll back an upgrade"],
+    "objectives": ["rpo"],
+    "report": ["audit report"],
+    "alerts": ["prometheus"],
+    "dashboards": ["grafana"],
+    "notifications": ["slack"],
+    "reference/cli/snapshot-fetch": ["snapshot fetch"],
+    "reference/findings": ["db.near_quota"],
+    "reference/metrics": ["etcd_dr_snapshot_failures_in_a_row"],
+    "reference/cli/snapshot-prune": ["--keep-last"],
+    "reference/configuration": ["objectives.rpo"],
+    "reference/exit-statuses": ["exit code"],
+    "reference/json-output": ["json output"],
 }
-"""As people ask, with the page or section that answers."""
+"""Pages and sections, with how people ask for them."""
 
 
-@pytest.mark.parametrize("question", QUESTIONS)
-def test_question_leads_to_its_page(question: str) -> None:
-    """It is shown at once, or is the first of a short choice."""
-    first = installed().find(question)[0]
+@pytest.mark.parametrize("name", QUESTIONS)
+def test_page_is_shown_at_once_or_first_in_a_choice(name: str) -> None:
+    assert [each for each in QUESTIONS[name] if not f"{installed().find(each)[0].name}/".startswith(f"{name}/")] == []
 
-    assert f"{first.name}/".startswith(f"{QUESTIONS[question]}/")
+
+def test_command_lists_pages_by_purpose_and_takes_questions_as_they_come(tmp_path: Path) -> None:
+    """Somebody whose cluster is down reads the first lines only. An option is a question, too."""
+    docs = partial(CommandLine(tmp_path), "docs")
+
+    assert docs().out.startswith("Bring back what was lost:\n  recovery ")
+    assert docs("upgrade", "etcd").out == docs("upgrade etcd").out == docs("upgrades").out
+    assert "--keep-last" in docs("--keep-last").out
+    assert "--store" in docs("--store", "-o", "json").document["text"]
+    first, *others = (page["name"] for page in docs("--at", "-o", "json").document["pages"])
+    assert (0 < len(others) < 6, f"etcd-dr docs {first}" in docs("--at").out) == (True, True)
+    page = docs(first, "-o", "json").document
+    assert (page["name"], page["text"]) == (first, docs(first, environment={"PAGER": "false"}).out)

@@ -22,10 +22,8 @@ NAME = f"etcd-dr-{__version__}-linux-{this_architecture()}"
 def unpacked(tmp_path: Path) -> Path:
     """A directory as a release's archive has it, with programs that only report a version."""
     root = tmp_path / f"etcd-dr-{__version__}"
-    for name, says in {
-        "bin/etcd-dr": f'{{"version": "{__version__}"}}',
-        "etcd/etcd-3.6/etcd": "etcd version: 3.6.17",
-    }.items():
+    programs = {"bin/etcd-dr": f'{{"version": "{__version__}"}}', "etcd/etcd-3.6/etcd": "etcd version: 3.6.17"}
+    for name, says in programs.items():
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(f"#!/bin/sh\necho '{says}'\n")
         (root / name).chmod(0o755)
@@ -35,7 +33,6 @@ def unpacked(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def released(unpacked: Path, tmp_path: Path) -> Path:
-    """The archive of a release."""
     file = tmp_path / f"{NAME}.tar.zst"
     with zstandard.open(file, "wb") as packed, tarfile.open(fileobj=packed, mode="w|") as archive:
         archive.add(unpacked, arcname=unpacked.name)
@@ -80,8 +77,5 @@ def test_archive_for_another_machine_is_told_from_a_broken_one(released: Path, u
     (unpacked / "bin" / "etcd-dr").write_text("#!/bin/sh\necho 'GLIBC_2.38 not found' >&2; exit 1\n")
     with (tmp_path / archive.name).open("wb") as file:
         UnpackedArchive(unpacked).pack(file.write)
-    with (
-        pytest.raises(ToolFailed, match="not found"),
-        started(tmp_path / archive.name, archive, scratch=scratch),
-    ):
+    with pytest.raises(ToolFailed, match="not found"), started(tmp_path / archive.name, archive, scratch=scratch):
         pass

@@ -1,4 +1,4 @@
-"""`config check` and `config show`: what was understood, and where each setting comes from."""
+"""`config` and `keygen`: what was understood, where each setting comes from, and what a first configuration needs."""
 
 from __future__ import annotations
 
@@ -7,10 +7,12 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pyrage
 import pytest
 
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
 from real.peers.age_plugin import bech32
+from rows import rows
 from scenarios.command_line import CommandLine
 
 RECIPIENT = "age1ju2fq5vxxw8rhterht2pnwmrcmp09xmcusxrfndxl5396uxc4yksgwnhxv"
@@ -49,24 +51,41 @@ def test_what_is_understood_is_said_in_words(cli: CommandLine) -> None:
     assert lab["kept"].startswith("everything")
 
 
-@pytest.mark.parametrize(
-    ("right", "wrong", "told"),
-    [
-        ("keep_last", "keep_lats", "clusters.prod-1.retention.keep_lats: is not a known key (is keep_last meant?)"),
-        ("cron:", "corn:", "clusters.prod-1.schedule.corn: is not a known key (is cron meant?)"),
-        ("talos:", "kubeadm:", "clusters.lab.kubeadm: is not a known key"),
-        (f"recipients: [{RECIPIENT}]", "recipients: []", "there is no recipient"),
-        (RECIPIENT, "age1nobody", "recipient"),
-        ("stores:", "stores: [{}]\nstores:", "stands twice"),
-    ],
-)
-def test_mistake_is_named_with_what_was_meant(cli: CommandLine, right: str, wrong: str, told: str) -> None:
+def bend_file(cli: CommandLine, right: str, wrong: str) -> None:
     (cli.directory / "etcd-dr.yaml").write_text(FILE.replace(right, wrong))
+
+
+TALOS, CHANGES = "talos: {nodes: [10.0.0.9]}", "\n    changes: {enabled: true}"
+MISTAKES = {
+    "a typo": ("keep_last", "keep_lats", "prod-1.retention.keep_lats: is not a known key (is keep_last meant?)"),
+    "letters swapped": ("cron:", "corn:", "clusters.prod-1.schedule.corn: is not a known key (is cron meant?)"),
+    "an unknown key": ("talos:", "kubeadm:", "clusters.lab.kubeadm: is not a known key"),
+    "no recipient": (RECIPIENT, "", "there is no recipient"),
+    "a wrong recipient": (RECIPIENT, "age1nobody", "recipient"),
+    "a key twice": ("stores:", "stores: [{}]\nstores:", "stands twice"),
+    "changes from Talos": (TALOS, TALOS + CHANGES, "Talos' machine API does not have them"),
+    "changes from another tool": (TALOS, "watch: {store: main}" + CHANGES, "another tool"),
+    "an empty file": (FILE, "", "is empty"),
+    "comments alone": (FILE, "# clusters:\n", "is empty"),
+}
+
+
+@rows("right, wrong, told", MISTAKES)
+def test_mistake_is_named_with_what_was_meant(cli: CommandLine, right: str, wrong: str, told: str) -> None:
+    bend_file(cli, right, wrong)
 
     done = cli("config", "check")
 
-    assert done.status == ConfigError.exit_status
-    assert told in done.err
+    assert (done.status, told in done.err) == (ConfigError.exit_status, True), done.err
+
+
+def test_without_a_file_it_says_how_to_begin(tmp_path: Path) -> None:
+    """What is only in this shell's environment is not in that of a service."""
+    check = CommandLine(tmp_path)("config", "check")
+    unit = CommandLine(tmp_path)("config", "unit", environment={"ETCD_DR_LOG": "{level: debug}"})
+
+    assert (check.status, "--config etcd-dr.yaml" in check.err) == (ConfigError.exit_status, True)
+    assert (unit.status, "--config /etc/etcd-dr/etcd-dr.yaml" in unit.err) == (ConfigError.exit_status, True)
 
 
 def test_each_setting_says_where_it_comes_from(cli: CommandLine) -> None:
@@ -79,6 +98,7 @@ def test_each_setting_says_where_it_comes_from(cli: CommandLine) -> None:
     assert found["clusters.prod-1.retention.keep_daily"] == (14, "file")
     assert found["log.level"] == ("debug", "ETCD_DR_LOG")
     assert "clusters.prod-1.retention.keep_weekly" not in found
+    assert re.search(r"clusters.prod-1.retention.keep_weekly .*default", cli("config", "show", "--all").out)
 
 
 def test_secret_among_the_recipients_is_not_shown(cli: CommandLine) -> None:
@@ -87,20 +107,6 @@ def test_secret_among_the_recipients_is_not_shown(cli: CommandLine) -> None:
 
     assert "a secret key, which is not shown" in done.out
     assert "1ABC" not in done.out
-
-
-def test_defaults_are_shown_when_asked_for(cli: CommandLine) -> None:
-    done = cli("config", "show", "--all")
-
-    assert "clusters.prod-1.retention.keep_weekly" in done.out
-    assert "default" in done.out
-
-
-def test_without_a_configuration_it_says_how_to_begin(tmp_path: Path) -> None:
-    done = CommandLine(tmp_path)("config", "check")
-
-    assert done.status in (ConfigError.exit_status, UsageError.exit_status)
-    assert "--config etcd-dr.yaml" in done.err
 
 
 def test_unit_may_write_where_the_configuration_says(cli: CommandLine) -> None:
@@ -116,14 +122,6 @@ def test_unit_may_write_where_the_configuration_says(cli: CommandLine) -> None:
         assert f"""\n{setting}="/srv/100 %%/it's"\n""" in unit
 
 
-def test_unit_needs_a_file(tmp_path: Path) -> None:
-    """What is only in this shell's environment is not in the service's."""
-    done = CommandLine(tmp_path)("config", "unit", environment={"ETCD_DR_LOG": "{level: debug}"})
-
-    assert done.status == ConfigError.exit_status
-    assert "--config /etc/etcd-dr/etcd-dr.yaml" in done.err
-
-
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not on PATH")
 def test_systemd_understands_the_unit(cli: CommandLine) -> None:
     """It says nothing against a setting, and nothing is there that it does not know."""
@@ -135,79 +133,48 @@ def test_systemd_understands_the_unit(cli: CommandLine) -> None:
     assert (done.returncode, done.stdout + done.stderr) == (0, "")
 
 
-def test_check_of_a_configuration_names_the_program_that_a_key_needs(tmp_path: Path) -> None:
+def test_check_names_the_program_that_a_key_needs(cli: CommandLine, monkeypatch: pytest.MonkeyPatch) -> None:
     """It is no error: the operator may run elsewhere."""
-    config = tmp_path / "etcd-dr.yaml"
-    config.write_text(
-        f"encryption: {{recipients: [{bech32('age1yubikey', bytes(33))}]}}\n"
-        f"stores: [{{name: main, directory: {{path: {tmp_path}}}}}]\n"
-        "clusters: [{name: prod, store: main, etcd: {endpoints: ['http://10.0.0.1:2379']}}]\n"
-    )
+    bend_file(cli, RECIPIENT, bech32("age1yubikey", bytes(33)))
+    monkeypatch.setenv("PATH", str(cli.directory))
 
-    with pytest.MonkeyPatch.context() as machine:
-        machine.setenv("PATH", str(tmp_path))
-        checked = CommandLine(tmp_path)("config", "check", "--config", config)
+    checked = cli("config", "check")
 
     assert checked.status == 0, checked.err
     assert "note: encryption.recipients cannot be used on this machine: age: " in checked.err
 
 
-def test_check_asks_the_store_that_is_named(tmp_path: Path) -> None:
-    """By its name in the configuration; without --store none is asked."""
-    config = tmp_path / "etcd-dr.yaml"
-    config.write_text(
-        f"encryption: {{enabled: false}}\nstores: [{{name: main, directory: {{path: {tmp_path}/store}}}}]\n"
-        "clusters: [{name: prod, store: main, etcd: {endpoints: ['http://10.0.0.1:2379']}}]\n"
-    )
-    cli = CommandLine(tmp_path, {"ETCD_DR_CONFIG": str(config)})
+def test_check_asks_the_store_that_is_named_and_no_other(cli: CommandLine) -> None:
+    bend_file(cli, "/not/here/either", cli.store)
+    check = ("config", "check", "-o", "json")
 
-    alone = cli("config", "check", "-o", "json")
-    asked = cli("config", "check", "--store", "main", "-o", "json")
-    missing = cli("config", "check", "--store", tmp_path / "nowhere")
-
-    assert alone.document["asked_store"] is None
-    assert asked.document["asked_store"]["url"].endswith("/store/")
-    assert missing.status == StoreMisconfigured.exit_status
+    assert cli(*check).document["asked_store"] is None
+    assert cli(*check, "--store", "main").document["asked_store"]["url"].endswith("/store/")
+    assert cli(*check, "--store", cli.directory / "nowhere").status == StoreMisconfigured.exit_status
 
 
-@pytest.mark.parametrize(
-    ("said", "told"),
-    [
-        ("objectives: {rpo: 30s}", "on with one word: changes: {enabled: true}"),
-        ("objectives: {rpo: 7h}", ""),
-        ("objectives: {rpo: 30s}\n    changes: {enabled: true}", ""),
-        ("objectives: {rpo: 5s}\n    changes: {enabled: true}", "make changes.interval shorter"),
-    ],
-)
+OBJECTIVES = {
+    "shorter than the schedule": ("{rpo: 30s}", "on with one word: changes: {enabled: true}"),
+    "longer than the schedule": ("{rpo: 7h}", ""),
+    "with changes": ("{rpo: 30s}" + CHANGES, ""),
+    "shorter than their interval": ("{rpo: 5s}" + CHANGES, "make changes.interval shorter"),
+}
+
+
+@rows("said, told", OBJECTIVES)
 def test_rpo_that_no_run_can_keep_is_told_with_what_keeps_it(cli: CommandLine, said: str, told: str) -> None:
-    """The schedule runs every six hours."""
-    (cli.directory / "etcd-dr.yaml").write_text(FILE.replace("    schedule:", f"    {said}\n    schedule:"))
+    bend_file(cli, "    schedule:", f"    objectives: {said}\n    schedule:")
 
     warnings = cli("config", "check", "-o", "json").document["clusters"][0]["warnings"]
 
     assert [told in each for each in warnings] == [True] * bool(told)
 
 
-@pytest.mark.parametrize(
-    ("cluster", "told"),
-    [("talos: {nodes: [10.0.0.9]}", "Talos' machine API does not have them"), ("watch: {store: main}", "another tool")],
-)
-def test_changes_are_refused_where_nobody_sends_them(cli: CommandLine, cluster: str, told: str) -> None:
-    """When the configuration is read, and not at the first disaster."""
-    bent = FILE.replace("talos: {nodes: [10.0.0.9]}", f"{cluster}\n    changes: {{enabled: true}}")
-    (cli.directory / "etcd-dr.yaml").write_text(bent)
+def test_what_will_not_do_what_it_says_is_no_mistake_and_told(cli: CommandLine) -> None:
+    """Files may be on the machine where it runs, and certificates wait for TLS."""
+    bend_file(cli, "https://10.0.0.1", "http://10.0.0.1")
 
     done = cli("config", "check")
-
-    assert done.status == ConfigError.exit_status
-    assert told in done.err
-
-
-def test_what_will_not_do_what_it_says_is_no_mistake_and_told(tmp_path: Path) -> None:
-    """Files may be on the machine where it runs, and certificates wait for TLS."""
-    (tmp_path / "etcd-dr.yaml").write_text(FILE.replace("https://10.0.0.1", "http://10.0.0.1"))
-
-    done = CommandLine(tmp_path)("config", "check")
 
     assert done.status == 0
     assert "no mistakes" not in done.out
@@ -216,11 +183,23 @@ def test_what_will_not_do_what_it_says_is_no_mistake_and_told(tmp_path: Path) ->
     assert "stores.main.directory.path: /not/here/either is not on this machine" in done.out
 
 
-@pytest.mark.parametrize("text", ["", "# clusters:\n"])
-def test_empty_file_protects_nothing(text: str, tmp_path: Path) -> None:
-    (tmp_path / "etcd-dr.yaml").write_text(text)
+def test_key_is_written_for_its_owner_and_never_over_another(cli: CommandLine) -> None:
+    """The other may be the only one that opens older snapshots. `$(etcd-dr keygen --to FILE)` is the recipient."""
+    file = cli.directory / "key.txt"
 
-    done = CommandLine(tmp_path)("config", "check")
+    made, written = cli("keygen", "--to", file), file.read_text()
+    again = cli("keygen", "--to", file)
 
-    assert done.status == ConfigError.exit_status
-    assert "is empty" in done.err
+    public = pyrage.x25519.Identity.from_str(written.splitlines()[-1]).to_public()
+    assert (made.out, written.splitlines()[1]) == (f"{public}\n", f"# public key: {public}")
+    assert "Keep a copy of it outside this cluster" in made.err
+    assert (again.status, file.read_text(), file.stat().st_mode & 0o777) == (UsageError.exit_status, written, 0o600)
+    other = cli("keygen", "--to", cli.directory / "other.txt", "-o", "json").document["recipient"]
+    assert f"# public key: {other}\n" in (cli.directory / "other.txt").read_text()
+
+
+def test_key_goes_to_standard_output_as_from_age_keygen(cli: CommandLine) -> None:
+    answer = cli("keygen")
+    recipient = str(pyrage.x25519.Identity.from_str(answer.out.splitlines()[-1]).to_public())
+
+    assert answer.err == f"Public key: {recipient}\n"

@@ -1,9 +1,8 @@
-"""`snapshot status` of a plain file, which needs neither configuration nor store: quick, and as any other way examines it."""
+"""`snapshot status` of a plain file needs neither configuration nor store, and answers as any other way does."""
 
 from __future__ import annotations
 
 import gzip
-import io
 import os
 import subprocess
 import sys
@@ -11,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.cli.process import Process
-from etcd_dr.cli.program import run
 from etcd_dr.cli.snapshots import status
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_history import EtcdHistory
+from rows import rows
+from scenarios.command_line import CommandLine
 
 
 def sealed() -> bytes:
@@ -25,28 +24,21 @@ def sealed() -> bytes:
     return BoltFile(history.buckets(), Shape(page_size=1024)).sealed()
 
 
-def without_trailer(body: bytes) -> bytes:
-    return body[:-32]
-
-
-def damaged(body: bytes) -> bytes:
-    return body[: 3 * 1024] + bytes(2048) + body[5 * 1024 :]
+SEALED = sealed()
+FILES = {"a snapshot": SEALED, "no trailer": SEALED[:-32], "damaged": SEALED[:3072] + bytes(2048) + SEALED[5120:]}
 
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
-@pytest.mark.parametrize("change", [bytes, without_trailer, damaged])
-def test_answer_is_that_of_the_whole_way(tmp_path: Path, form: str, change: type[bytes]) -> None:
-    """Any other option may change what is read, so it has all of it loaded. Output and exit status are equal."""
-    file = tmp_path / "file.db"
-    file.write_bytes(change(sealed()))
-    words = ["snapshot", "status", str(file), "-o", form]
+@rows("body", FILES)
+def test_answer_is_that_of_the_whole_way(tmp_path: Path, form: str, body: bytes) -> None:
+    """Any other option may change what is read, so it has all of it loaded."""
+    (tmp_path / "file.db").write_bytes(body)
+    cli, words = CommandLine(tmp_path), ("snapshot", "status", tmp_path / "file.db", "-o", form)
 
-    def answered(*more: str) -> tuple[int, str]:
-        out = io.StringIO()
-        return run([*words, *more], Process({}, io.StringIO(), out, io.StringIO(), usual_places=())), out.getvalue()
+    quick, whole = cli(*words), cli(*words, "--log-level", "error")
 
-    assert answered() == answered("--log-level", "error")
-    assert answered()[1] != ""
+    assert (quick.status, quick.out) == (whole.status, whole.out)
+    assert quick.out
 
 
 def test_other_files_go_the_whole_way(tmp_path: Path) -> None:

@@ -1,18 +1,22 @@
-"""What a command is given: the configuration that counts, the password, the log."""
+"""What a command is given: the configuration that counts, the password, the log, and the last question."""
 
 from __future__ import annotations
 
 import json
+import pwd
 from pathlib import Path
 
 import pytest
 
 from etcd_dr.adapters.context import NoEvents
-from etcd_dr.cli.process import Process
-from etcd_dr.cli.run import Run
+from etcd_dr.cli.health import StoredSnapshots
+from etcd_dr.cli.process import Process, whoami
+from etcd_dr.cli.recovery.session import usual_state_dir
+from etcd_dr.cli.run import Run, confirm
 from etcd_dr.commands import GlobalOptions
-from etcd_dr.errors import ConfigError
-from scenarios.command_line import Stream
+from etcd_dr.errors import Cancelled, ConfigError, StoreUnreachable, UsageError
+from scenarios.command_line import CommandLine, Stream
+from scenarios.world import World
 
 CLUSTER = """
 clusters: [{{name: {name}, store: here, etcd: {{endpoints: ["http://127.0.0.1:1"]}}}}]
@@ -28,7 +32,7 @@ def write(path: Path, name: str, more: str = "") -> Path:
 
 def run(places: tuple[Path, ...] = (), environment: dict[str, str] | None = None, **options: object) -> Run:
     process = Process(environment or {}, Stream(), Stream(), Stream(), places)
-    return Run(GlobalOptions(**options), process)  # type: ignore[arg-type]
+    return Run(GlobalOptions(**options), process)
 
 
 def test_named_file_counts_before_the_usual_places(tmp_path: Path) -> None:
@@ -42,31 +46,18 @@ def test_named_file_counts_before_the_usual_places(tmp_path: Path) -> None:
     assert run(usual).target().name == "from-etc"
     assert run(usual, {"ETCD_DR_CONFIG": f"{variable}\r"}).target().name == "from-variable"
     assert run().config() is None
-
-
-def test_named_file_that_is_missing_is_an_error(tmp_path: Path) -> None:
-    """Falling back to another file would work on another cluster."""
-    usual = (write(tmp_path / "etc.yaml", "from-etc"),)
-
-    with pytest.raises(ConfigError, match="No such file"):
+    assert not run(environment={"ETCD_DR_ENCRYPTION__ENABLED": "false"}).config().encryption.enabled
+    with pytest.raises(ConfigError, match="No such file"):  # another file would be another cluster
         run(usual, config=tmp_path / "typo.yaml").config()
-
-
-def test_environment_alone_is_a_configuration() -> None:
-    """A container without a file is configured by its variables."""
-    config = run(environment={"ETCD_DR_ENCRYPTION__ENABLED": "false"}).config()
-
-    assert config is not None
-    assert not config.encryption.enabled
 
 
 def test_password_of_the_environment_reaches_etcd_as_a_file_in_memory() -> None:
     """Adapters read secrets from files; this one has no name on any disk."""
     etcd = run(environment={"ETCDCTL_ENDPOINTS": "h:1", "ETCDCTL_USER": "root:hunter2"}).target().need_etcd()
 
-    assert etcd.password_file is not None
-    assert etcd.password_file.read_text() == "hunter2"
-    assert etcd.password_file.read_text() == "hunter2", "it can be read for every connection"
+    assert etcd.password_file.read_text() == etcd.password_file.read_text() == "hunter2", (
+        "it can be read for every connection"
+    )
     assert str(etcd.password_file).startswith("/proc/self/fd/")
 
 
@@ -78,28 +69,75 @@ def test_commands_log_warnings_as_text_unless_told_otherwise(tmp_path: Path) -> 
     as_json = run((write(tmp_path / "c.yaml", "c", "log: {format: json, level: info}"),))
     as_json.context().events.emit("c", level="info")
 
-    assert told.stderr.getvalue().endswith("Z warning b\n")  # type: ignore[attr-defined]
-    assert json.loads(as_json.stderr.getvalue())["event"] == "c"  # type: ignore[attr-defined]
+    assert told.stderr.getvalue().endswith("Z warning b\n")
+    assert json.loads(as_json.stderr.getvalue())["event"] == "c"
 
 
-def test_service_logs_json_at_info() -> None:
-    """The operator's lines are read by machines."""
-    told = run()
-
-    told.service_context(told.context().cancellation).events.emit("a", level="info")
-
-    assert json.loads(told.stderr.getvalue())["event"] == "a"  # type: ignore[attr-defined]
-
-
-def test_service_waits_for_a_store_that_is_starting() -> None:
+def test_service_logs_json_at_info_and_waits_for_a_store_that_is_starting() -> None:
     """A person who looks hears soon that nothing is there."""
     told = run()
+    service = told.service_context(told.context().cancellation)
 
-    assert told.context().is_awaited
-    assert not told.service_context(told.context().cancellation).is_awaited
+    service.events.emit("a", level="info")
+
+    assert json.loads(told.stderr.getvalue())["event"] == "a"
+    assert (told.context().is_awaited, service.is_awaited) == (True, False)
 
 
 def test_answers_that_say_it_all_log_only_on_request() -> None:
     """A health report is not said twice."""
     assert isinstance(run().context(with_events=False).events, NoEvents)
     assert not isinstance(run(log_level="info").context(with_events=False).events, NoEvents)
+
+
+def test_store_that_failed_just_now_is_not_asked_again_for_the_same_round() -> None:
+    """Its timeouts are what a person waits for before the members are judged; the next round asks afresh."""
+    world = World()
+    stored = StoredSnapshots(run(endpoints="http://127.0.0.1:1", store="/backups").target(), world.archive)
+    stored.just_failed = StoreUnreachable("no answer")
+
+    assert (stored.facts().failure.code, len(world.store.calls)) == ("store.unreachable", 0)
+    assert stored.facts().failure is None
+
+
+def confirmed(typed: str | None, *, yes: bool = False) -> str:
+    """Return what was said until the confirmation was given. None: there is no terminal."""
+    said, stdin = Stream(), Stream(typed or "", is_terminal=typed is not None)
+    confirm(Run(GlobalOptions(), Process({}, stdin, Stream(), said, ())), "2 are removed", cluster="prod", yes=yes)
+    return said.getvalue()
+
+
+def test_name_of_the_cluster_confirms_and_yes_asks_nothing() -> None:
+    assert confirmed("prod\n") == "2 are removed.\nType the name of the cluster (prod) to continue: "
+    assert confirmed("yes\nprod\n").endswith("Type prod to continue, or q to stop: ")
+    assert confirmed("no\n", yes=True) == ""
+
+
+@pytest.mark.parametrize("typed", ["y\n", "yes\n", "prod2\n", "\n", "q\nprod\n", "no\nprod\n", ""])
+def test_anything_else_changes_nothing(typed: str) -> None:
+    """A habit of typing y is no confirmation, and who says no is asked no more."""
+    with pytest.raises(Cancelled, match="nothing was changed"):
+        confirmed(typed)
+
+
+def test_script_that_forgot_yes_ends_at_once() -> None:
+    with pytest.raises(UsageError) as raised:
+        confirmed(None)
+
+    assert "--yes" in raised.value.next_step
+
+
+def test_user_without_a_home_is_asked_for_places(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As in a container or under a service manager: a mistake of the call, and no bug in the middle of a disaster."""
+    for name in ("HOME", "USER", "LOGNAME", "LNAME", "USERNAME"):
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(pwd, "getpwuid", lambda number: {}[number])
+
+    with pytest.raises(ConfigError) as raised:
+        usual_state_dir({})
+    asked = CommandLine(tmp_path)("request", "snapshot", "--cluster", "prod")
+
+    assert "--state-dir" in raised.value.next_step
+    assert usual_state_dir({"XDG_STATE_HOME": "/var/lib"}) == Path("/var/lib/etcd-dr")
+    assert (asked.status, "--kubeconfig FILE" in asked.err) == (78, True)
+    assert whoami().startswith("unknown@")

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from etcd_dr.cli.demo import find_etcd
-from etcd_dr.errors import ToolMissing
+from scenarios.command_line import CommandLine
 
 
 def pretend_etcd(directory: Path, version: str, *, programs: tuple[str, ...] = ("etcd", "etcdctl")) -> Path:
@@ -20,14 +18,14 @@ def pretend_etcd(directory: Path, version: str, *, programs: tuple[str, ...] = (
     return directory
 
 
-def test_nothing_is_found_where_nothing_is_whole(tmp_path: Path) -> None:
-    """Who needs an etcd is told how to get it; one without etcdctl cannot be recovered here."""
+def test_missing_etcd_is_said_with_the_way_to_get_one(tmp_path: Path) -> None:
+    """One without etcdctl cannot be recovered here."""
     pretend_etcd(tmp_path / "etcd-1", "3.5.30", programs=("etcd",))
 
-    with pytest.raises(ToolMissing) as raised:
-        find_etcd(None, {"PATH": "", "ETCD_DR_TOOLS_DIR": str(tmp_path)})
+    done = CommandLine(tmp_path, {"PATH": "", "ETCD_DR_TOOLS_DIR": str(tmp_path)})("demo")
 
-    assert "make demo" in raised.value.next_step
+    assert (done.status, "--etcd-dir" in done.err, "make demo" in done.err) == (69, True, True)
+    assert "error: etcd: no etcd program was found" in done.err
 
 
 def test_named_directories_win_over_tools_and_path(tmp_path: Path) -> None:
@@ -35,13 +33,9 @@ def test_named_directories_win_over_tools_and_path(tmp_path: Path) -> None:
     named = pretend_etcd(tmp_path / "named", "3.6.1")
     pretend_etcd(tmp_path / "tools" / "etcd-a", "3.6.1")
     on_path = pretend_etcd(tmp_path / "path", "3.4.40")
-    environ = {
-        "ETCD_DR_ETCD_DIRS": f"{tmp_path / 'absent'}:{named}",
-        "ETCD_DR_TOOLS_DIR": str(tmp_path / "tools"),
-        "PATH": f"{on_path}:/usr/bin:/bin",
-    }
+    places = {"ETCD_DR_ETCD_DIRS": f"{tmp_path / 'absent'}:{named}", "ETCD_DR_TOOLS_DIR": str(tmp_path / "tools")}
 
-    assert find_etcd(None, environ).path == named / "etcd"
+    assert find_etcd(None, {**places, "PATH": f"{on_path}:/usr/bin:/bin"}).path == named / "etcd"
 
 
 def test_newest_of_3_5_is_preferred_and_else_the_newest(tmp_path: Path) -> None:

@@ -1,0 +1,252 @@
+"""What reaches a terminal or a pipe: tables, colours, progress and errors."""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from etcd_dr.cli.output import (
+    STYLE_OF,
+    FailureReport,
+    NoProgress,
+    Part,
+    ProgressBar,
+    ProgressLines,
+    Screen,
+    bug,
+    draw,
+    facts,
+    progress_on,
+    rendered,
+    status_of_code,
+    table,
+)
+from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.readiness.kit import KitResult
+from etcd_dr.domain.readiness.objectives import ObjectiveStatus
+from etcd_dr.domain.readiness.report import Answer
+from etcd_dr.domain.readiness.verdict import Recoverable, Weight
+from etcd_dr.domain.recovery.assessment import MemberVerdict
+from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.errors import ConfigError, EtcdDrError, IdentityMissing, LocalStorageFull, MemberTimeout, StoreDenied
+from fakes.clock import FakeClock
+from rows import rows
+from scenarios.command_line import Stream
+
+LONG = "0123456789" * 12
+
+
+@pytest.fixture(autouse=True)
+def dumb_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TERM", "dumb")
+    monkeypatch.delenv("NO_COLOR", raising=False)
+
+
+def test_text_that_the_encoding_lacks_is_escaped() -> None:
+    stream = io.TextIOWrapper(io.BytesIO(), encoding="ascii", errors="strict")
+
+    Screen(stream).line("größer")
+
+    assert stream.buffer.getvalue() == b"gr\\xf6\\xdfer\n"
+
+
+def test_pipe_gets_every_row_in_one_line() -> None:
+    """So that grep and awk see what belongs together."""
+    assert rendered(Screen(Stream()), table(("ID", "DETAIL"), [("a", LONG)])) == f"ID  DETAIL\na   {LONG}\n"
+
+
+def test_output_that_cannot_be_kept_is_an_error() -> None:
+    """An answer that was lost on a full disk must not end with 0."""
+    with Path("/dev/full").open("w") as full, pytest.raises(LocalStorageFull, match="No space left"):
+        Screen(full).line("x")
+
+
+def on_terminal(columns: int, drawing: Part) -> list[str]:
+    return rendered(Screen(Stream(is_terminal=True), columns=columns), drawing).splitlines()
+
+
+@pytest.mark.parametrize("columns", [20, 40, 60, 72, 80, 100, 132])
+def test_terminal_never_breaks_a_word(columns: int) -> None:
+    """An id or a digest that was cut in two can neither be searched for nor pasted."""
+    row = ("20260820T030000Z-9f2c41d07b6a", 4711, f"sha256:{'0f' * 32}", "a sentence of several words")
+
+    rows = on_terminal(columns, table(("ID", "REVISION", "DIGEST", "DETAIL"), [row, row], right=("REVISION",)))
+    pairs = on_terminal(columns, facts([("id", row[0]), ("stored digest", row[2]), ("detail", row[3])]))
+
+    for lines in (rows, pairs):
+        words = " ".join(lines).split()
+        assert row[0] in words
+        assert row[2] in words
+        longest = max(len(row[2]) + 2, columns)
+        assert all(len(line) <= longest for line in lines)
+
+
+def test_screen_that_is_redrawn_has_no_line_that_is_too_long() -> None:
+    """A line that the terminal folds by itself would shift everything below it."""
+    text = rendered(Screen(Stream(is_terminal=True), columns=80), table(("ID",), [(LONG,)]), is_redrawn=True)
+
+    assert all(len(line) <= 80 for line in text.splitlines())
+
+
+def test_hostile_cells_are_escaped() -> None:
+    """Cells hold names from buckets, members and files; markup in them is text."""
+    stream = Stream()
+
+    draw(Screen(stream), facts([("name", "\x1b[2Jwell"), ("markup", "[bold red]x[/]")]))
+
+    assert "\x1b" not in stream.getvalue()
+    assert "\\x1b[2Jwell" in stream.getvalue()
+    assert "[bold red]x[/]" in stream.getvalue()
+
+
+@pytest.mark.parametrize(
+    "words",
+    [Severity, ObjectiveStatus, Recoverable, Weight, Answer, KitResult, MemberVerdict, RecoveryState, ProofResult],
+)
+def test_every_judgement_has_its_colour(words: Iterable[str]) -> None:
+    """A word without one would end the command that says it."""
+    assert set(words) <= STYLE_OF.keys()
+
+
+ID, DETAIL = "20260820T030000Z-9f2c41d07b6a", "126081 bytes read back with the digest"
+FOLDED = f"{DETAIL.removesuffix(' digest')}\n        digest"
+COMMANDS = [
+    "see all: etcd-dr snapshot list --store s3://bucket/prefix",
+    "  next: Compare the clocks: timedatectl --all",
+    "next (store): See who may read it: ls -l /var/lib/store",
+]
+RECORDS = table(("ID", "AGE", ""), [(ID, "4h", ""), (ID, "3h", "pinned")])
+DRAWINGS = {
+    "records instead of columns": (RECORDS, f"ID   {ID}\nAGE  4h\n\nID   {ID}\nAGE  3h\n     pinned"),
+    "cells are folded": (table(("PROOF", "DETAIL"), [("stored", DETAIL)]), f"PROOF   DETAIL\nstored  {FOLDED}"),
+    "values are folded": (facts([("detail", DETAIL), ("id", "x")]), f"detail  {FOLDED}\nid      x"),
+    "lines are folded": ([f"{DETAIL} again"], f"{DETAIL}\nagain"),
+    "commands are not, so that they can be pasted": (COMMANDS, "\n".join(COMMANDS)),
+    "wide letters take two columns": (table(("A", "B"), [("ö 日本", 1), ("b", 2)]), "A       B\nö 日本  1\nb       2"),
+}
+
+
+@rows("drawing, text", DRAWINGS)
+def test_narrow_terminal(drawing: Part, text: str) -> None:
+    assert on_terminal(40, drawing) == text.split("\n")
+
+
+SCREENS = {
+    "a terminal": (True, {"TERM": "xterm"}, True, ProgressBar),
+    "no-color.org": (True, {"TERM": "vt100", "NO_COLOR": "1"}, False, ProgressBar),
+    "a rescue shell": (True, {"TERM": "dumb"}, False, ProgressLines),
+    "a pipe": (False, {"TERM": "xterm"}, False, ProgressLines),
+}
+
+
+@rows("is_terminal, variables, has_colour, progress", SCREENS)
+def test_colour_and_progress_fit_the_screen(
+    monkeypatch: pytest.MonkeyPatch, is_terminal: bool, variables: dict[str, str], has_colour: bool, progress: type
+) -> None:
+    for name, value in variables.items():
+        monkeypatch.setenv(name, value)
+    screen = Screen(Stream(is_terminal=is_terminal), columns=80)
+
+    text = rendered(screen, table(("A",), [(("ok", "good"),)]))
+
+    assert ("ok" in text, "\x1b[32m" in text, screen.can_redraw) == (True, has_colour, progress is ProgressBar)
+    assert screen.can_redraw or "\x1b" not in text
+    assert isinstance(progress_on(screen, monotonic=FakeClock().monotonic, is_quiet=False), progress)
+    assert isinstance(progress_on(screen, monotonic=FakeClock().monotonic, is_quiet=True), NoProgress)
+
+
+def test_each_phase_is_one_line_where_nothing_can_be_redrawn() -> None:
+    """Bytes and rate where bytes went through, the time alone elsewhere."""
+    clock, stream = FakeClock(), Stream()
+    progress = ProgressLines(Screen(stream), monotonic=clock.monotonic)
+
+    progress.begin("receiving", total_bytes=1_300_000_000)
+    for _ in range(13):
+        progress.advance(100_000_000)
+    clock.advance(5)
+    progress.finish()
+    progress.begin("examining", total_bytes=None)
+    clock.advance(2)
+    progress.finish()
+
+    assert stream.getvalue() == "receiving: 1.3 GB in 5.0s, 260 MB/s\nexamining: 2.0s\n"
+
+
+def test_bar_leaves_no_trace(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What is left on the terminal is the answer."""
+    monkeypatch.setenv("TERM", "xterm")
+    stream = Stream(is_terminal=True)
+    progress = ProgressBar(Screen(stream))
+
+    progress.begin("receiving", total_bytes=100)
+    progress.advance(50)
+    progress.finish()
+    progress.finish()
+
+    assert "receiving" in stream.getvalue()
+    assert stream.getvalue().endswith("\x1b[2K")
+
+
+ERROR = StoreDenied(
+    "the credentials may not list",
+    subject="s3://backups/",
+    next_step="Give the role s3:ListBucket.\nThen run it again: etcd-dr snapshot list",
+    context={"action": "ListObjectsV2"},
+)
+
+
+def told(error: EtcdDrError, **how: Any) -> tuple[int, str]:
+    stream, how = io.StringIO(), {"as_json": False, "debug": False, "status": None, **how}
+    return FailureReport(stream, **how).tell(error), stream.getvalue()
+
+
+def test_error_says_what_happened_and_what_to_do_next() -> None:
+    """Two facts, two lines; each further line of the next step below its first."""
+    status, text = told(ERROR)
+
+    assert (status, told(ERROR, status=3)[0]) == (77, 3), "a Nagios plugin has a status of its own"
+    assert told(ConfigError("is odd\x1b[2J", subject="\x1b]0;x\x07"))[1].replace("\n", "").isprintable()
+    assert text.splitlines() == [
+        "error: s3://backups/: the credentials may not list",
+        "  next: Give the role s3:ListBucket.",
+        "        Then run it again: etcd-dr snapshot list",
+    ]
+
+
+def test_evidence_and_traceback_come_with_debug_only() -> None:
+    """A person at night needs the sentence; whoever looks into it needs the rest."""
+    assert "ListObjectsV2" not in told(ERROR)[1]
+    assert "  action: ListObjectsV2" in told(ERROR, debug=True)[1].splitlines()
+    assert "Traceback" not in told(bug(KeyError("x")))[1]
+    assert "KeyError" in told(bug(KeyError("x")), debug=True)[1]
+
+
+def test_json_error_is_one_line_with_the_promised_keys() -> None:
+    """docs/reference/json-output.md promises exactly these."""
+    _, text = told(ERROR, as_json=True)
+
+    assert text.count("\n") == 1
+    said = {"message": ERROR.message, "subject": ERROR.subject, "next_step": ERROR.next_step, "context": ERROR.context}
+    assert json.loads(text) == {"error": {"code": "store.denied", "retryable": False, **said}}
+
+
+def test_what_nobody_expected_is_called_a_bug() -> None:
+    """In one clear line, with the status of an internal error."""
+    status, text = told(bug(ValueError("first line\nsecond line")))
+
+    assert status == 70
+    assert text.startswith("error: this is a bug in etcd-dr")
+    assert "ValueError: first line\\nsecond line" in text
+    assert "--log-level debug" in text
+
+
+def test_code_leads_to_the_status_of_its_class() -> None:
+    """A level that was not reached ends as the error would that kept it."""
+    assert all(status_of_code(kind.code) == kind.exit_status for kind in (IdentityMissing, MemberTimeout))
+    assert status_of_code("etcd.none") == status_of_code("http.404") == 69

@@ -1,0 +1,104 @@
+"""Values as people read them, and as plain documents."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+import etcd_dr
+from etcd_dr.domain import documents
+from etcd_dr.domain.documents import as_document
+from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.text import age, count, duration, moment, one_line, plain, rate, size
+
+NOW = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
+
+
+def test_sizes_are_decimal_with_two_digits() -> None:
+    """As etcdctl prints them, so that two tools agree at a glance."""
+    small = {0: "0 B", 999: "999 B", 1000: "1.0 kB", 9949: "9.9 kB", 9999: "10 kB", 753_696: "754 kB"}
+    texts = small | {999_600: "1.0 MB", 1_310_000_000: "1.3 GB", 5 * 10**18: "5000 PB"}
+
+    assert {each: size(each) for each in texts} == texts
+
+
+def test_durations_have_two_units_at_most() -> None:
+    texts = {0: "0.0s", 0.44: "0.4s", 12: "12s", 200: "3m 20s", 3600: "1h", 14700: "4h 5m", 792000: "9d 4h"}
+
+    assert {each: duration(timedelta(seconds=each)) for each in texts} == texts
+    assert duration(timedelta(seconds=-5)) == "-5.0s"
+
+
+def test_ages_have_one_unit() -> None:
+    """A unit is used once it is filled twice, so that an age is never off by half."""
+    texts = {0: "0s", 119: "119s", 120: "2m", 7199: "119m", 7200: "2h", 172_800: "2d", -0.5: "0s", -600: "in 10m"}
+
+    assert {each: age(NOW - timedelta(seconds=each), now=NOW) for each in texts} == texts
+
+
+def test_moments_rates_and_counts() -> None:
+    """Moments are UTC whatever zone they come in; bytes divided by next to nothing are no rate."""
+    assert moment(datetime.fromisoformat("2026-08-20T05:00:00+02:00")) == "2026-08-20 03:00:00 UTC"
+    assert (rate(1_000_000, 0.0), rate(158_000_000, 1.0)) == ("", "158 MB/s")
+    assert (count(1, "member"), count(3, "member"), count(2, "copy", "copies")) == ("1 member", "3 members", "2 copies")
+
+
+@pytest.mark.parametrize("hostile", ["\x1b[2J", "\r", "\n", "\x07", "\u202e", "\x9b31m", "\t", "\udcff"])
+def test_terminal_sequences_are_shown_and_never_sent(hostile: str) -> None:
+    """A name from a bucket cannot rewrite what a person reads."""
+    assert plain(f"a{hostile}b").isprintable()
+    assert plain(f"a{hostile}b").startswith("a\\")
+
+
+@given(st.text())
+def test_any_text_becomes_printable(text: str) -> None:
+    """Printable text stays as it is, everything else is escaped."""
+    assert plain(text).isprintable()
+    assert plain(plain(text)) == plain(text)
+
+
+def test_what_a_node_says_in_several_lines_reads_as_one() -> None:
+    """Also where a program wrote the breaks as escapes, into JSON or between quotes."""
+    assert one_line("1 error occurred:\n\t* deadline exceeded\n\n") == "1 error occurred: * deadline exceeded"
+    assert one_line(r'{"err":"1 error occurred:\n\t* timeout"}') == '{"err":"1 error occurred: * timeout"}'
+    assert one_line(r"(log \"{\\\"err\\\":\\\"a:\\\\n\\\\tb\\\"}\")") == r"(log \"{\\\"err\\\":\\\"a: b\\\"}\")"
+    assert (one_line(r"var-lib\x2detcd.mount"), one_line("")) == (r"var-lib\x2detcd.mount", "")
+
+
+@dataclass(frozen=True, slots=True)
+class Thing:
+    member_id: int
+    revision: int
+    at: datetime
+    took: timedelta
+    duration_seconds: float
+    share: float
+    severity: Severity
+    path: Path
+    notes: tuple[str, ...] = ()
+    missing: str | None = None
+
+
+def test_fields_become_what_json_can_hold() -> None:
+    """Ids are hexadecimal text, times are UTC, durations seconds; a share keeps all its digits."""
+    at = datetime(2026, 8, 20, 5, 0, 0, 123, tzinfo=UTC)
+    thing = Thing(255, 255, at, timedelta(minutes=1), 1.23456, 0.123456, Severity.INFO, Path("/a"), ("b",))
+
+    times = {"at": "2026-08-20T05:00:00Z", "took": 60.0, "duration_seconds": 1.235}
+    others = {"share": 0.123456, "severity": "info", "path": "/a", "notes": ["b"], "missing": None}
+    assert list(as_document(thing).items()) == list({"member_id": "ff", "revision": 255, **times, **others}.items())
+
+
+def test_every_row_of_the_table_names_one_class() -> None:
+    """A class that was renamed would lose its row, and its answers their keys. The classes of `commands` are no answers."""
+    sources = [path for path in Path(etcd_dr.__file__).parent.rglob("*.py") if path.name != "commands.py"]
+    names = [name for path in sources for name in re.findall(r"^class (\w+)", path.read_text("utf-8"), re.MULTILINE)]
+    told = [*documents._KEYS, "Snapshot", "Digest", "SnapshotId", "Proof"]
+
+    assert {name: names.count(name) for name in told if names.count(name) != 1} == {}
