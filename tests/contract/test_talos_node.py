@@ -1,7 +1,7 @@
 """What every Talos node promises to whoever asks it: the fake, and the real client before the double of a control plane.
 
-A `Rig` is a control plane of three that serves, with the few things that a test does to it from outside. The double has
-etcd itself behind it, so its answers are those of the real thing; what it is worth is in docs/decisions.md, 8.
+A `Rig` is a control plane that serves, with the few things that a test does to it from outside. The double has etcd
+itself behind it, so its answers are those of the real thing; what it is worth is in docs/decisions.md, 8.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Protocol, TypeVar
 
 import pytest
@@ -24,53 +24,52 @@ from etcd_dr.domain.nodes.talos import (
     ETCD_SPEC,
     MACHINE_CONFIG,
     MACHINE_TYPE,
+    TIME_STATUS,
     ResourceKind,
+    ServiceReport,
     etcd_quota_bytes,
 )
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable
 from etcd_dr.ports.control_plane import TalosActor
 from fakes.talos import FakeFleet
 from real.peers.talos import TalosDouble
+from real.peers.talos.double import ELECTION
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER
+from rows import rows
 
 T = TypeVar("T")
-SECONDS = 10.0
+SECONDS = 30.0
+Call = Callable[[TalosActor], object]
 UNKNOWN = ResourceKind("config", "Nothings.config.talos.dev")
 
 
 class Rig(Protocol):
-    """Three nodes. `open` returns a connection to the first one with these roles; the rig closes it."""
+    """`open` returns a connection to the first node with these roles; the rig closes it."""
 
     def open(self, *roles: str) -> TalosActor: ...
 
-    def silence(self, call: str) -> None:
-        """Let the first node not answer that call any more."""
-        ...
+    def unsync_clock(self) -> None: ...
 
-    def switch_off(self) -> None:
-        """Let the first node be gone."""
-        ...
+    def switch_off(self) -> None: ...
 
 
 class FakeRig:
-    def __init__(self) -> None:
-        self._fleet = FakeFleet.healthy(3)
-        self._node = self._fleet[self._fleet.nodes()[0]]
+    def __init__(self, nodes: int = 3, mode: str = "metal") -> None:
+        self._node = FakeFleet.healthy(nodes).open("10.0.0.1")
+        self._node.mode = mode
 
     def open(self, *roles: str) -> TalosActor:
         self._node.roles = roles or (ADMIN,)
         return self._node
 
-    def silence(self, call: str) -> None:
-        self._node.fail(call, MemberTimeout("no answer"))
+    def unsync_clock(self) -> None:
+        self._node.publish(TIME_STATUS, "node", {"synced": False})
 
     def switch_off(self) -> None:
-        self._node.fail("Version", MemberUnreachable("refused"))
+        self._node.is_off = True
 
 
 class RealRig:
-    """The adapter before the double, which serves this test alone where the test harms it."""
-
     def __init__(self, double: TalosDouble, stack: ExitStack) -> None:
         self._double = double
         self._stack = stack
@@ -83,18 +82,11 @@ class RealRig:
         self._stack.callback(node.close)
         return node
 
-    def silence(self, call: str) -> None:
-        calls = self._double.machines[0].faults.hanging_calls
-        calls.add(call)
-        self._stack.callback(calls.discard, call)
+    def unsync_clock(self) -> None:
+        self._double.machines[0].faults.clock_is_unsynced = True
 
     def switch_off(self) -> None:
         self._double.switch_off(self._double.machines[0])
-
-
-def _begin_snapshot(node: TalosActor) -> None:
-    with node.snapshot(stall_deadline=SECONDS, total_deadline=SECONDS) as stream:
-        next(iter(stream))
 
 
 def _as_soon_as_led(ask: Callable[[], T]) -> T:
@@ -103,59 +95,104 @@ def _as_soon_as_led(ask: Callable[[], T]) -> T:
     It refuses changes of members as `unhealthy cluster` until its peers were connected for some seconds, too (server.go,
     isConnectedToQuorumSince).
     """
-    until = time.monotonic() + 60
+    until = time.monotonic() + 120
     while True:
         try:
             return ask()
-        except MemberTimeout:
-            if time.monotonic() > until:
-                raise
         except EtcdError as error:
-            if not _may_pass(str(error.context.get("detail"))) or time.monotonic() > until:
+            may_pass = any(words in error.message for words in (*ELECTION, "unhealthy cluster"))
+            if not (may_pass or isinstance(error, MemberTimeout)) or time.monotonic() > until:
                 raise
         time.sleep(0.2)
 
 
-def _may_pass(detail: str) -> bool:
-    words = ("no leader", "leader changed", "request timed out", "proposal dropped", "unhealthy cluster")
-    return any(each in detail for each in words)
+def _once(ask: Callable[[], T | None]) -> T:
+    """Return the first answer that is something; a node that reboots gives none."""
+    until = time.monotonic() + 120
+    while time.monotonic() < until:
+        with suppress(MemberUnreachable):
+            if found := ask():
+                return found
+        time.sleep(0.1)
+    raise AssertionError("it never came about")
 
 
-def _remove(node: TalosActor, member_id: int) -> None:
-    """Remove a member; where an election cut that off, it may be done all the same."""
+def _etcd_once(node: TalosActor, is_so: Callable[[ServiceReport], object]) -> ServiceReport:
+    return _once(lambda: next((s for s in node.services(deadline=SECONDS) if s.id == "etcd" and is_so(s)), None))
 
-    def remove() -> None:
-        if member_id in {member.id for member in node.etcd_members(local=True, deadline=SECONDS)}:
-            node.remove_member(member_id, deadline=SECONDS)
 
-    try:
-        _as_soon_as_led(remove)
-    except EtcdError as error:
-        if "member not found" not in str(error.context.get("detail")):
-            raise
+def _snapshot(node: TalosActor) -> bytes:
+    with node.snapshot(stall_deadline=SECONDS, total_deadline=SECONDS) as stream:
+        return b"".join(chunk.blob for chunk in stream)
+
+
+def _boot_id(node: TalosActor) -> bytes:
+    return node.read_file(BOOT_ID_FILE, limit_bytes=100, deadline=SECONDS)
+
+
+def _bootstrap(node: TalosActor) -> None:
+    node.bootstrap(recover=True, deadline=SECONDS)
+
+
+def _refusal(node: TalosActor, call: Call) -> str:
+    """Return the reason that programs read, and the node's words."""
+    with pytest.raises(EtcdError) as raised:
+        _as_soon_as_led(lambda: call(node))
+    return f"{raised.value.context['reason']}: {raised.value.context['detail']}"
+
+
+NEEDED_ROLES: dict[str, tuple[str, Call, str]] = {
+    "to defragment": (READER, lambda node: node.defragment(deadline=SECONDS), OPERATOR),
+    "to disarm": (READER, lambda node: node.disarm_alarms(deadline=SECONDS), OPERATOR),
+    "to reboot": (READER, lambda node: node.reboot(deadline=SECONDS), OPERATOR),
+    "to remove a member": (OPERATOR, lambda node: node.remove_member(1, deadline=SECONDS), ADMIN),
+    "to reset": (OPERATOR, lambda node: node.reset(["EPHEMERAL"], deadline=SECONDS), ADMIN),
+    "to bootstrap": (OPERATOR, _bootstrap, ADMIN),
+    "to upload": (OPERATOR, lambda node: node.upload_snapshot([b"x"], deadline=SECONDS), ADMIN),
+    "to read a file": (OPERATOR, _boot_id, ADMIN),
+    "for the configuration": (READER, lambda node: node.resource(MACHINE_CONFIG, "v1alpha1", deadline=SECONDS), ADMIN),
+    "for a kubeconfig": (READER, lambda node: node.kubeconfig(deadline=SECONDS), ADMIN),
+    "to see services": (ETCD_BACKUP, lambda node: node.services(deadline=SECONDS), READER),
+    "for a snapshot": (READER, _snapshot, ETCD_BACKUP),
+}
+REFUSALS: dict[str, tuple[Call, str]] = {
+    "a bootstrap beside data": (_bootstrap, "already-exists: etcd data directory is not empty"),
+    "a file that is not there": (
+        lambda node: node.read_file("/nothing", limit_bytes=3, deadline=SECONDS),
+        "not-found: stat /nothing: no such file or directory",
+    ),
+    "a member that is not there": (
+        lambda node: node.remove_member(4711, deadline=SECONDS),
+        "not-found: failed to remove member 4711: etcdserver: member not found",
+    ),
+}
 
 
 class TalosNodeContract:
-    """The promises; heirs bring the fixtures `rig` and `fresh_rig`, the latter to be harmed."""
+    """What leaves a control plane as it was; heirs bring the fixture `rig`, of three nodes."""
 
     def test_what_a_node_says_of_itself(self, rig: Rig) -> None:
-        """Release, services and type."""
         node = rig.open()
         machine_type = node.resource(MACHINE_TYPE, "machine-type", deadline=SECONDS)
+        spec = node.resource(ETCD_SPEC, "etcd", deadline=SECONDS)
 
-        assert node.version(deadline=SECONDS).numbers is not None
+        assert node.version(deadline=SECONDS).numbers == (1, 13, 9)
         assert {"etcd", "kubelet"} <= {service.id for service in node.services(deadline=SECONDS)}
+        assert _etcd_once(node, lambda etcd: etcd.is_healthy is True).state == "Running"
         assert machine_type is not None
         assert machine_type.spec == "controlplane"
+        assert spec is not None
+        assert (spec.spec["name"], etcd_quota_bytes(spec.spec)) == ("talos-1", 2 << 30)
         assert any(mount.mounted_on == "/var" for mount in node.mounts(deadline=SECONDS))
+        assert [entry.name for entry in node.list_directory(DATA_DIRECTORY, deadline=SECONDS) or ()] == ["member"]
+        assert node.clock_reading(deadline=SECONDS).certain_seconds < 0.01
+        assert node.kubeconfig(deadline=SECONDS).startswith(b"apiVersion: v1\nkind: Config")
 
     def test_status_is_of_a_member_that_is_listed(self, rig: Rig) -> None:
         """And tells neither cluster id nor revision, which Talos does not."""
         node = rig.open()
         members = _as_soon_as_led(lambda: node.etcd_members(local=True, deadline=SECONDS))
-        until = time.monotonic() + 60
-        while not (status := node.etcd_status(deadline=SECONDS)).leader_id and time.monotonic() < until:
-            time.sleep(0.2)
+        status = _once(lambda: told if (told := node.etcd_status(deadline=SECONDS)).leader_id else None)
 
         assert status.member_id in {member.id for member in members}
         assert status.leader_id in {member.id for member in members}
@@ -181,19 +218,15 @@ class TalosNodeContract:
         assert node.resources(UNKNOWN, deadline=SECONDS) == ()
 
     def test_files_are_read_up_to_their_limit(self, rig: Rig) -> None:
-        """A file that is not there is an error that says so."""
         node = rig.open()
-        whole = node.read_file(BOOT_ID_FILE, limit_bytes=100, deadline=SECONDS)
+        whole = _boot_id(node)
 
         assert whole
         assert node.read_file(BOOT_ID_FILE, limit_bytes=3, deadline=SECONDS) == whole[:3]
-        with pytest.raises(EtcdError):
-            node.read_file("/var/lib/nothing", limit_bytes=3, deadline=SECONDS)
 
     def test_snapshot_ends_with_the_digest_of_what_came_before(self, rig: Rig) -> None:
         """It is all that tells a whole one from a part of it."""
-        with rig.open(ETCD_BACKUP).snapshot(stall_deadline=SECONDS, total_deadline=SECONDS) as stream:
-            body = b"".join(chunk.blob for chunk in stream)
+        body = _snapshot(rig.open(ETCD_BACKUP))
 
         assert hashlib.sha256(body[:-32]).digest() == body[-32:]
 
@@ -209,57 +242,22 @@ class TalosNodeContract:
         assert read >= size > 0
 
     def test_stream_that_was_left_is_cancelled(self, rig: Rig) -> None:
-        """Whoever goes on with it is told."""
         with rig.open().read_stream(DATABASE_FILE, stall_deadline=SECONDS, total_deadline=SECONDS) as stream:
-            next(iter(stream))
+            assert next(iter(stream)).blob
 
         with pytest.raises(Cancelled):
             next(iter(stream))
 
-    @pytest.mark.parametrize(
-        ("roles", "call", "needed"),
-        [
-            ((READER,), lambda node: node.defragment(deadline=SECONDS), OPERATOR),
-            ((READER,), lambda node: node.disarm_alarms(deadline=SECONDS), OPERATOR),
-            ((READER,), lambda node: node.reboot(deadline=SECONDS), OPERATOR),
-            ((OPERATOR,), lambda node: node.remove_member(1, deadline=SECONDS), ADMIN),
-            ((OPERATOR,), lambda node: node.reset(["EPHEMERAL"], deadline=SECONDS), ADMIN),
-            ((OPERATOR,), lambda node: node.bootstrap(recover=True, deadline=SECONDS), ADMIN),
-            ((OPERATOR,), lambda node: node.upload_snapshot([b"x"], deadline=SECONDS), ADMIN),
-            ((OPERATOR,), lambda node: node.read_file(BOOT_ID_FILE, limit_bytes=9, deadline=SECONDS), ADMIN),
-            ((READER,), lambda node: node.resource(MACHINE_CONFIG, "v1alpha1", deadline=SECONDS), ADMIN),
-            ((ETCD_BACKUP,), lambda node: node.services(deadline=SECONDS), READER),
-            ((READER,), _begin_snapshot, ETCD_BACKUP),
-        ],
-    )
-    def test_role_that_is_missing_is_named(
-        self, rig: Rig, roles: tuple[str, ...], call: Callable[[TalosActor], object], needed: str
-    ) -> None:
-        """Nothing was done, and the error says what to ask for."""
-        node = rig.open(*roles)
-
+    @rows("role, call, needed", NEEDED_ROLES)
+    def test_role_that_is_missing_is_named(self, rig: Rig, role: str, call: Call, needed: str) -> None:
         with pytest.raises(AccessDenied) as raised:
-            call(node)
+            call(rig.open(role))
 
         assert raised.value.context["needed_role"] == needed
 
-    def test_silence_ends_at_the_deadline(self, rig: Rig) -> None:
-        """Talos waits for etcd for ever; we do not."""
-        node = rig.open()
-        rig.silence("EtcdStatus")
-        begun = time.monotonic()
-
-        with pytest.raises(MemberTimeout):
-            node.etcd_status(deadline=0.3)
-
-        assert time.monotonic() - begun < 30  # the double would hang for ever
-
-    def test_spec_says_the_quota(self, rig: Rig) -> None:
-        """etcd's own where nothing else is said."""
-        spec = rig.open().resource(ETCD_SPEC, "etcd", deadline=SECONDS)
-
-        assert spec is not None
-        assert etcd_quota_bytes(spec.spec) == 2 << 30
+    @rows("call, told", REFUSALS)
+    def test_refusal_has_a_reason_and_the_words_of_the_node(self, rig: Rig, call: Call, told: str) -> None:
+        assert _refusal(rig.open(), call) == told
 
     def test_defragmenting_and_disarming_may_be_repeated(self, rig: Rig) -> None:
         """With os:operator; where no alarm is raised, taking all back is success."""
@@ -271,22 +269,6 @@ class TalosNodeContract:
 
         assert _as_soon_as_led(lambda: node.etcd_alarms(deadline=SECONDS)) == ()
         assert node.etcd_status(deadline=SECONDS).db_size_bytes > 0
-
-    def test_member_that_is_not_there_cannot_be_removed(self, rig: Rig) -> None:
-        """etcd's own words are kept: a recovery reads them as success."""
-        node = rig.open()
-
-        with pytest.raises(EtcdError) as raised:
-            _as_soon_as_led(lambda: node.remove_member(4711, deadline=SECONDS))
-
-        assert "member not found" in str(raised.value.context["detail"])
-
-    def test_bootstrap_beside_data_is_refused_with_its_reason(self, rig: Rig) -> None:
-        """A second one would be a second cluster."""
-        with pytest.raises(EtcdError) as raised:
-            rig.open().bootstrap(recover=False, deadline=SECONDS)
-
-        assert raised.value.context["reason"] == "already-exists"
 
     def test_reset_without_labels_is_never_sent(self, rig: Rig) -> None:
         """To Talos it would mean the whole disk."""
@@ -300,44 +282,96 @@ class TalosNodeContract:
 
         node.close()
 
-    @pytest.mark.matrix
-    def test_node_that_is_gone_is_unreachable(self, fresh_rig: Rig) -> None:
-        """And no time is lost with it."""
-        node = fresh_rig.open()
-        fresh_rig.switch_off()
+
+class HardshipContract:
+    """What a recovery has to know of Talos; heirs bring the fixture `own_rig`, which makes rigs to be harmed."""
+
+    def test_wiped_node_waits_and_restores_what_was_uploaded(self, own_rig: Callable[..., Rig]) -> None:
+        """Meanwhile Talos waits for etcd for ever; we do not."""
+        node = own_rig(nodes=1).open()
+        snapshot = _snapshot(node)
+
+        self.wipe(node)
+        with pytest.raises(MemberTimeout):
+            node.etcd_status(deadline=0.3)
+        node.upload_snapshot([snapshot], deadline=SECONDS)
+        _bootstrap(node)
+
+        assert _etcd_once(node, lambda etcd: etcd.is_healthy).state == "Running"
+
+    def test_restore_fails_behind_a_bootstrap_that_was_taken(self, own_rig: Callable[..., Rig]) -> None:
+        """The database is copied before its checksum is looked at, and is in the way of the next bootstrap."""
+        node = own_rig(nodes=1).open()
+        snapshot = _snapshot(node)
+        self.wipe(node)
+
+        _bootstrap(node)
+        without_upload = _etcd_once(node, lambda etcd: etcd.state == "Failed")
+        node.upload_snapshot([snapshot[:-1], bytes([snapshot[-1] ^ 1])], deadline=SECONDS)
+        _bootstrap(node)
+        with_wrong_digest = _etcd_once(node, lambda etcd: etcd.state == "Failed")
+
+        assert "error verifying snapshot: stat /var/lib/etcd.snapshot: no such file" in without_upload.text
+        assert "error recovering from the snapshot: expected sha256 [" in with_wrong_digest.text
+        assert _refusal(node, _bootstrap).startswith("already-exists")
+
+    def test_reboot_keeps_the_data_and_a_node_that_is_off_is_unreachable(self, own_rig: Callable[..., Rig]) -> None:
+        rig = own_rig(nodes=1)
+        node = rig.open()
+        before = _boot_id(node)
+
+        assert node.reboot(deadline=SECONDS)
+        _once(lambda: _boot_id(rig.open()) != before)
+        assert _etcd_once(node, lambda etcd: etcd.is_healthy).state == "Running"
+        rig.switch_off()
 
         with pytest.raises(MemberUnreachable):
-            node.version(deadline=SECONDS)
+            rig.open().version(deadline=SECONDS)
 
-    def test_kubeconfig_is_for_administrators(self, rig: Rig) -> None:
-        """Each call makes a new one, which the one who asked is answerable for."""
-        assert b"kind: Config" in rig.open().kubeconfig(deadline=SECONDS)
+    def test_container_without_time_refuses_all_that_a_recovery_does(self, own_rig: Callable[..., Rig]) -> None:
+        rig = own_rig(nodes=1, mode="container")
+        rig.unsync_clock()
+        node = rig.open()
 
-        with pytest.raises(AccessDenied):
-            rig.open(READER).kubeconfig(deadline=SECONDS)
+        wipe = _refusal(node, lambda node: node.reset(["EPHEMERAL"], deadline=SECONDS))
+        reboot = _refusal(node, lambda node: node.reboot(deadline=SECONDS))
+
+        assert node.version(deadline=SECONDS).is_container
+        assert wipe == 'refused: failed to reset: volume "EPHEMERAL" is not located'
+        assert reboot == "not-ready: method is not supported in container mode"
+        assert _refusal(node, _bootstrap) == "not-ready: time is not in sync yet"
 
     @pytest.mark.matrix
-    def test_member_that_was_removed_is_listed_no_more(self, fresh_rig: Rig) -> None:
-        """By its id."""
-        node = fresh_rig.open()
+    def test_member_that_was_removed_is_listed_no_more(self, own_rig: Callable[..., Rig]) -> None:
+        node = own_rig().open()
         own = node.etcd_status(deadline=SECONDS).member_id
-        members = _as_soon_as_led(lambda: node.etcd_members(local=True, deadline=SECONDS))
-        other = next(m for m in members if m.id != own)
 
-        _remove(node, other.id)
+        def others() -> list[int]:
+            return [member.id for member in node.etcd_members(local=True, deadline=SECONDS) if member.id != own]
 
-        left = _as_soon_as_led(lambda: node.etcd_members(local=True, deadline=SECONDS))
-        assert other.id not in {m.id for m in left}
+        gone, kept = _as_soon_as_led(others)
+        # One that an election cut off may be done all the same.
+        _as_soon_as_led(lambda: gone in others() and node.remove_member(gone, deadline=SECONDS))
+
+        assert _as_soon_as_led(others) == [kept]
+
+    @staticmethod
+    def wipe(node: TalosActor) -> None:
+        before = _boot_id(node)
+        assert node.reset(["EPHEMERAL"], deadline=SECONDS)
+        _etcd_once(node, lambda etcd: etcd.state == "Preparing")
+        assert _boot_id(node) != before
+        assert node.list_directory(DATA_DIRECTORY, deadline=SECONDS) == ()
 
 
-class TestFakeTalosNode(TalosNodeContract):
+class TestFakeTalosNode(TalosNodeContract, HardshipContract):
     @pytest.fixture
     def rig(self) -> Rig:
         return FakeRig()
 
     @pytest.fixture
-    def fresh_rig(self) -> Rig:
-        return FakeRig()
+    def own_rig(self) -> Callable[..., Rig]:
+        return FakeRig
 
 
 class TestTalosNodeBeforeTheDouble(TalosNodeContract):
@@ -346,7 +380,10 @@ class TestTalosNodeBeforeTheDouble(TalosNodeContract):
         with ExitStack() as stack:
             yield RealRig(shared_talos, stack)
 
+
+@pytest.mark.slow
+class TestHardshipsOfTheDouble(HardshipContract):
     @pytest.fixture
-    def fresh_rig(self, talos_double: Callable[..., TalosDouble]) -> Iterator[Rig]:
+    def own_rig(self, talos_double: Callable[..., TalosDouble]) -> Iterator[Callable[..., Rig]]:
         with ExitStack() as stack:
-            yield RealRig(talos_double(), stack)
+            yield lambda **settings: RealRig(talos_double(**settings), stack)

@@ -29,6 +29,7 @@ from etcd_dr.domain.nodes.talos import (
     MACHINE_TYPE,
     ROLES_FOR,
     STATIC_PODS,
+    TIME_STATUS,
     FileEntry,
     MountUse,
     ResourceKind,
@@ -37,6 +38,7 @@ from etcd_dr.domain.nodes.talos import (
     TalosResource,
     TalosRole,
     TalosVersion,
+    is_time_synced,
     missing_role,
 )
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable
@@ -46,6 +48,8 @@ from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOpt
 
 _DATABASE = b"a database of four kilobytes" * 150
 _PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
+_OF_ETCD = ("EtcdStatus", "EtcdMemberList", "EtcdAlarmList")
+_UPLOAD = "/var/lib/etcd.snapshot"
 _READERS = (TalosRole.READER, TalosRole.OPERATOR, TalosRole.ADMIN)
 
 
@@ -63,6 +67,10 @@ def _status(member_id: int, *, leader_id: int) -> MemberStatus:
         db_in_use_bytes=len(_DATABASE),
         is_learner=False,
     )
+
+
+def _wrong_digest(snapshot: bytes) -> str:
+    return "" if hashlib.sha256(snapshot[:-32]).digest() == snapshot[-32:] else "expected sha256 [...], got [...]"
 
 
 class FakeStream:
@@ -112,6 +120,13 @@ class FakeNode:
     roles: tuple[str, ...] = ("os:admin",)
     mode: str = "metal"
     var: MountUse = field(default_factory=lambda: MountUse("/var", 50 << 30, 40 << 30))
+    data_partition: str = "EPHEMERAL"
+    restore_fails_with: str = ""
+    reboots_before_restoring: int = 0
+    """So many times it takes a bootstrap, reboots, and has forgotten it."""
+
+    def publish(self, kind: ResourceKind, name: str, spec: object) -> None:
+        self.published[kind.type, name] = TalosResource(kind, name, spec)
 
     def fail(self, call: str, error: EtcdError) -> None:
         """Let every later call of that name fail."""
@@ -121,8 +136,30 @@ class FakeNode:
         """Let the service etcd be in this state, and its calls hang as they do then."""
         event = ServiceEvent(state, message, datetime(2026, 8, 20, 11, tzinfo=UTC))
         self.reports = (ServiceReport("etcd", state, None, events=(event,)), *self.reports[1:])
-        for call in ("EtcdStatus", "EtcdMemberList", "EtcdAlarmList"):
+        for call in _OF_ETCD:
             self.fail(call, MemberTimeout(f"{call}: no answer in time"))
+
+    def serve(self) -> None:
+        """Let etcd be healthy, with data."""
+        self.reports = (ServiceReport("etcd", "Running", True), *self.reports[1:])
+        self.directories[DATA_DIRECTORY] = (FileEntry("member", 0, is_directory=True),)
+        self.failures = {call: error for call, error in self.failures.items() if call not in _OF_ETCD}
+
+    def lose_data(self) -> None:
+        self.directories = {DATA_DIRECTORY: ()}
+        self.files = {BOOT_ID_FILE: self.files[BOOT_ID_FILE]}
+        self.boot()
+
+    def boot(self) -> None:
+        """Come up with another boot id; without data etcd waits for a cluster."""
+        self.files[BOOT_ID_FILE] = [b"%08x\n" % (int(self.files[BOOT_ID_FILE][0], 16) + 1)]
+        if self.directories.get(DATA_DIRECTORY):
+            self.serve()
+        else:
+            self.stop_etcd("Preparing", "Running pre state")
+
+    def refusal(self, call: str, reason: str, detail: str) -> EtcdError:
+        return EtcdError(f"{call}: {detail}", subject=self.address, context={"reason": reason, "detail": detail})
 
     def _ask(self, call: str, *, is_sensitive: bool = False) -> None:
         self.asked.append(call)
@@ -207,39 +244,55 @@ class FakeNode:
         self._ask("Read")
         bodies = self.files.get(path)
         if not bodies:
-            raise EtcdError("Read: no such file", subject=self.address, context={"reason": "not-found"})
+            raise self.refusal("Read", "not-found", f"stat {path}: no such file or directory")
         return bodies.pop(0) if len(bodies) > 1 else bodies[0]
 
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
         self._ask("EtcdRecover")
-        self.files["/var/lib/etcd.snapshot"] = [b"".join(chunks)]
+        self.files[_UPLOAD] = [b"".join(chunks)]
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
         self._ask("Bootstrap")
+        clock = self.published.get((TIME_STATUS.type, "node"))
+        if clock is not None and is_time_synced(clock.spec) is False:
+            raise self.refusal("Bootstrap", "not-ready", "time is not in sync yet")
         if self.directories.get(DATA_DIRECTORY):
-            raise EtcdError(
-                "Bootstrap: etcd data directory is not empty",
-                subject=self.address,
-                context={"reason": "already-exists"},
-            )
+            raise self.refusal("Bootstrap", "already-exists", "etcd data directory is not empty")
+        if self.reboots_before_restoring:
+            self.reboots_before_restoring -= 1
+            self.boot()
+        elif recover and _UPLOAD not in self.files:
+            self.stop_etcd("Failed", f"error verifying snapshot: stat {_UPLOAD}: no such file or directory")
+        else:
+            self.serve()
+            if recover and (failure := self.restore_fails_with or _wrong_digest(self.files[_UPLOAD][0])):
+                self.stop_etcd("Failed", f"error recovering from the snapshot: {failure}")
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
         assert labels, "a reset without labels would wipe the whole disk"
         self._ask("Reset")
-        self.directories.pop(DATA_DIRECTORY, None)
-        self.files.pop(DATABASE_FILE, None)
+        if self.mode == "container":
+            raise self.refusal("Reset", "refused", f'failed to reset: volume "{labels[0]}" is not located')
+        if self.data_partition in labels:
+            self.lose_data()
+        else:
+            self.boot()
         return "actor"
 
     def reboot(self, *, deadline: float) -> str:
         self._ask("Reboot")
+        if self.mode == "container":
+            raise self.refusal("Reboot", "not-ready", "method is not supported in container mode")
+        self.boot()
         return "actor"
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
         self._ask("EtcdRemoveMemberByID")
         if all(member.id != member_id for member in self.members):
             detail = f"failed to remove member {member_id}: etcdserver: member not found"
-            raise EtcdError(f"EtcdRemoveMemberByID: {detail}", subject=self.address, context={"detail": detail})
+            raise self.refusal("EtcdRemoveMemberByID", "not-found", detail)
         self.members = tuple(member for member in self.members if member.id != member_id)
+        self._may_be_cut_off("EtcdRemoveMemberByID")
 
     def defragment(self, *, deadline: float) -> None:
         self._ask("EtcdDefragment")
@@ -283,12 +336,11 @@ class FakeFleet:
             }
             node.files = {DATABASE_FILE: [_DATABASE], BOOT_ID_FILE: [b"0a1b2c3d\n"]}
             spec = {"name": member.name, "advertisedAddresses": [node.address.partition(":")[0]], "extraArgs": {}}
-            node.published = {
-                (ETCD_SPEC.type, "etcd"): TalosResource(ETCD_SPEC, "etcd", spec),
-                (MACHINE_TYPE.type, "machine-type"): TalosResource(MACHINE_TYPE, "machine-type", "controlplane"),
-                (MACHINE_CONFIG.type, "v1alpha1"): TalosResource(MACHINE_CONFIG, "v1alpha1", "machine: {}"),
-                **{(STATIC_PODS.type, name): TalosResource(STATIC_PODS, name) for name in _PODS},
-            }
+            node.publish(ETCD_SPEC, "etcd", spec)
+            node.publish(MACHINE_TYPE, "machine-type", "controlplane")
+            node.publish(MACHINE_CONFIG, "v1alpha1", "machine: {}")
+            for name in _PODS:
+                node.publish(STATIC_PODS, name, None)
         return fleet
 
     def __getitem__(self, address: str) -> FakeNode:

@@ -1,18 +1,30 @@
-"""A Talos double, a configuration for it, and the program: what the tests of recoveries on Talos share."""
+"""A Talos double, a configuration for it, and the program: what the stories on Talos share."""
 
 from __future__ import annotations
 
 import json
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import yaml
 
+from etcd_dr.domain.health.findings.evaluation import codes_of
+from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.nodes.report import TalosObservation
+from real.operator_process import OperatorUnderTest
 from real.peers.talos import Machine, TalosDouble
+from real.peers.talos.roles import ETCD_BACKUP, READER
 from scenarios.command_line import CommandLine, Done
 
+T = TypeVar("T")
 TREASURE = b"treasure"
+MakeDouble = Callable[..., TalosDouble]
+Findings = dict[str, dict[str, Any]]
+_SETTLED_SECONDS = 90.0
 
 
 @dataclass
@@ -32,7 +44,7 @@ class Site:
             "talos": {"config_file": str(config), "nodes": list(self.double.addresses)},
         } | self.cluster
         self.tools = self.tools or Path(self.double.settings.binaries.etcdutl or "").parent
-        self._command = CommandLine(self.directory)
+        self.cli = CommandLine(self.directory)
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -48,7 +60,64 @@ class Site:
 
     def __call__(self, *words: object, stdin: str | None = None) -> Done:
         (self.directory / "etcd-dr.yaml").write_text(yaml.safe_dump(self.settings))
-        return self._command(*words, "--config", self.directory / "etcd-dr.yaml", stdin=stdin)
+        return self.cli(*words, "--config", self.directory / "etcd-dr.yaml", stdin=stdin)
+
+    def by_flags(self, *words: object, role: str = ETCD_BACKUP, **made: Any) -> Done:
+        """Run a command with nothing but a talosconfig of this role, and without encryption."""
+        config = self.double.talosconfig("flags", roles=(role,), **made)
+        plain = {"ETCD_DR_ENCRYPTION__ENABLED": "false"}
+        (self.directory / "etcd-dr.yaml").unlink(missing_ok=True)
+        return self.cli(*words, "--talosconfig", config, "-o", "json", environment=plain)
+
+    def act_as(self, *roles: str, **made: Any) -> None:
+        self.cluster["talos"]["config_file"] = str(self.double.talosconfig("recovery", roles=roles, **made))
+
+    def add_etcd(self) -> None:
+        """Configure etcd's own certificates beside Talos."""
+        tls = self.double.etcd_tls
+        files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
+        self.cluster["etcd"] = {"endpoints": self.double.etcd_endpoints, **files}
+
+    @contextmanager
+    def operator(self, **cluster: object) -> Iterator[OperatorUnderTest]:
+        """Run the operator meanwhile, with these settings of the cluster."""
+        place = self.directory / "operator"
+        place.mkdir()
+        own = {"scratch_dir": str(place), "operator": {"listen": "127.0.0.1:0"}, "page": {"enabled": False}}
+        operator = OperatorUnderTest(place, {**self.settings, "clusters": [self.cluster | cluster], **own})
+        try:
+            yield operator
+        finally:
+            operator.stop()
+
+    def doctor(self, *words: object, role: str = READER, timeout: str = "20s", **made: Any) -> Findings:
+        """Return the findings of one look by their codes; `diagnosis` is its document."""
+        done = self.by_flags(
+            "doctor", "--timeout", timeout, *words, role=role, **{"nodes": self.double.addresses} | made
+        )
+        assert done.out, done.err
+        self.diagnosis = done.document
+        found = {each["code"]: each for each in reversed(self.diagnosis["findings"]) if "same_as" not in each}
+        found.pop("member.slow", None)  # which they are with this machine
+        assert done.status == self.diagnosis["exit_status"]
+        assert found.keys() <= codes_of(TalosObservation, ClusterRound).keys()
+        return found
+
+    def finding(self, *codes: str, says: str = "") -> dict[str, Any]:
+        """Return the first of these findings, out of a look that found them all and a next step that says this."""
+
+        def is_so(found: Findings) -> bool:
+            return set(codes) <= set(found) and says in found[codes[0]]["next_step"]
+
+        found = settled(lambda: self.doctor(timeout="8s"), is_so)
+        assert is_so(found), found
+        return found[codes[0]]
+
+    def crash(self, machine: Machine, last_words: str) -> None:
+        """Let etcd end again and again."""
+        machine.faults.etcd_crashes_with = last_words
+        self.double.kill_etcd(machine)
+        self.double.wait_for_event(machine, last_words)
 
     def save(self) -> None:
         """Write a key, and take a snapshot that has it."""
@@ -95,6 +164,14 @@ class Site:
         members = self.double.members()
         is_whole = len(members) == len(self.double.control_planes) and not any(m.isLearner for m in members)
         return is_whole and set(found) == {TREASURE}
+
+
+def settled(ask: Callable[[], T], is_so: Callable[[T], object]) -> T:
+    """Return the first answer that is so, or the last one in time: an election is over at the next question."""
+    ends = time.monotonic() + _SETTLED_SECONDS
+    while not is_so(answer := ask()) and time.monotonic() < ends:
+        time.sleep(0.1)
+    return answer
 
 
 def kinds(plan: dict[str, Any]) -> list[str]:

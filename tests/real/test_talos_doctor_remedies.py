@@ -1,79 +1,67 @@
 """What the doctor advises for kubelets and nodes of a Talos cluster, carried out as it is named: the finding is gone then.
 
-- Where the advice is about Kubernetes' objects, a real kube-apiserver is behind port 6443, used with the stock kubectl.
-- What is to be changed in a machine's configuration, or beside the cluster, is changed in the double.
+- A real kube-apiserver is behind port 6443 of the double, and is used with the stock kubectl.
+- Talos runs the stock kubelet and has it log JSON. Here it runs on a kubeadm node, and what a Talos node would publish
+  of it is made from its journal and from the API server.
 """
 
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
 import subprocess
+import sys
+import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from etcd_dr.adapters.kubernetes.control_plane import open_api_server
+from etcd_dr.adapters.programs import start_child
+from etcd_dr.domain.health.findings.evaluation import evaluate
+from etcd_dr.domain.health.observation import Answer, ClockReading, KubernetesStatus
+from etcd_dr.domain.health.report import Finding
+from etcd_dr.domain.nodes.report import TalosObservation
+from etcd_dr.domain.nodes.talos import (
+    CLUSTER_MEMBERS,
+    STATIC_POD_STATUSES,
+    STATIC_PODS,
+    ServiceEvent,
+    ServiceReport,
+    TalosReport,
+    TalosResource,
+    TalosVersion,
+)
+from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.web.rendering import commands
+from real.kubeadm.cluster import KubeadmCluster
+from real.kubeadm.machines import CommandFailed, wait_for
 from real.peers.kube_apiserver import KubeApiserver
-from real.peers.talos import TalosDouble
 from real.peers.talos.roles import ADMIN, READER
-from real.peers.talos.talosctl import Talosctl
-from real.test_talos_doctor import SAID_BY_CONTROLLERS, Doctor
+from real.talos_site import MakeDouble, Site
+from tools.node_disk import PAUSE_IMAGE
 
 SERVING = "kubernetes.io/kubelet-serving"
 JOINING = "kubernetes.io/kube-apiserver-client-kubelet"
-A_WHILE = timedelta(minutes=10)
+LATER = timedelta(minutes=10)
+"""How far our clock is ahead: what is young passes by itself, and is no finding."""
+BESIDE = "10.0.0.100"
+GOOD = {"name": "pause", "image": PAUSE_IMAGE}
 
 
 def named(finding: dict[str, Any], words: str) -> str:
     """Return the only command of a next step with these words."""
     [command] = [text for text, kind in commands(finding["next_step"]) if kind == "stock" and words in text]
     return command
-
-
-@dataclass
-class Site:
-    """A cluster whose API server is real, its doctor, and somebody who types what the doctor names."""
-
-    double: TalosDouble
-    doctor: Doctor
-    server: KubeApiserver
-    kubectl_program: Path
-
-    def kubectl(self, *words: str, said: str | None = None) -> str:
-        command: list[str | Path] = [self.kubectl_program, f"--kubeconfig={self.server.admin_kubeconfig}", *words]
-        done = subprocess.run(command, input=said, capture_output=True, text=True, timeout=60, check=False)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
-    def findings(self, code: str, *, role: str = ADMIN) -> list[dict[str, Any]]:
-        found: list[dict[str, Any]] = self.doctor(roles=(role,))["findings"]
-        return [each for each in found if each["code"] == code]
-
-    def type(self, finding: dict[str, Any], words: str, **names: str) -> str:
-        """Type the command of a next step with these words, and names for its capitals; return what it prints."""
-        command = named(finding, words)
-        for placeholder, name in names.items():
-            command = command.replace(placeholder, name)
-        if command.startswith("talosctl"):
-            return Talosctl(self.double)(command)
-        return self.kubectl(*command.split()[1:])
-
-    def ask_for_certificate(self, signer: str, *, node: str) -> str:
-        """Create the request that a kubelet makes, and return its name."""
-        request = signing_request(signer, node=node)
-        # Nobody grants these users anything here, as kubeadm and Talos do.
-        who = (*requester(signer, node=node), "--as-group=system:masters")
-        self.kubectl("create", *who, "--validate=false", "-f", "-", said=json.dumps(request))
-        return str(request["metadata"]["name"])
 
 
 def requester(signer: str, *, node: str) -> tuple[str, str]:
@@ -104,174 +92,242 @@ def signing_request(signer: str, *, node: str) -> dict[str, Any]:
 
 
 @pytest.fixture
-def site(
-    talos_double: Callable[..., TalosDouble],
-    kube_apiserver: KubeApiserver,
-    stock_program: Callable[[str], Path],
-    tmp_path: Path,
-) -> Iterator[Site]:
+def kubectl(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path]) -> Iterator[Callable[..., str]]:
+    """Types a command line, and returns what it prints; nodes and requests are removed at the end."""
+
+    def run(line: str, said: str | None = None) -> str:
+        command = [str(stock_program("kubectl")), f"--kubeconfig={kube_apiserver.admin_kubeconfig}", *line.split()[1:]]
+        done = subprocess.run(command, input=said, capture_output=True, text=True, timeout=60, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    yield run
+    run("kubectl delete nodes,csr --all")
+
+
+def test_api_server_says_it_and_the_advice_mends_it(
+    talos_double: MakeDouble, kube_apiserver: KubeApiserver, kubectl: Callable[..., str], tmp_path: Path
+) -> None:
+    """Certificates that wait, a node that was deleted, and one that is not ready."""
     double = talos_double(nodes=1)
+    site, [machine] = Site(double, tmp_path), double.machines
     double.lead_to_kubernetes(kube_apiserver.url, kube_apiserver.admin_tls)
-    made = Site(double, Doctor(double, tmp_path), kube_apiserver, stock_program("kubectl"))
-    double.let_time_pass(A_WHILE)
-    yield made
-    for kind in ("nodes", "csr"):
-        made.kubectl("delete", kind, "--all")
 
+    for signer in (SERVING, JOINING):
+        request = signing_request(signer, node="talos-1")
+        # Nobody grants these users anything here, as kubeadm and Talos do.
+        name, who = request["metadata"]["name"], " ".join(requester(signer, node="talos-1"))
+        kubectl(f"kubectl create {who} --as-group=system:masters --validate=false -f -", json.dumps(request))
+        double.let_time_pass(LATER)
+        waits = site.doctor(role=ADMIN)["kubernetes.request_waits"]
+        assert (waits["evidence"]["signer"], waits["evidence"]["requests"]) == (signer, name)
+        assert name in kubectl(named(waits, "kubectl get csr"))
+        kubectl(named(waits, "kubectl certificate approve").replace("NAME", name))
 
-@pytest.mark.parametrize("signer", [SERVING, JOINING])
-def test_certificate_is_approved(site: Site, signer: str) -> None:
-    """`kubectl get csr` shows the request by name, and approving it by that name is all that it takes."""
-    name = site.ask_for_certificate(signer, node="talos-1")
-    site.double.let_time_pass(A_WHILE)
+    kubectl("kubectl delete node talos-1")
+    found, unknown = site.doctor(role=ADMIN), site.doctor(role=READER)["kubelet.not_registered"]
+    assert not {"kubernetes.request_waits", "kubernetes.node_missing"} & set(found)
+    assert found["kubelet.not_registered"]["member"] == unknown["member"]
+    for finding in (found["kubelet.not_registered"], unknown):
+        assert (
+            named(finding, "restart") == f"talosctl -e {machine.address} -n {machine.address} service kubelet restart"
+        )
 
-    [waits] = site.findings("kubernetes.request_waits")
-    listed = site.type(waits, "kubectl get csr")
-    site.type(waits, "kubectl certificate approve", NAME=name)
-
-    assert name in listed
-    assert name in waits["evidence"]["requests"]
-    assert site.findings("kubernetes.request_waits") == []
-
-
-def test_deleted_node_registers_when_its_kubelet_starts(site: Site) -> None:
-    """The kubelet says that no API server knows it, whoever asks, and one command brings it back."""
-    site.kubectl("delete", "node", "talos-1")
-
-    [missing] = site.findings("kubelet.not_registered")
-    [unknown] = site.findings("kubelet.not_registered", role=READER)
-    assert "talos-1" not in site.kubectl("get", "nodes")
-    assert missing["member"] == unknown["member"]
-    assert site.findings("kubernetes.node_missing") == []
-    assert named(missing, "kubelet restart") == named(unknown, "kubelet restart")
-    site.type(unknown, "kubelet restart")
-
-    assert "talos-1" in site.type(unknown, "kubectl get nodes")
-    assert site.findings("kubelet.not_registered") == []
-    site.double.let_time_pass(timedelta(minutes=4))  # after the restart; what was said before it is still in the log
-    assert site.findings("kubelet.not_registered", role=READER) == []
-
-
-def test_node_tells_why_it_is_not_ready(site: Site) -> None:
-    """`kubectl describe` says it of the node that is named, and `get pods` runs as it is written."""
-    site.kubectl("delete", "node", "talos-1")
-    site.double.machines[0].faults.node_is_unready = "PLEG is not healthy"
-    site.double.lead_to_kubernetes(site.server.url, site.server.admin_tls)
-
-    [unready] = site.findings("kubernetes.node_not_ready")
-
-    assert "PLEG is not healthy" in site.type(unready, "kubectl describe node talos-1")
-
-
-@pytest.fixture
-def doctor(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> Doctor:
-    """The doctor of one node that has been up for a while."""
-    double = talos_double(nodes=1)
-    double.let_time_pass(A_WHILE)
-    return Doctor(double, tmp_path)
-
-
-def finding(doctor: Doctor, code: str) -> dict[str, Any]:
-    found: dict[str, Any] = next(each for each in doctor()["findings"] if each["code"] == code)
-    return found
-
-
-def test_node_that_reaches_everything_again_falls_silent(doctor: Doctor) -> None:
-    """The load balancer, the way to the discovery service or a file was mended: two minutes later nothing is found."""
-    node = doctor.double.machines[0].node
-    for controller, words in SAID_BY_CONTROLLERS.values():
-        for _ in range(3):
-            node.log_of_controller(controller, words)
-    node.log_of_kubelet("Could not process manifest file", err="invalid pod: [spec.containers: Required value]")
-    complained = {*SAID_BY_CONTROLLERS, "kubelet.manifest"}
-
-    assert doctor.codes() >= complained
-    shown = Talosctl(doctor.double)(named(finding(doctor, "kubernetes.endpoint_silent"), "get endpoints"))
-    doctor.double.let_time_pass(timedelta(minutes=2))
-
-    assert doctor.double.addresses[0] in shown
-    assert not doctor.codes() & complained
-
-
-def test_kubelet_gets_an_address(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
-    """The reason was said once, when the node booted, and is found until the filters let an address through."""
-    double = talos_double(nodes=1)
-    machine, doctor, talosctl = double.machines[0], Doctor(double, tmp_path), Talosctl(double)
-    machine.faults.has_no_node_ip = True
-    double.reboot(machine)
-    double.wait_until_healthy()
-    double.let_time_pass(timedelta(hours=5))
-
-    no_address = finding(doctor, "kubelet.no_address")
-    assert "validSubnets" in talosctl(named(no_address, "get nodeipconfig"))
-    assert machine.address in talosctl(named(no_address, "get addresses"))
-    double.run(machine.restart_kubelet())  # as Talos does once there is an address
-
-    assert "kubelet.no_address" not in doctor.codes()
-
-
-def test_kubelet_that_failed_says_why(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
-    """What is named shows the reason; once it is gone and the kubelet runs, nothing is found."""
-    double = talos_double(nodes=1)
-    machine, doctor = double.machines[0], Doctor(double, tmp_path)
-    machine.faults.failed_services["kubelet"] = "Failed to run pre stage: failed to pull image"
-    double.reboot(machine)
-    double.wait_until_healthy()
-
-    assert "failed to pull image" in Talosctl(double)(named(finding(doctor, "kubelet.down"), "service kubelet"))
+    machine.faults.node_is_unready = "PLEG is not healthy"
     double.run(machine.restart_kubelet())
-
-    assert "kubelet.down" not in doctor.codes()
-
-
-def test_wrong_pod_is_taken_out(doctor: Doctor) -> None:
-    """The kubelet complained of it once, and the node is healthy until it reboots."""
-    machine = doctor.double.machines[0]
-    machine.faults.refused_pods.add("wrong")
-    machine.node.log_of_kubelet("Failed to read pods from URL", err="invalid pod: [spec.containers: Required value]")
-    machine.node.log_of_kubelet("Successfully read pods from URL")
-    doctor.double.let_time_pass(timedelta(hours=5))
-
-    refused = finding(doctor, "kubelet.pods_refused")
-    machine.faults.refused_pods.clear()
-
-    assert refused["next_step"].startswith("Do not reboot")
-    assert "spec.containers" in refused["evidence"]["line"]
-    assert "kubelet.pods_refused" not in doctor.codes()
+    assert "talos-1" in kubectl(named(unknown, "kubectl get nodes"))
+    found = site.doctor(role=ADMIN)
+    assert "kubelet.not_registered" not in found
+    assert "PLEG is not healthy" in kubectl(named(found["kubernetes.node_not_ready"], "kubectl describe node talos-1"))
+    double.let_time_pass(timedelta(minutes=4))  # after the restart; what was said before it is still in the log
+    assert "kubelet.not_registered" not in site.doctor(role=READER)
 
 
-def test_worker_gets_its_certificate(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
-    """trustd is reached, and the worker's API comes up."""
-    double = talos_double(nodes=2, machine_types={1: "worker"})
-    worker = double.machines[1]
-    worker.faults.silent_ports.add(50_000)
-    double.reboot(worker)
-    doctor = Doctor(double, tmp_path)
+class Node:
+    """The only node of a cluster, its kubelet, and what the doctor finds there."""
 
-    def silent() -> bool:
-        document = doctor("--node", double.addresses[0], nodes=False)
-        return "node.worker_silent" in {each["code"] for each in document["findings"]}
+    def __init__(self, cluster: KubeadmCluster) -> None:
+        self.cluster = cluster
+        self.machine = cluster.machines["cp1"]
+        self.listed: tuple[str, ...] = ()
+        """The static pods that the kubelet gets as a list, as from Talos."""
+        self._since = 0.0
+        self.restart(logging={"format": "json"})
 
-    assert silent()
-    worker.faults.silent_ports.clear()
-    double.reboot(worker)
+    def restart(self, **settings: object) -> None:
+        """Restart the kubelet, with these settings changed."""
+        path = self.machine.disk / "var/lib/kubelet/config.yaml"
+        path.write_text(yaml.safe_dump(yaml.safe_load(path.read_text()) | settings))
+        self.machine.run("systemctl", "stop", "kubelet")
+        self._since = time.time()
+        self.machine.run("systemctl", "start", "kubelet")
 
-    assert not silent()
+    def settle(self) -> None:
+        """Let it start a new pod, and look only at what it says from now on."""
+        self._since = time.time()
+        self.cluster.wait_until_it_works()
+
+    def found(self, code: str, **evidence: str) -> Finding | None:
+        """Return the finding with this evidence, if there is one."""
+        findings = [finding for finding in evaluate(self._seen()) if finding.code == code]
+        return next((each for each in findings if evidence.items() <= dict(each.evidence).items()), None)
+
+    def wait_for(self, code: str, **evidence: str) -> Finding:
+        """Return a finding once it is there."""
+        seen: list[Finding] = []
+
+        def is_there() -> bool:
+            seen.extend(filter(None, [self.found(code, **evidence)]))
+            return bool(seen)
+
+        wait_for(code, is_there, seconds=120, every=1)
+        return seen[0]
+
+    def wait_until_gone(self, code: str) -> None:
+        wait_for(f"{code} gone", lambda: self.found(code) is None, seconds=120, every=1)
+
+    def pods(self) -> list[str]:
+        found = self.cluster.ask("pods", "-A").get("items", ())
+        return [each["metadata"]["name"].removesuffix("-cp1") for each in found]
+
+    def _seen(self) -> TalosObservation:
+        now, machine = datetime.now(UTC), self.machine
+        log = machine.run("journalctl", "--unit=kubelet", "--output=cat", f"--since=@{self._since:.6f}")
+        started = ServiceEvent("Running", "Started task kubelet", now - timedelta(hours=1))
+        member = {"hostname": "cp1", "machineType": "controlplane", "addresses": [machine.address]}
+        taken = [name for name in self.listed if name in self.pods()] if self.listed else []
+        node = TalosReport(
+            f"{machine.address}:50000",
+            version=Answer(TalosVersion("v1.13.9", "metal")),
+            services=Answer((ServiceReport("kubelet", "Running", True, events=(started,)),)),
+            clock=Answer(ClockReading(-LATER.total_seconds(), 0.01)),
+            kubelet_log=Answer(log),
+            cluster_members=Answer((TalosResource(CLUSTER_MEMBERS, "cp1", member),)),
+            static_pods=Answer(tuple(TalosResource(STATIC_PODS, name) for name in self.listed)),
+            pod_statuses=Answer(tuple(TalosResource(STATIC_POD_STATUSES, name) for name in taken)),
+        )
+        return TalosObservation(now + LATER, (node,), roles=("os:admin",), kubernetes=self._sight())
+
+    def _sight(self) -> Answer[KubernetesStatus]:
+        access = ApiAccess(f"https://{self.machine.address}:6443", self.cluster.kubeconfig().read_bytes())
+
+        def ask() -> Answer[KubernetesStatus]:
+            with contextlib.closing(open_api_server(access)) as server:
+                return Answer(server.nodes_and_requests(deadline=20))
+
+        return self.cluster.network.call(ask)
+
+
+@contextlib.contextmanager
+def served(node: Node, pods: dict[str, dict[str, Any]]) -> Iterator[Callable[..., None]]:
+    """Hand the kubelet a list of static pods over HTTP, as Talos does; yield what changes the list."""
+    directory = node.cluster.network.directory / "pods"
+    directory.mkdir()
+
+    def change(**changed: dict[str, Any]) -> None:
+        items = [{"metadata": {"name": name}, "spec": spec} for name, spec in (pods | changed).items()]
+        (directory / "list.new").write_text(json.dumps({"apiVersion": "v1", "kind": "PodList", "items": items}))
+        (directory / "list.new").rename(directory / "list")
+
+    change()
+    command = [*node.cluster.network.enter, sys.executable, "-m", "http.server", "8999", "--directory", str(directory)]
+    server = start_child(command, log=directory.with_suffix(".log"))
+    node.listed = tuple(pods)
+    try:
+        node.restart(staticPodURL=f"http://{BESIDE}:8999/list")
+        yield change
+    finally:
+        server.kill()
+        server.wait()
 
 
 @pytest.mark.matrix
-def test_stock_talosctl_takes_what_is_named(doctor: Doctor, talosctl: Callable[..., str]) -> None:
-    """The commands of these findings, typed into the real program where there is one."""
-    [address] = doctor.double.addresses
-    config = doctor.double.talosconfig("stock")
+@pytest.mark.timeout(900)
+def test_kubelet_says_it_and_the_advice_mends_it(kubeadm_cluster: Callable[[int], KubeadmCluster]) -> None:
+    """Certificates, a deleted node, wrong pods, no pod network and another cluster's authority, one after the other."""
+    cluster = kubeadm_cluster(1)
+    node = Node(cluster)
 
-    for command in (
-        "get nodeipconfig -o yaml",
-        "get addresses",
-        "get endpoints",
-        "get members",
-        "logs kubelet --tail 50",
-        "service kubelet",
-        "service kubelet restart",
-    ):
-        assert talosctl(config, "-e", address, "-n", address, *command.split())
+    # Nothing approves the certificate that it asks for, so `kubectl logs` fails, until somebody does.
+    read_log = ("logs", "--namespace=kube-system", "kube-scheduler-cp1", "--tail=1")
+    node.restart(serverTLSBootstrap=True)
+    waits = node.wait_for("kubernetes.request_waits", signer=SERVING)
+    with pytest.raises(CommandFailed, match="tls: internal error"):
+        cluster.kubectl(*read_log)
+    cluster.kubectl("certificate", "approve", str(waits.evidence["requests"]))
+    assert node.found("kubernetes.request_waits") is None
+    wait_for("kubectl logs", lambda: succeeds(lambda: cluster.kubectl(*read_log)), seconds=60, every=1)
+
+    # The first certificate of a new node waits for kube-controller-manager.
+    manifest = node.machine.disk / "etc/kubernetes/manifests/kube-controller-manager.yaml"
+    kept = manifest.rename(node.machine.disk / "etc/kubernetes/kube-controller-manager.yaml")
+    wait_for("no controllers", lambda: "kube-controller-manager" not in node.pods(), seconds=120, every=1)
+    request = json.dumps(signing_request(JOINING, node="cp2"))
+    cluster.kubectl("create", *requester(JOINING, node="cp2"), "-f", "-", said=request)
+    node.wait_for("kubernetes.request_waits", signer=JOINING)
+    kept.rename(manifest)
+    node.wait_until_gone("kubernetes.request_waits")
+
+    # A node that was deleted does not come back until its kubelet starts.
+    cluster.kubectl("delete", "node", "cp1")
+    node.wait_for("kubelet.not_registered")
+    assert node.found("kubernetes.node_missing") is None
+    node.restart()
+    node.wait_until_gone("kubernetes.node_missing")
+    node.settle()
+    assert node.found("kubelet.not_registered") is None
+
+    # A file that is no pod is told until it is corrected.
+    file = node.machine.disk / "etc/kubernetes/manifests/wrong.yaml"
+    write_pod(file, {})
+    node.wait_for("kubelet.manifest")
+    write_pod(file, {"containers": [GOOD]})
+    wait_for("the corrected pod", lambda: "wrong" in node.pods(), seconds=60, every=1)
+    node.settle()
+    assert node.found("kubelet.manifest") is None
+    file.unlink()
+
+    # One wrong pod in the list, and none of the list starts.
+    with served(node, {"one": {"containers": [GOOD]}, "two": {}}) as change:
+        refused = node.wait_for("kubelet.pods_refused")
+        assert "spec.containers: Required value" in str(refused.evidence["line"])
+        assert "one" not in node.pods()
+        change(two={"containers": [GOOD]})
+        node.wait_until_gone("kubelet.pods_refused")
+        assert {"one", "two"} <= set(node.pods())
+
+    # No pod network, and then one.
+    [network] = (node.machine.disk / "etc/cni/net.d").iterdir()
+    content = network.read_bytes()
+    network.unlink()
+    assert "No pod network runs" in node.wait_for("kubernetes.node_not_ready").next_step
+    network.write_bytes(content)
+    node.wait_until_gone("kubernetes.node_not_ready")
+
+    # Its endpoint shows a certificate of another cluster, whose authority has the same name.
+    node.machine.run("kubeadm", "init", "phase", "certs", "ca", "--cert-dir=/root/other")
+    settings = node.machine.disk / "etc/kubernetes/kubelet.conf"
+    right = settings.read_text()
+    wrong = yaml.safe_load(right)
+    del wrong["clusters"][0]["cluster"]["certificate-authority-data"]
+    wrong["clusters"][0]["cluster"]["certificate-authority"] = "/root/other/ca.crt"
+    settings.write_text(yaml.safe_dump(wrong))
+    node.restart()
+    node.wait_for("kubernetes.foreign_endpoint")
+    settings.write_text(right)
+    node.restart()
+    node.settle()
+    assert node.found("kubernetes.foreign_endpoint") is None
+
+
+def write_pod(path: Path, spec: dict[str, Any]) -> None:
+    """Write a static pod's manifest, named as its file."""
+    path.write_text(yaml.safe_dump({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": path.stem}, "spec": spec}))
+
+
+def succeeds(call: Callable[[], object]) -> bool:
+    try:
+        call()
+    except CommandFailed:
+        return False
+    return True

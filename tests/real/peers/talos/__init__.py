@@ -7,17 +7,15 @@ the words of every refusal - follows Talos' source (internal/app/machined and in
 read at v1.13.9), with the differences between releases that matter to a recovery.
 
 - `TalosDouble` is the whole control plane, `double.machines[0]` one node of it, `machine.faults` what is wrong with it.
-- It runs in a thread of the test's process, so that tests can bend it; `python -m real.peers.talos` runs it by hand.
+- It runs in a thread of the test's process, so that tests can bend it.
 - Time is compressed (`Pace`), order is not.
-- Not here: workers' own life, Kubernetes, disks, the network, upgrades; static pods and containers are only listed.
+- What etcd-dr has no reason to ask is refused as Unimplemented. README.md says what else is not as on the real thing.
 """
 
 from __future__ import annotations
 
-from real.peers.talos.caller import Caller, reset_of
 from real.peers.talos.double import TalosDouble
-from real.peers.talos.faults import Faults
 from real.peers.talos.machine import Machine
-from real.peers.talos.settings import Pace, TalosRelease, TalosSettings
+from real.peers.talos.settings import TalosRelease, TalosSettings
 
-__all__ = ["Caller", "Faults", "Machine", "Pace", "TalosDouble", "TalosRelease", "TalosSettings", "reset_of"]
+__all__ = ["Machine", "TalosDouble", "TalosRelease", "TalosSettings"]

@@ -11,12 +11,13 @@ block begins when all control planes are healthy members. At its end everything 
 from __future__ import annotations
 
 import asyncio
+import random
 import signal
+import socket
 import ssl
 import threading
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from types import TracebackType
@@ -28,28 +29,27 @@ from grpclib.const import Status
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.local_cluster import TlsFiles
 from etcd_dr.adapters.programs import log_tail
-from real.peers.talos.addresses import free_network
 from real.peers.talos.api import MachineApi
-from real.peers.talos.caller import Caller, is_of_an_election
+from real.peers.talos.caller import Caller
 from real.peers.talos.etcd_rpc import EtcdClient
 from real.peers.talos.etcd_service import StartMode
 from real.peers.talos.faults import Faults
 from real.peers.talos.kubernetes_api import KubernetesApi
 from real.peers.talos.machine import Machine
-from real.peers.talos.machine_config import machine_config
-from real.peers.talos.node import CLIENT_PORT, PEER_PORT, Node
+from real.peers.talos.node import API_PORT, CLIENT_PORT, PEER_PORT, Node
 from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPorts, listening_context
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN
-from real.peers.talos.routing import Router
 from real.peers.talos.server import ApiServer, server_context
 from real.peers.talos.settings import TalosSettings
-from real.peers.talos.talosconfig import admin_kubeconfig, write_talosconfig
+from real.peers.talos.talosconfig import admin_kubeconfig, machine_config, write_talosconfig
 
 T = TypeVar("T")
 _CALL_SECONDS = 120.0
 _LOOK_EVERY_SECONDS = 0.25
 _ELECTION_SECONDS = 30.0
+ELECTION = ("no leader", "leader changed", "request timed out", "raft proposal dropped")
+"""What etcd refuses with only because it has no leader at that moment, or another one afterwards."""
 
 
 class TalosDouble:
@@ -58,13 +58,9 @@ class TalosDouble:
     def __init__(self, directory: Path, *, settings: TalosSettings) -> None:
         self.directory = directory
         self.settings = settings
-        now = datetime.now(UTC)
-        # Ten years for authorities and a year for what talosctl makes, as Talos has it.
-        validity = {"valid_from": now - timedelta(hours=1), "valid_until": now + timedelta(days=3650)}
-        self._clients_until = now + timedelta(days=365)
-        self.authority = Authority("talos", is_ed25519=True, **validity)
-        self.etcd_authority = Authority("etcd", is_ed25519=False, **validity)
-        self.kubernetes_authority = Authority("kubernetes", is_ed25519=False, **validity)
+        self.authority = Authority.of_ten_years("talos")
+        self.etcd_authority = Authority.of_ten_years("etcd")
+        self.kubernetes_authority = Authority.of_ten_years("kubernetes")
         self.machines: list[Machine] = []
         self._apis: dict[str, MachineApi] = {}
         self._kubernetes = KubernetesApi(lambda: [machine.node for machine in self.machines])
@@ -77,7 +73,9 @@ class TalosDouble:
     def __enter__(self) -> Self:
         self._thread.start()
         try:
-            self.boot()
+            self.run(self._boot_all())
+            if self.settings.start == "formed":
+                self.wait_until_healthy()
         except BaseException:
             self.close()
             raise
@@ -101,20 +99,16 @@ class TalosDouble:
 
     @property
     def addresses(self) -> list[str]:
-        """The addresses of all machines; where the API is not on port 50000, see `endpoints`."""
         return [machine.address for machine in self.machines]
 
     @property
     def endpoints(self) -> list[str]:
-        """How a talosconfig names the control plane: the port only where it is not the usual one."""
-        port = self.settings.port
-        suffix = "" if port == 50_000 else f":{port}"
-        return [f"{machine.address}{suffix}" for machine in self.control_planes]
+        return [machine.address for machine in self.control_planes]
 
     @property
     def etcd_endpoints(self) -> list[str]:
         """The client URLs of etcd; `etcd_tls` is root's certificate for them."""
-        return [f"https://{machine.address}:{CLIENT_PORT}" for machine in self.control_planes]
+        return [machine.node.client_url for machine in self.control_planes]
 
     def talosconfig(
         self,
@@ -123,40 +117,30 @@ class TalosDouble:
         roles: Sequence[str] = (ADMIN,),
         endpoints: Sequence[str] | None = None,
         nodes: Sequence[str] = (),
-        valid_from: datetime | None = None,
         valid_until: datetime | None = None,
         authority: Authority | None = None,
     ) -> Path:
         """Write a talosconfig with a new certificate of these roles, and return its path.
 
-        A validity in the past makes an expired one; another `authority` one of another cluster, whose CA it then names.
+        An end in the past makes an expired one; another `authority` one of another cluster, whose CA it then names.
         """
-        pair = (authority or self.authority).issue(
-            "", organizations=roles, valid_from=valid_from, valid_until=valid_until or self._clients_until
-        )
+        valid_until = valid_until or datetime.now(UTC) + timedelta(days=365)  # as talosctl makes them
+        pair = (authority or self.authority).issue("", organizations=roles, valid_until=valid_until)
         return write_talosconfig(
             self.directory / f"talosconfig-{name}",
-            context=self.settings.cluster,
+            context="talos-double",
             ca=(authority or self.authority).certificate,
             pair=pair,
             endpoints=self.endpoints if endpoints is None else endpoints,
             nodes=nodes,
         )
 
-    def caller(self, machine: Machine | None = None, *, roles: Sequence[str] = (ADMIN,)) -> Caller:
-        """Return a bare client of a machine, the first one by default, with a certificate of these roles."""
-        config = self.talosconfig("-".join(roles).replace(":", "-") or "none", roles=roles)
-        return Caller(config, (machine or self.machines[0]).address, port=self.settings.port)
-
-    def boot(self) -> None:
-        """Switch on every machine that is off; where a formed cluster is wanted, wait until it is healthy."""
-        fresh = all(machine.node.etcd_directory_is_empty for machine in self.control_planes)
-        mode = None
-        if self.settings.start == "formed" and fresh:
-            mode = StartMode(formed_with=",".join(machine.node.initial_cluster for machine in self.control_planes))
-        self.run(self._boot_all(mode))
-        if self.settings.start == "formed":
-            self.wait_until_healthy()
+    def caller(self, machine: Machine) -> Caller:
+        """Return an administrator's bare client of a machine."""
+        files = self.authority.issue("", organizations=(ADMIN,)).write(
+            self.directory, "caller", ca=self.authority.certificate
+        )
+        return Caller(machine.address, context=_client_context(files))
 
     def switch_off(self, machine: Machine) -> None:
         """Cut a machine's power; `switch_on` boots it again."""
@@ -175,8 +159,7 @@ class TalosDouble:
 
         async def wipe() -> None:
             await machine.switch_off()
-            machine.wipe_ephemeral()
-            machine.wipe_etcd_volume()
+            machine.wipe(("EPHEMERAL", "ETCD"))
             await machine.boot()
 
         self.run(wipe())
@@ -201,30 +184,16 @@ class TalosDouble:
         if process is not None:
             self._loop.call_soon_threadsafe(process.signal, number)
 
-    def bootstrap_alone(self, machine: Machine, *, deadline_seconds: float = 60.0) -> None:
-        """Bootstrap an empty cluster on a machine, and wait for its etcd; two of these make two clusters."""
-
-        async def begin() -> None:
-            await machine.etcd.stop()
-            machine.etcd.load(StartMode(bootstrap=True))
-            machine.etcd.start()
-
-        self.run(begin())
-        self.wait_until(lambda: machine.etcd.is_healthy, deadline_seconds=deadline_seconds)
-
     def put(self, key: bytes, value: bytes, *, machine: Machine | None = None) -> int:
         """Write a key through a machine's etcd, the first one's by default, and return its revision."""
-
         return self._ask_etcd(machine, lambda client: client.put(key, value))
 
     def get(self, key: bytes, *, machine: Machine | None = None) -> bytes | None:
         """Read a key with quorum."""
-
         return self._ask_etcd(machine, lambda client: client.get(key))
 
     def members(self, *, machine: Machine | None = None) -> list[rpc_pb2.Member]:
         """Return etcd's own member list."""
-
         return self._ask_etcd(machine, EtcdClient.members)
 
     def wait_until_healthy(self, *, deadline_seconds: float = 120.0) -> None:
@@ -245,13 +214,6 @@ class TalosDouble:
             return next((message for message in reversed(machine.etcd_history.messages) if text in message), "")
 
         return self.wait_until(found, deadline_seconds=deadline_seconds)
-
-    def wait_for_complaint(self, machine: Machine, text: str, *, deadline_seconds: float = 60.0) -> None:
-        """Wait until the last look at a machine's etcd found it ill with these words.
-
-        An event says them only where they are the first ones: a start that is slow may be complained of before.
-        """
-        self.wait_until(lambda: text in machine.etcd_history.health.last_message, deadline_seconds=deadline_seconds)
 
     def wait_until(self, is_so: Callable[[], T], *, deadline_seconds: float = 60.0) -> T:
         """Wait for a condition of the machines' state and return what it gave, which may be gone again by then.
@@ -289,7 +251,7 @@ class TalosDouble:
                     try:
                         return await question(client)
                     except GRPCError as error:
-                        may_pass = error.status is Status.UNAVAILABLE or is_of_an_election(error)
+                        may_pass = error.status is Status.UNAVAILABLE or any(each in str(error) for each in ELECTION)
                         if not may_pass or self._loop.time() > give_up_at:
                             raise
                     await asyncio.sleep(_LOOK_EVERY_SECONDS)
@@ -303,8 +265,10 @@ class TalosDouble:
             raise RuntimeError("the double does not run")
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(_CALL_SECONDS)
 
-    async def _boot_all(self, mode: StartMode | None) -> None:
-        await asyncio.gather(*(machine.boot(mode) for machine in self.machines if not machine.is_on))
+    async def _boot_all(self) -> None:
+        formed = StartMode(formed_with=",".join(machine.node.initial_cluster for machine in self.control_planes))
+        mode = formed if self.settings.start == "formed" else None
+        await asyncio.gather(*(machine.boot(mode) for machine in self.machines))
 
     async def _switch_all_off(self) -> None:
         await asyncio.gather(*(machine.switch_off() for machine in self.machines))
@@ -314,22 +278,11 @@ class TalosDouble:
         await asyncio.gather(*rest, return_exceptions=True)
 
     def _build(self) -> None:
-        settings = self.settings
-        addresses = free_network(
-            settings.nodes, ports=(settings.port, CLIENT_PORT, PEER_PORT, TRUSTD_PORT, API_SERVER_PORT)
-        )
+        addresses = _free_network(self.settings.nodes)
         for index, address in enumerate(addresses):
             node = self._node(index, address)
-            config = machine_config(
-                settings,
-                hostname=node.hostname,
-                machine_type=node.machine_type,
-                endpoint=addresses[0],
-                authority=self.authority,
-                kubernetes=self.kubernetes_authority,
-            )
-            machine = Machine(node, machine_config=config, kubernetes=self._kubernetes, on_change=self._tell)
-            api = MachineApi(machine)
+            machine = Machine(node, kubernetes=self._kubernetes, on_change=self._tell)
+            api = MachineApi(machine, find=self._apis.get)
             pair = self.authority.issue(
                 node.hostname,
                 organizations=("os:impersonator",),
@@ -337,8 +290,7 @@ class TalosDouble:
                 names=(node.hostname, "talos", "talos.default"),
             )
             context = server_context(pair, ca=self.authority.certificate, directory=node.directory / "pki")
-            router = Router(api, find=self._apis.get)
-            machine.server = ApiServer(router, address=address, port=settings.port, context=context)
+            machine.server = ApiServer(api, context=context)
             machine.other_ports = OtherPorts(
                 address,
                 contexts={
@@ -350,36 +302,25 @@ class TalosDouble:
             self._apis[address] = api
             self.machines.append(machine)
 
-    def recycle(self, machine: Machine) -> None:
-        """Reboot a machine whose API server then shows a certificate of another cluster, as one that was not wiped."""
-        now = datetime.now(UTC)
-        other = Authority(
-            "kubernetes", is_ed25519=False, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(days=365)
-        )
-        if machine.other_ports is not None:
-            machine.other_ports.show(API_SERVER_PORT, self._listening(other, machine.node, "kube-apiserver"))
-        self.reboot(machine)
-
     def _listening(self, authority: Authority, node: Node, name: str) -> ssl.SSLContext:
         return listening_context(authority, address=node.address, name=name, directory=node.directory / "pki")
 
     def _node(self, index: int, address: str) -> Node:
-        hostname = f"talos-{index + 1}"
-        node = Node(
+        hostname, machine_type = f"talos-{index + 1}", self.settings.machine_types.get(index, "controlplane")
+        return Node(
             settings=self.settings,
             index=index,
             hostname=hostname,
             address=address,
-            machine_type=self.settings.machine_types.get(index, "controlplane"),
+            machine_type=machine_type,
             directory=self.directory / hostname,
-            etcd_tls=self.etcd_tls,
+            etcd_tls=self._etcd_files(hostname, addresses=(address, "127.0.0.1")),
             etcd_context=_client_context(self.etcd_tls),
             faults=Faults(),
             cluster=lambda: [machine.node for machine in self.machines],
             kubeconfig=lambda: admin_kubeconfig(self.kubernetes_authority, endpoint=self.machines[0].address),
+            machine_config=machine_config(self.authority, hostname=hostname, machine_type=machine_type),
         )
-        addresses = (*node.advertised_addresses, "127.0.0.1")
-        return replace(node, etcd_tls=self._etcd_files(hostname, addresses=addresses))
 
     def _etcd_files(self, name: str, *, addresses: Sequence[str] = ()) -> TlsFiles:
         names = ("localhost", name) if addresses else ()
@@ -396,3 +337,27 @@ def _client_context(tls: TlsFiles) -> ssl.SSLContext:
     context.load_cert_chain(tls.certificate, tls.key)
     context.set_alpn_protocols(["h2"])
     return context
+
+
+def _free_network(count: int) -> list[str]:
+    """Return `count` addresses of one random network, 127.x.y.2 and up, on which all ports of a node are free.
+
+    Only Linux answers at all of 127.0.0.0/8 without being asked to; elsewhere there is no double.
+    """
+    ports = (API_PORT, CLIENT_PORT, PEER_PORT, TRUSTD_PORT, API_SERVER_PORT)
+    for _ in range(20):
+        network = f"127.{random.randrange(2, 250)}.{random.randrange(0, 250)}"
+        addresses = [f"{network}.{index + 2}" for index in range(count)]
+        if all(_is_free(address, port) for address in addresses for port in ports):
+            return addresses
+    raise OSError(f"nothing of 127.0.0.0/8 has the ports {', '.join(map(str, ports))} free")
+
+
+def _is_free(address: str, port: int) -> bool:
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((address, port))
+        except OSError:
+            return False
+        return True

@@ -20,8 +20,6 @@ from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
 from real.peers.talos.calls import Call, Refusal, unknown
 from real.peers.talos.etcd_rpc import EtcdClient, NotReached
 from real.peers.talos.etcd_service import StartMode
-from real.peers.talos.faults import DIRECTORY_NOT_EMPTY, NOT_AVAILABLE_YET, NOT_READY_FOR_RECOVERY, TIME_NOT_SYNCED
-from real.peers.talos.leaving import forfeit_leadership, leave_cluster, refused_removal
 from real.peers.talos.machine import Machine
 from real.peers.talos.node import RECOVERY_SNAPSHOT
 
@@ -62,7 +60,7 @@ class EtcdCalls:
         """Store what comes as the recovery snapshot, over an older one; nothing stays of a broken upload."""
         snapshot = self._node.path(RECOVERY_SNAPSHOT)
         if not snapshot.parent.is_dir():
-            raise NOT_READY_FOR_RECOVERY
+            raise Refusal(Status.FAILED_PRECONDITION, "etcd service is not ready for recovery yet")
         self._check_control_plane("etcd recover")
         received, is_whole = 0, False
         try:
@@ -76,7 +74,7 @@ class EtcdCalls:
                     received += len(chunk.bytes)
                     if breaks_at is not None and received >= breaks_at:
                         raise Refusal(Status.UNAVAILABLE, "error reading from server: EOF")
-                    if received > self._node.free_bytes(RECOVERY_SNAPSHOT):
+                    if received > self._node.free_bytes:
                         raise unknown(f"error writing snapshot: write {RECOVERY_SNAPSHOT}: no space left on device")
             is_whole = True
         finally:
@@ -87,26 +85,18 @@ class EtcdCalls:
     async def bootstrap(self, call: Call, request: machine_pb2.BootstrapRequest) -> machine_pb2.BootstrapResponse:
         """Make a new cluster of this node, from the uploaded snapshot if asked to; returns before it was looked at."""
         faults, etcd = self._node.faults, self._machine.etcd
-        if "cri" in faults.unmet:
-            raise NOT_AVAILABLE_YET
-        if not self._node.is_control_plane and self._node.release.worker_bootstrap_is_failed_precondition:
-            text = "bootstrap can only be performed on a control plane node"
-            raise Refusal(Status.FAILED_PRECONDITION, text)
         self._check_control_plane("bootstrap")
-        await self._wait_for_the_clock()
+        if faults.clock_is_unsynced:
+            await asyncio.sleep(self._node.settings.pace.time_sync_wait)
+            raise Refusal(Status.FAILED_PRECONDITION, "time is not in sync yet")
         if not self._node.etcd_directory_is_empty:
-            raise DIRECTORY_NOT_EMPTY
+            raise Refusal(Status.ALREADY_EXISTS, "etcd data directory is not empty")
         await etcd.stop()
         etcd.history.enter("Finished", "Bootstrap requested")
         if not self._node.etcd_directory_is_empty:
             raise unknown("etcd data directory is not empty")
-        etcd.load(
-            StartMode(
-                bootstrap=True,
-                recover=request.recover_etcd,
-                skip_hash_check=request.recover_skip_hash_check,
-            )
-        )
+        recover, skips = request.recover_etcd, request.recover_skip_hash_check
+        etcd.load(StartMode(bootstrap=True, recover=recover, skip_hash_check=skips))
         etcd.start()
         return machine_pb2.BootstrapResponse(messages=[machine_pb2.Bootstrap()])
 
@@ -116,19 +106,17 @@ class EtcdCalls:
         self._check_control_plane("member list")
         asked = self._local() if request.query_local else self._any()
         members = await self._ask(asked, EtcdClient.members, failure="")
-        hides = self._node.faults.hides_member_names
-        names = ["" if hides else member.name for member in members]
         listed = [
             machine_pb2.EtcdMember(
                 id=member.ID,
-                hostname=name,
+                hostname=member.name,
                 peer_urls=member.peerURLs,
                 client_urls=member.clientURLs,
                 is_learner=member.isLearner,
             )
-            for member, name in zip(members, names, strict=True)
+            for member in members
         ]
-        answer = machine_pb2.EtcdMembers(legacy_members=names, members=listed)
+        answer = machine_pb2.EtcdMembers(legacy_members=[member.name for member in members], members=listed)
         return machine_pb2.EtcdMemberListResponse(messages=[answer])
 
     async def status(self, call: Call, request: common_pb2.Nothing) -> machine_pb2.EtcdStatusResponse:
@@ -169,13 +157,6 @@ class EtcdCalls:
         await self._ask(self._local(), EtcdClient.defragment, failure="failed to defragment etcd: ")
         return machine_pb2.EtcdDefragmentResponse(messages=[machine_pb2.EtcdDefragment()])
 
-    async def leave_cluster(
-        self, call: Call, request: machine_pb2.EtcdLeaveClusterRequest
-    ) -> machine_pb2.EtcdLeaveClusterResponse:
-        self._check_control_plane("etcd leave")
-        await leave_cluster(self._machine)
-        return machine_pb2.EtcdLeaveClusterResponse(messages=[machine_pb2.EtcdLeaveCluster()])
-
     async def remove_member(
         self, call: Call, request: machine_pb2.EtcdRemoveMemberByIDRequest
     ) -> machine_pb2.EtcdRemoveMemberByIDResponse:
@@ -184,26 +165,15 @@ class EtcdCalls:
             try:
                 await client.remove(request.member_id)
             except GRPCError as error:
-                raise refused_removal(request.member_id, error.message or "") from error
+                text = f"failed to remove member {request.member_id}: {error.message}"  # the id is decimal there
+                if error.message == "etcdserver: member not found":
+                    raise Refusal(Status.NOT_FOUND, text) from error
+                raise unknown(f"failed to remove member: {text}") from error
         return machine_pb2.EtcdRemoveMemberByIDResponse(messages=[machine_pb2.EtcdRemoveMemberByID()])
-
-    async def forfeit_leadership(
-        self, call: Call, request: machine_pb2.EtcdForfeitLeadershipRequest
-    ) -> machine_pb2.EtcdForfeitLeadershipResponse:
-        self._check_control_plane("etcd forfeit leadership")
-        member = await forfeit_leadership(self._machine)
-        answer = machine_pb2.EtcdForfeitLeadership(member=member)
-        return machine_pb2.EtcdForfeitLeadershipResponse(messages=[answer])
 
     def _check_control_plane(self, api: str) -> None:
         if not self._node.is_control_plane:
             raise Refusal(Status.UNIMPLEMENTED, f"{api} is only available on control plane nodes")
-
-    async def _wait_for_the_clock(self) -> None:
-        if self._node.faults.clock_is_unsynced:
-            await asyncio.sleep(self._node.settings.pace.time_sync_wait)
-        if self._node.faults.clock_is_unsynced:
-            raise TIME_NOT_SYNCED
 
     @contextlib.asynccontextmanager
     async def _local(self) -> AsyncIterator[EtcdClient]:
@@ -216,10 +186,7 @@ class EtcdCalls:
     async def _any(self) -> AsyncIterator[EtcdClient]:
         """Lend a connection to the first etcd of the control plane that listens, as soon as one does."""
         while True:
-            addresses = self._node.control_planes()
-            if not addresses:
-                raise unknown("no controlplane endpoints discovered yet")
-            for address in addresses:
+            for address in self._node.control_planes():
                 async with self._node.etcd_client(address) as client:
                     try:
                         async with asyncio.timeout(_CONNECT_SECONDS):

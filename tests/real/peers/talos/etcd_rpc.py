@@ -1,7 +1,7 @@
 """Speaks to one etcd member over gRPC, as the node it runs on does.
 
 Everything runs in the double's event loop, over grpclib. Our own wire contract for etcd has only reading calls; what a
-Talos node also does (adding, promoting and removing members, moving the leader) is declared here, from etcd's
+Talos node also does (adding, promoting and removing members) is declared here, from etcd's
 api/etcdserverpb/rpc.proto.
 """
 
@@ -134,9 +134,6 @@ class EtcdClient:
 
     async def remove(self, member_id: int) -> None:
         await self._unary("Cluster/MemberRemove", _MemberId(id=member_id), _Nothing, WITH_LEADER)
-
-    async def move_leader(self, member_id: int) -> None:
-        await self._unary("Maintenance/MoveLeader", _MemberId(id=member_id), _Nothing)
 
     async def defragment(self) -> None:
         await self._unary("Maintenance/Defragment", _Nothing(), _Nothing)

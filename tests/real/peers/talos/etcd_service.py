@@ -11,24 +11,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
-from collections.abc import Callable, Coroutine
+import subprocess
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 from grpclib import GRPCError
 
-from etcd_dr.adapters.programs import log_tail
+from etcd_dr.adapters.programs import log_tail, start_child
 from real.peers.local_cluster import ClusterSettings
-from real.peers.talos.etcd_process import EtcdProcess
 from real.peers.talos.etcd_rpc import NotReached
 from real.peers.talos.joining import Retries, join_cluster, keep_asking_for_promotion
 from real.peers.talos.node import ETCD_DIRECTORY, Node
 from real.peers.talos.restoring import PreStageFailed, recover_from_snapshot
 from real.peers.talos.service_history import ServiceEvent, ServiceHistory
 
-_VOLUMES = ("/var/lib", "ETCD")
-_CONDITIONS = {"cri": 'service "cri" to be "up"', "time": "time sync", "network": "network", "etcd spec": "etcd spec"}
+_CONDITIONS = ("volumes /var/lib, ETCD to be mounted", 'service "cri" to be "up"', "time sync", "network", "etcd spec")
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,11 +56,6 @@ class EtcdService:
         self._run_task: asyncio.Task[None] | None = None
         self.process: EtcdProcess | None = None
         self.history = ServiceHistory("etcd", on_change=on_change)
-
-    @property
-    def is_running(self) -> bool:
-        """Whether the service was started and has neither finished nor failed; its process may be down."""
-        return self._run_task is not None and not self._run_task.done()
 
     @property
     def is_healthy(self) -> bool:
@@ -132,22 +128,13 @@ class EtcdService:
         stack.callback(task.cancel)
 
     async def _wait_for_conditions(self) -> None:
-        release, pace = self._node.release, self._node.settings.pace
-        pending = [*_VOLUMES, *_CONDITIONS]
-        told = ""
+        pending, told = list(_CONDITIONS), ""
         while pending:
-            volumes = [name for name in pending if name in _VOLUMES]
-            texts = [*release.awaited_volumes(volumes), *(_CONDITIONS[name] for name in pending if name in _CONDITIONS)]
-            if texts and told != (told := f"Waiting for {', '.join(texts)}"):
+            if told != (told := f"Waiting for {', '.join(pending)}"):
                 self.history.enter("Waiting", told)
-            await asyncio.sleep(pace.condition)
-            met = next((name for name in pending if not self._is_unmet(name)), None)
-            if met is not None:
-                pending.remove(met)
-
-    def _is_unmet(self, condition: str) -> bool:
-        faults = self._node.faults
-        return condition in faults.unmet or (condition == "time" and faults.clock_is_unsynced)
+            await asyncio.sleep(self._node.settings.pace.condition)
+            met = [name for name in pending if not (name == "time sync" and self._node.faults.clock_is_unsynced)]
+            pending = [name for name in pending if name not in met[:1]]
 
     async def _pre_stage(self) -> list[str]:
         """Prepare the data directory; return what decides how etcd comes to its cluster. Raises PreStageFailed."""
@@ -176,7 +163,6 @@ class EtcdService:
             if asyncio.get_running_loop().time() >= give_up_at:
                 raise PreStageFailed(f'failed to pull image "{image}": {errors.summed_up("timeout")}')
             await asyncio.sleep(pace.pull_again)
-        await asyncio.sleep(faults.image_pull_takes)
 
     async def _run_process(self, arguments: list[str]) -> None:
         """Start etcd, wait for its end, and write down how it ended."""
@@ -239,15 +225,14 @@ class EtcdService:
         node, tls = self._node, self._node.etcd_tls
         if node.faults.etcd_crashes_with is not None:
             return ["/bin/sh", "-c", 'echo "$0"; exit 1', node.faults.etcd_crashes_with]
-        client_urls, peer_urls = (",".join(urls) for urls in (node.client_urls, node.peer_urls))
         return [
             str(node.settings.binaries.etcd),
             f"--name={node.hostname}",
             f"--data-dir={node.path(ETCD_DIRECTORY)}",
-            f"--listen-client-urls={client_urls}",
-            f"--advertise-client-urls={client_urls}",
-            f"--listen-peer-urls={peer_urls}",
-            f"--initial-advertise-peer-urls={peer_urls}",
+            f"--listen-client-urls={node.client_url}",
+            f"--advertise-client-urls={node.client_url}",
+            f"--listen-peer-urls={node.peer_url}",
+            f"--initial-advertise-peer-urls={node.peer_url}",
             "--client-cert-auth",
             f"--trusted-ca-file={tls.ca}",
             f"--cert-file={tls.certificate}",
@@ -257,6 +242,52 @@ class EtcdService:
             f"--peer-cert-file={tls.certificate}",
             f"--peer-key-file={tls.key}",
             "--logger=zap",
-            *ClusterSettings(flags=node.etcd_flags).command_line(node.settings.binaries),
+            *ClusterSettings(flags=node.settings.etcd_flags).command_line(node.settings.binaries),
             *arguments,
         ]
+
+
+class EtcdProcess:
+    """One run of the program; it dies with this interpreter at the latest."""
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        self._process = process
+        self._ended: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        self._pidfd = os.pidfd_open(process.pid)
+        asyncio.get_running_loop().add_reader(self._pidfd, self._reap)
+
+    @classmethod
+    async def start(cls, command: Sequence[str | Path], *, log: Path) -> EtcdProcess:
+        return cls(await asyncio.to_thread(start_child, command, log=log))
+
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
+    @property
+    def is_running(self) -> bool:
+        return not self._ended.done()
+
+    async def wait(self) -> int:
+        """Wait for the end and return the exit code as a container runtime counts it: 128 and the signal's number."""
+        return await asyncio.shield(self._ended)
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal; no-op when the process has ended."""
+        if self.is_running:
+            self._process.send_signal(number)
+
+    async def stop(self, *, deadline_seconds: float = 10.0) -> None:
+        """Ask the process to end, wait for it, and kill it when the deadline passes."""
+        self.signal(signal.SIGTERM)
+        try:
+            await asyncio.wait_for(self.wait(), deadline_seconds)
+        except TimeoutError:
+            self.signal(signal.SIGKILL)
+            await self.wait()
+
+    def _reap(self) -> None:
+        asyncio.get_running_loop().remove_reader(self._pidfd)
+        os.close(self._pidfd)
+        status = self._process.wait()
+        self._ended.set_result(status if status >= 0 else 128 - status)

@@ -2,7 +2,7 @@
 
 A member of the same name is taken for an earlier life of the node and removed. Promotion is asked for in the
 background, for a while, and only by a node that joined in this life: a learner that reboots stays a learner. An
-attempt that an election cuts off costs time only: what up to 1.13 is for ever then, a test has to ask for.
+attempt that an election cuts off is taken up again, as from 1.14 on: elections are no test's subject.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from grpclib import GRPCError
 
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from real.peers.talos.etcd_rpc import EtcdClient, NotReached
-from real.peers.talos.faults import LOOK_AGAIN_SECONDS
 from real.peers.talos.node import Node
 from real.peers.talos.restoring import PreStageFailed
 
@@ -82,26 +81,15 @@ async def _attempt(node: Node) -> tuple[str, int]:
             for member in members:
                 if member.name == node.hostname:
                     await client.remove(member.ID)
-            adopted = _adopted(node, members)
-            learner_id = adopted or await client.add_learner(list(node.peer_urls))
-            if node.faults.breaks_off_joining:
-                node.faults.breaks_off_joining = False
-                node.faults.has_broken_off_joining = True
-                raise _NotYet("error getting second etcd member list: context deadline exceeded")
+            begun = [each.ID for each in members if not each.name and node.peer_url in each.peerURLs]
+            learner_id = begun[0] if begun else await client.add_learner([node.peer_url])
             members = await client.members()
         except GRPCError as error:
             raise _NotYet(f"error adding member: {error.message}") from error
         except NotReached as error:
             raise _NotYet(f"error adding member: {error}") from error
-    return _initial_cluster(node, members, learner_id), learner_id
-
-
-def _adopted(node: Node, members: list[rpc_pb2.Member]) -> int:
-    """Return the learner of an earlier attempt that never started, if it is to be taken up again; else 0."""
-    if node.faults.has_broken_off_joining and not node.release.adopts_nameless_learners:
-        return 0
-    own = set(node.peer_urls)
-    return next((member.ID for member in members if not member.name and set(member.peerURLs) == own), 0)
+    named = [(node.hostname if learner_id == member.ID else member.name, member.peerURLs) for member in members]
+    return ",".join(f"{name}={url}" for name, urls in named for url in urls), learner_id
 
 
 async def _first_that_answers(node: Node) -> tuple[EtcdClient, list[rpc_pb2.Member]]:
@@ -120,11 +108,6 @@ async def _first_that_answers(node: Node) -> tuple[EtcdClient, list[rpc_pb2.Memb
     raise _NotYet(reason)
 
 
-def _initial_cluster(node: Node, members: list[rpc_pb2.Member], learner_id: int) -> str:
-    named = [(node.hostname if learner_id == member.ID else member.name, member.peerURLs) for member in members]
-    return ",".join(f"{name}={url}" for name, urls in named for url in urls)
-
-
 async def keep_asking_for_promotion(node: Node, learner_id: int) -> None:
     """Ask one endpoint of the control plane after another to promote this node, until one does or the time is over.
 
@@ -134,9 +117,6 @@ async def keep_asking_for_promotion(node: Node, learner_id: int) -> None:
     if node.faults.is_never_promoted:
         return
     pace, now, asked = node.settings.pace, asyncio.get_running_loop().time, 0
-    while node.faults.promotion_is_withheld:
-        await asyncio.sleep(LOOK_AGAIN_SECONDS)
-    await asyncio.sleep(node.faults.promotion_takes)
     deadline, errors = now() + pace.promote_for, Retries(node)
     while now() < deadline:
         endpoints = [*sorted(node.control_planes(), key=ip_address), *([None] if node.settings.load_balancer else [])]
@@ -144,10 +124,8 @@ async def keep_asking_for_promotion(node: Node, learner_id: int) -> None:
         for _ in endpoints:
             if now() >= ends:
                 break
-            longest = pace.promote_at_one if node.release.leaves_silent_endpoints else pace.promote_attempt
-            endpoint, until = endpoints[asked % len(endpoints)], min(ends, now() + longest)
+            refusal = await _promotion_refused_by(node, endpoints[asked % len(endpoints)], learner_id, until=ends)
             asked += 1
-            refusal = await _promotion_refused_by(node, endpoint, learner_id, until=until)
             if refusal is None:
                 node.log("successfully promoted etcd member")
                 return
@@ -167,7 +145,7 @@ async def _promotion_refused_by(node: Node, endpoint: str | None, learner_id: in
             except GRPCError as error:
                 return error.message or ""
             except NotReached:
-                await asyncio.sleep(LOOK_AGAIN_SECONDS)
+                await asyncio.sleep(0.05)
             else:
                 return None
     await asyncio.sleep(max(0.0, until - now()))

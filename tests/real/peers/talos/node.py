@@ -1,13 +1,12 @@
 """What a node is and has, for those that act on it: names, addresses, directories, keys, and its faults.
 
-`/var/lib/etcd` on the node is `node.path("/var/lib/etcd")` here. What survives a reboot lies below `var` (EPHEMERAL)
-and `state` (STATE); the rest of the root file system is laid anew at every boot.
+`/var/lib/etcd` on the node is `node.path("/var/lib/etcd")` here. What survives a reboot lies below `var` (EPHEMERAL);
+the rest of the root file system is laid anew at every boot.
 """
 
 from __future__ import annotations
 
 import json
-import math
 import re
 import ssl
 from collections.abc import Callable, Sequence
@@ -23,6 +22,8 @@ from real.peers.talos.settings import MachineType, TalosRelease, TalosSettings
 _PLAIN_TIME, _PLAIN_STAMP = "%Y/%m/%d %H:%M:%S", r"(?m)\d{4}/\d\d/\d\d \d\d:\d\d:\d\d"
 ETCD_DIRECTORY = "/var/lib/etcd"
 RECOVERY_SNAPSHOT = "/var/lib/etcd.snapshot"
+DISK_BYTES = 100 << 30
+API_PORT = 50_000
 CLIENT_PORT = 2379
 PEER_PORT = 2380
 
@@ -42,6 +43,7 @@ class Node:
     faults: Faults
     cluster: Callable[[], list[Node]]
     kubeconfig: Callable[[], str]
+    machine_config: str
 
     @property
     def release(self) -> TalosRelease:
@@ -51,49 +53,31 @@ class Node:
     def is_control_plane(self) -> bool:
         return self.machine_type != "worker"
 
-    @property
-    def syncs_time(self) -> bool:
-        return self.settings.mode != "container" and not self.faults.has_no_time_sync
-
-    @property
-    def etcd_flags(self) -> tuple[str, ...]:
-        """What cluster.etcd.extraArgs adds."""
-        return (*self.settings.etcd_flags, *(["--force-new-cluster=true"] if self.faults.forces_new_cluster else []))
-
     def control_planes(self) -> list[str]:
         """Return the addresses of the control plane, its own included where it is of it."""
         return [node.address for node in self.cluster() if node.is_control_plane]
 
     @property
-    def advertised_addresses(self) -> tuple[str, ...]:
-        """The addresses in etcd's specification; the second one leads back to the node too."""
-        if not self.settings.extra_addresses:
-            return (self.address,)
-        first, second, _, last = self.address.split(".")
-        return (self.address, f"{first}.{second}.255.{last}")
+    def peer_url(self) -> str:
+        return f"https://{self.address}:{PEER_PORT}"
 
     @property
-    def peer_urls(self) -> tuple[str, ...]:
-        return tuple(f"https://{address}:{PEER_PORT}" for address in self.advertised_addresses)
-
-    @property
-    def client_urls(self) -> tuple[str, ...]:
-        return tuple(f"https://{address}:{CLIENT_PORT}" for address in self.advertised_addresses)
+    def client_url(self) -> str:
+        return f"https://{self.address}:{CLIENT_PORT}"
 
     @property
     def initial_cluster(self) -> str:
         """The node alone, as etcd's flag has it."""
-        return ",".join(f"{self.hostname}={url}" for url in self.peer_urls)
+        return f"{self.hostname}={self.peer_url}"
 
     def path(self, path: str) -> Path:
         """Return where a path of the node lies on this machine."""
         return self.directory / "rootfs" / path.lstrip("/")
 
-    def free_bytes(self, path: str) -> float:
-        """Return what the faults leave free for what is not there yet, beside /var/lib/etcd or in it."""
-        is_apart = self.settings.etcd_volume and f"{path}/".startswith(f"{ETCD_DIRECTORY}/")
-        free = self.faults.etcd_volume_available_bytes if is_apart else self.faults.var_available_bytes
-        return math.inf if free is None else free
+    @property
+    def free_bytes(self) -> int:
+        """What is free on /var: half of a large disk, or what the faults leave."""
+        return DISK_BYTES // 2 if self.faults.var_available_bytes is None else self.faults.var_available_bytes
 
     def as_on_the_node(self, text: str) -> str:
         """Undo `path` in a text, such as a program's complaint."""

@@ -41,10 +41,6 @@ class OtherPorts:
             server.close()
         self._servers.clear()
 
-    def show(self, port: int, context: ssl.SSLContext) -> None:
-        """Show another certificate from the next opening on."""
-        self._contexts[port] = context
-
 
 def listening_context(authority: Authority, *, address: str, name: str, directory: Path) -> ssl.SSLContext:
     """Return how a port speaks TLS: with a certificate of this authority, to anybody; who shows one of it is known."""

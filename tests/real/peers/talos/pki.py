@@ -9,7 +9,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from cryptography import x509
@@ -57,6 +57,12 @@ class Authority:
         basic = x509.BasicConstraints(ca=True, path_length=None)
         builder = self._builder(self._name, self._key, valid_from, valid_until).add_extension(basic, critical=True)
         self.certificate = _pem(self._sign(builder))
+
+    @classmethod
+    def of_ten_years(cls, organization: str = "talos") -> Authority:
+        """Return one as Talos makes them, a day ago; only that of the operating system has an Ed25519 key."""
+        begin, is_ed25519 = datetime.now(UTC) - timedelta(days=1), organization == "talos"
+        return cls(organization, is_ed25519=is_ed25519, valid_from=begin, valid_until=begin + timedelta(days=3650))
 
     def issue(
         self,

@@ -10,7 +10,6 @@ import asyncio
 import shutil
 from pathlib import Path
 
-from real.peers.talos.faults import LOOK_AGAIN_SECONDS
 from real.peers.talos.node import ETCD_DIRECTORY, RECOVERY_SNAPSHOT, Node
 
 _SECONDS = 120.0
@@ -29,9 +28,6 @@ async def recover_from_snapshot(node: Node, *, skip_hash_check: bool) -> None:
     if complaint:
         raise PreStageFailed(f"error verifying snapshot: {complaint}")
     node.log("recovering etcd from snapshot")
-    while node.faults.restore_is_withheld:
-        await asyncio.sleep(LOOK_AGAIN_SECONDS)
-    await asyncio.sleep(node.faults.restore_takes)
     await _restore(node, snapshot, skip_hash_check=skip_hash_check)
     snapshot.unlink()
 
@@ -39,15 +35,12 @@ async def recover_from_snapshot(node: Node, *, skip_hash_check: bool) -> None:
 async def _restore(node: Node, snapshot: Path, *, skip_hash_check: bool) -> None:
     failure, size = node.faults.restore_fails_with, snapshot.stat().st_size
     beside_it = 0 if node.settings.etcd_volume else size  # the upload is there until the restore is done
-    if size + beside_it > node.free_bytes(ETCD_DIRECTORY):
+    if size + beside_it > node.free_bytes:
         failure = f"write {ETCD_DIRECTORY}/member/snap/db: no space left on device"
     if failure is not None:
         copied = node.path(ETCD_DIRECTORY) / "member" / "snap" / "db"
         copied.parent.mkdir(parents=True)
         shutil.copyfile(snapshot, copied)
-    elif len(node.peer_urls) > 1 and not node.release.restores_with_many_addresses:
-        # The URLs were joined to one, which no parser takes.
-        failure = f"URL scheme must be http, https, unix, or unixs: {','.join(node.advertised_addresses)}"
     else:
         failure = await _etcdutl(
             node,
@@ -55,7 +48,7 @@ async def _restore(node: Node, snapshot: Path, *, skip_hash_check: bool) -> None
             f"--name={node.hostname}",
             f"--data-dir={node.path(ETCD_DIRECTORY)}",
             f"--initial-cluster={node.initial_cluster}",
-            f"--initial-advertise-peer-urls={','.join(node.peer_urls)}",
+            f"--initial-advertise-peer-urls={node.peer_url}",
             "--initial-cluster-token=",
             *(["--skip-hash-check"] if skip_hash_check else []),
         )

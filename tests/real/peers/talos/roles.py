@@ -19,21 +19,10 @@ _ADMINS = frozenset({ADMIN})
 _RULES: dict[str, frozenset[str]] = {
     "EtcdSnapshot": frozenset({ADMIN, OPERATOR, ETCD_BACKUP}),
     **dict.fromkeys(("EtcdStatus", "EtcdMemberList", "EtcdAlarmList"), _READERS | {ETCD_BACKUP}),
-    **dict.fromkeys(
-        ("Containers", "Events", "Hostname", "List", "Logs", "Mounts", "ServiceList", "Time", "TimeCheck", "Version"),
-        _READERS,
-    ),
-    **dict.fromkeys(("State/Get", "State/List", "State/Watch"), _READERS),
-    **dict.fromkeys(
-        ("EtcdAlarmDisarm", "EtcdDefragment", "Reboot", "ServiceRestart", "ServiceStart", "ServiceStop"), _OPERATORS
-    ),
+    **dict.fromkeys(("List", "Logs", "Mounts", "ServiceList", "Version", "State/Get", "State/List"), _READERS),
+    **dict.fromkeys(("EtcdAlarmDisarm", "EtcdDefragment", "Reboot"), _OPERATORS),
 }
 _READ_BY_BACKUP_LATER = frozenset({"EtcdStatus", "EtcdMemberList", "EtcdAlarmList"})
-
-
-def may_call(method: str, roles: frozenset[str], *, release: TalosRelease) -> bool:
-    """Say whether any of these roles may call the method on a node of this release."""
-    return bool(allowed_roles(method, release) & roles)
 
 
 def allowed_roles(method: str, release: TalosRelease) -> frozenset[str]:

@@ -25,9 +25,10 @@ from grpclib.protocol import H2Protocol
 from grpclib.server import Server, Stream
 
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2, state_pb2, time_pb2
+from real.peers.talos.api import MachineApi
 from real.peers.talos.calls import Call, Refusal
+from real.peers.talos.node import API_PORT
 from real.peers.talos.pki import Pair
-from real.peers.talos.routing import Router
 
 _CHUNK_BYTES = 1024
 _SERVICES = (
@@ -40,17 +41,15 @@ _SERVICES = (
 class ApiServer:
     """Listens at one address while open; `drop` ends everything at once, as a reboot does."""
 
-    def __init__(self, router: Router, *, address: str, port: int, context: ssl.SSLContext) -> None:
-        self._router = router
-        self._address = address
-        self._port = port
+    def __init__(self, api: MachineApi, *, context: ssl.SSLContext) -> None:
+        self._api = api
         self._context = context
         self._server: _DroppingServer | None = None
 
     async def open(self) -> None:
         """Begin to listen. Raises OSError when the address is taken."""
-        self._server = _DroppingServer([_Methods(self._router)])
-        await self._server.start(self._address, self._port, ssl=self._context)
+        self._server = _DroppingServer([_Methods(self._api)])
+        await self._server.start(self._api.machine.address, API_PORT, ssl=self._context)
 
     async def drop(self) -> None:
         """Stop listening and cut every connection. No-op when it is closed."""
@@ -122,8 +121,8 @@ def _is_closed(protocol: H2Protocol) -> bool:
 class _Methods:
     """Every method of the contract, as grpclib wants to have them."""
 
-    def __init__(self, router: Router) -> None:
-        self._router = router
+    def __init__(self, api: MachineApi) -> None:
+        self._api = api
 
     def __mapping__(self) -> dict[str, Handler]:
         return {
@@ -144,10 +143,9 @@ class _Methods:
             request = stream if method.client_streaming else await stream.recv_message()
             try:
                 if method.server_streaming:
-                    parts = self._router.stream(call, stream.metadata, request, reply_type)
-                    await _send_all(stream, parts)
+                    await _send_all(stream, self._api.meant_by(call).stream(call, request))
                 else:
-                    await stream.send_message(await self._router.answer(call, stream.metadata, request, reply_type))
+                    await stream.send_message(await self._api.meant_by(call).answer(call, request))
             except Refusal as refusal:
                 raise GRPCError(refusal.status, refusal.message) from refusal
 
@@ -170,19 +168,17 @@ async def _send_all(stream: Stream[Any, Any], parts: AsyncGenerator[Any, None]) 
     async with aclosing(parts):
         async for part in parts:
             if isinstance(part, bytes):
-                await _send_raw(stream, part, node="")
-            elif isinstance(part, tuple):
-                await _send_raw(stream, part[1], node=part[0])
+                await _send_raw(stream, part)
             else:
                 await stream.send_message(part)
 
 
-async def _send_raw(stream: Stream[Any, Any], content: bytes, *, node: str) -> None:
+async def _send_raw(stream: Stream[Any, Any], content: bytes) -> None:
     """Write many `common.Data` messages as one run of bytes, each with gRPC's prefix of five bytes."""
     if not stream._send_initial_metadata_done:
         await stream.send_initial_metadata()
     chunks = [content[start : start + _CHUNK_BYTES] for start in range(0, len(content), _CHUNK_BYTES)]
-    framed = b"".join(part for chunk in chunks for part in (_head(len(chunk), node), chunk))
+    framed = b"".join(part for chunk in chunks for part in (_head(len(chunk)), chunk))
     if framed:
         await asyncio.sleep(0)  # or it would not be noticed that the caller has left
         if stream._stream.connection.is_closing():
@@ -191,8 +187,7 @@ async def _send_raw(stream: Stream[Any, Any], content: bytes, *, node: str) -> N
 
 
 @functools.cache
-def _head(size: int, node: str) -> bytes:
+def _head(size: int) -> bytes:
     """Return what stands before that many bytes of content: gRPC's prefix, then the beginning of the message."""
-    metadata = common_pb2.Metadata(hostname=node) if node else None
-    message = common_pb2.Data(metadata=metadata, bytes=bytes(size)).SerializeToString()
+    message = common_pb2.Data(bytes=bytes(size)).SerializeToString()
     return b"\0" + len(message).to_bytes(4, "big") + message[: len(message) - size]

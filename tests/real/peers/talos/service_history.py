@@ -82,14 +82,14 @@ class ServiceHistory:
         # The loop's thread may write while another one reads: a copy is made in one go, a generator is not.
         return tuple(event.message for event in list(self.events))
 
-    def as_message(self, *, aged: float = 0.0) -> machine_pb2.ServiceInfo:
-        """Return what ServiceList answers, with all events so many seconds older."""
+    def as_message(self, *, skew: float) -> machine_pb2.ServiceInfo:
+        """Return what ServiceList answers, by a clock that is so many seconds ahead."""
         return machine_pb2.ServiceInfo(
             id=self.service_id,
             state=self.state,
             events=machine_pb2.ServiceEvents(
                 events=[
-                    machine_pb2.ServiceEvent(msg=event.message, state=event.state, ts=timestamp(event.at - aged))
+                    machine_pb2.ServiceEvent(msg=event.message, state=event.state, ts=timestamp(event.at + skew))
                     for event in self.events
                 ]
             ),

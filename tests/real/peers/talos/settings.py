@@ -5,7 +5,6 @@ A release is a version and the differences that follow from it; nothing else in 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
@@ -45,66 +44,14 @@ class TalosRelease:
         return self < TalosRelease(1, 13, 0)
 
     @property
-    def worker_bootstrap_is_failed_precondition(self) -> bool:
-        return self < TalosRelease(1, 13, 0)
-
-    @property
-    def restores_with_many_addresses(self) -> bool:
-        """Before 1.9.7 and 1.10.5 a restore on a node with several advertised addresses failed (talos#11257)."""
-        return self >= TalosRelease(1, 10, 5) or TalosRelease(1, 9, 7) <= self < TalosRelease(1, 10, 0)
-
-    @property
-    def leaving_removes_the_directory(self) -> bool:
-        """Up to 1.13 leaving removed /var/lib/etcd itself; later releases empty it."""
-        return self < TalosRelease(1, 14, 0)
-
-    def awaited_volumes(self, names: Sequence[str]) -> list[str]:
-        """Return how a service says that it waits for volumes: not before 1.11, there one by one, then all in one."""
-        if not names or self < TalosRelease(1, 11, 0):
-            return []
-        if self < TalosRelease(1, 12, 0):
-            return [f'volume "{name}" to be mounted' for name in names]
-        return [f"volumes {', '.join(names)} to be mounted"]
-
-    @property
     def dates_lines_of_machined(self) -> bool:
         """From 1.5 each line of machined's log begins with its time (siderolabs/talos#7491)."""
         return self >= TalosRelease(1, 5, 0)
 
     @property
-    def serves_static_pods_by_url(self) -> bool:
-        """From 1.3 the kubelet fetches the control plane's pods (k8s.StaticPodServerController); before, they were files."""
-        return self >= TalosRelease(1, 3, 0)
-
-    @property
     def lists_arguments(self) -> bool:
         """From 1.13 an extra argument may have several values, and is published as a list of them."""
         return self >= TalosRelease(1, 13, 0)
-
-    @property
-    def names_volume_beneath(self) -> bool:
-        """From 1.14 a reset says on which volume a directory lies that it is to wipe."""
-        return self >= TalosRelease(1, 14, 0)
-
-    @property
-    def may_have_etcd_volume(self) -> bool:
-        """From 1.14 /var/lib/etcd may be a partition of its own, which a reset of EPHEMERAL does not wipe."""
-        return self >= TalosRelease(1, 14, 0)
-
-    @property
-    def adopts_nameless_learners(self) -> bool:
-        """From 1.14 a join that was broken off is taken up again; before, `Peer URLs already exists` is for ever."""
-        return self >= TalosRelease(1, 14, 0)
-
-    @property
-    def leaves_silent_endpoints(self) -> bool:
-        """From 1.14 a promotion goes on to the next endpoint soon, where no etcd listens on one (talos#14097)."""
-        return self >= TalosRelease(1, 14, 0)
-
-    @property
-    def names_access_in_a_document(self) -> bool:
-        """From 1.14 access from Kubernetes is a document of its own, KubeTalosAPIAccessConfig."""
-        return self >= TalosRelease(1, 14, 0)
 
     @property
     def missing_calls(self) -> frozenset[str]:
@@ -129,13 +76,11 @@ class Pace:
     join_for: float = 600.0  # 1800
     promote_every: float = 0.25  # 15 and up to 1 more up to 1.13, 2 later
     promote_attempt: float = 0.5  # 30
-    promote_at_one: float = 0.1  # 5, from 1.14 on: how long an endpoint may be silent
     promote_for: float = 300.0  # 600
     restart_after: float = 0.2  # 5
     time_sync_wait: float = 0.2  # 5: how long Bootstrap waits for the clock
     sequence: float = 0.1  # until a reset or a reboot that was answered begins to strike
     reboot: float = 0.2  # from a reset until `Preparing` 46 were seen, in containers; with firmware it is minutes
-    time_server_timeout: float = 5.0  # as it is: beevik/ntp waits that long for an answer
     pull_again: float = 0.1  # 5, and longer each time
     pull_for: float = 600.0  # 1200
 
@@ -151,7 +96,6 @@ REAL_PACE = Pace(
     join_for=1800.0,
     promote_every=15.5,
     promote_attempt=30.0,
-    promote_at_one=5.0,
     promote_for=600.0,
     restart_after=5.0,
     time_sync_wait=5.0,
@@ -168,21 +112,17 @@ class TalosSettings:
     """A control plane. `start` is `formed` for a cluster in service, `unbootstrapped` for machines just installed.
 
     `machine_types` overrides `controlplane` by index, as in `{2: "worker"}`. `etcd_volume` makes /var/lib/etcd a
-    partition of its own (1.14). `extra_addresses` advertises a second address of each node (talos#11257). In the mode
-    `container` machines are containers, which Talos neither reboots nor wipes. `load_balancer`: the control plane's endpoints have
-    its address, too, on which no etcd listens.
+    partition of its own (1.14). In the mode `container` machines are containers, which Talos neither reboots nor wipes.
+    `load_balancer`: the control plane's endpoints have its address, too, on which no etcd listens.
     """
 
     binaries: EtcdBinaries
     nodes: int = 3
     release: TalosRelease = field(default_factory=lambda: TalosRelease(1, 13, 9))
     start: Start = "formed"
-    cluster: str = "talos-double"
     mode: Mode = "metal"
     machine_types: dict[int, MachineType] = field(default_factory=dict)
     etcd_volume: bool = False
-    extra_addresses: bool = False
     load_balancer: bool = False
     pace: Pace = field(default_factory=Pace)
-    port: int = 50_000
     etcd_flags: tuple[str, ...] = ()

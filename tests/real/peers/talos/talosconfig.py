@@ -1,4 +1,4 @@
-"""Writes talosconfig files, as `talosctl gen config` and `talosctl config new` do, and what `talosctl kubeconfig` gives."""
+"""What talosctl writes: talosconfigs, an administrator's kubeconfig, and a machine's configuration."""
 
 from __future__ import annotations
 
@@ -41,6 +41,12 @@ def admin_kubeconfig(authority: Authority, *, endpoint: str) -> str:
         "current-context": "admin@talos",
     }
     return yaml.safe_dump(document, sort_keys=False)
+
+
+def machine_config(authority: Authority, *, hostname: str, machine_type: str) -> str:
+    """Return enough of the configuration to be recognised."""
+    machine = {"type": machine_type, "ca": {"crt": _base64(authority.certificate)}, "network": {"hostname": hostname}}
+    return yaml.safe_dump({"version": "v1alpha1", "machine": machine}, sort_keys=False)
 
 
 def _base64(content: bytes) -> str:

@@ -1,8 +1,7 @@
-"""talosctl's command line, as far as advice names it: for what is said to people, and where the stock program is not at hand.
+"""talosctl's command line, as far as advice names it: parsed, and not carried out.
 
-- What it takes follows Talos' reference/cli (1.13), and the names of resources what their definitions say. Anything else is
-  refused, as talosctl refuses it.
-- `Talosctl` carries a command out on a double: services, logs and resources. What would change a machine, it only parses.
+What it takes follows Talos' reference/cli (1.13), and the names of resources what their definitions say
+(cosi-project/runtime: pkg/resource/meta/spec). Anything else is refused, as talosctl refuses it.
 """
 
 from __future__ import annotations
@@ -11,14 +10,12 @@ import argparse
 import shlex
 from typing import Any, NoReturn
 
-import yaml
-
-from etcd_dr.adapters.talos.proto import machine_pb2, state_pb2
-from real.peers.talos.caller import Caller
-from real.peers.talos.double import TalosDouble
-from real.peers.talos.resource_definitions import NAMESPACES, definition
-
-_TYPES = {str(alias): kind for kind in NAMESPACES for alias in definition(kind)[0]["allAliases"]}  # type: ignore[attr-defined]
+_RESOURCES = (
+    "address addresses addressstatus addressstatuses endpoint endpoints etcdmember etcdmembers etcdspec etcdspecs "
+    "machineconfig machineconfigs machinestatus machinestatuses machinetype machinetypes member members nodeipconfig "
+    "nodeipconfigs nodestatus nodestatuses service services staticpod staticpods staticpodstatus staticpodstatuses "
+    "timestatus timestatuses volumestatus volumestatuses"
+)
 _YES_OR_NO: dict[str, Any] = {"nargs": "?", "const": "true", "choices": ("true", "false")}
 
 
@@ -65,7 +62,7 @@ def _parser() -> _Parser:
     logs.add_argument("-k", "--kubernetes", action="store_true")
     logs.add_argument("--tail", type=int, default=-1)
     get = verb("get")
-    get.add_argument("type", type=str.lower, choices=sorted(_TYPES))
+    get.add_argument("type", type=str.lower, choices=_RESOURCES.split())
     get.add_argument("id", nargs="?")
     get.add_argument("-o", "--output", choices=("json", "table", "yaml"), default="table")
     edit = verb("edit")
@@ -93,35 +90,3 @@ def _parser() -> _Parser:
     etcd.add_parser("remove-member", allow_abbrev=False).add_argument("id")
     etcd.add_parser("alarm", allow_abbrev=False).add_argument("alarm", choices=("list", "disarm"))
     return parser
-
-
-class Talosctl:
-    """The command beside one double, as its administrator."""
-
-    def __init__(self, double: TalosDouble) -> None:
-        self._double = double
-        self._config = double.talosconfig("talosctl")
-
-    def __call__(self, command: str) -> str:
-        """Carry out a command and return what it prints, more or less. Raises NotTaken, and GRPCError as it comes."""
-        said = parse(command)
-        caller = Caller(self._config, said.endpoints, port=self._double.settings.port)
-        if said.verb in ("service", "services") and said.action == "restart":
-            answer = caller.call("ServiceRestart", machine_pb2.ServiceRestartRequest(id=said.id), node=said.nodes)
-            return str(answer.messages[0].resp)
-        if said.verb in ("service", "services"):
-            services = caller.call("ServiceList", node=said.nodes).messages[0].services
-            return "\n".join(
-                f"{each.id} {each.state} {each.events.events[-1].msg}"
-                for each in services
-                if said.id in (None, each.id)
-            )
-        if said.verb == "logs" and not said.kubernetes:
-            wanted = machine_pb2.LogsRequest(namespace="system", id=said.id, tail_lines=said.tail)
-            return caller.content("Logs", wanted, node=said.nodes).decode()
-        if said.verb == "get":
-            kind = _TYPES[said.type]
-            request = state_pb2.ListRequest(namespace=NAMESPACES[kind], type=kind)
-            rows = caller.stream("List", request, service="state", node=said.nodes)
-            return yaml.safe_dump_all(yaml.safe_load(row.resource.spec.yaml_spec) for row in rows)
-        raise NotImplementedError(f"only parsed here: {command}")
