@@ -13,15 +13,12 @@ from etcd_dr.domain.health.report import HealthReport, Thresholds
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.nodes.report import TalosObservation
 from etcd_dr.domain.nodes.talos import (
-    DATA_DIRECTORY,
     ETCD_SPEC,
     RECOVERABLE_STATES,
     TIME_STATUS,
     VOLUME_STATUSES,
     MountUse,
-    ResourceKind,
     TalosReport,
-    TalosResource,
     is_time_synced,
 )
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
@@ -84,22 +81,16 @@ class Looks:
         return next(member for member in self.assessment.members if member.node == address.partition(":")[0])
 
 
-def publish(fleet: FakeFleet, address: str, kind: ResourceKind, name: str, spec: object) -> None:
-    """Let a node say this of itself."""
-    fleet[address].published[(kind.type, name)] = TalosResource(kind, name, spec)
-
-
 def damaged() -> FakeFleet:
     """The second node has no room, a full database, and a flag left from a rescue; the third one was wiped."""
     fleet = FakeFleet.healthy(3)
     fleet[TWO].var = MountUse("/var", 50 << 30, 1 << 20)
     fleet[ONE].alarms = fleet[TWO].alarms = (Alarm(0xA1, "NOSPACE"),)
     spec = {"name": "talos-2", "advertisedAddresses": ["10.0.0.2"], "extraArgs": {"force-new-cluster": "true"}}
-    publish(fleet, TWO, ETCD_SPEC, "etcd", spec)
-    fleet[THREE].stop_etcd("Preparing", "Running pre state")
-    fleet[THREE].directories = {DATA_DIRECTORY: ()}
-    publish(fleet, THREE, TIME_STATUS, "node", {"synced": False, "syncDisabled": False})
-    publish(fleet, THREE, VOLUME_STATUSES, "ETCD", {"type": "partition"})
+    fleet[TWO].publish(ETCD_SPEC, "etcd", spec)
+    fleet[THREE].lose_data()
+    fleet[THREE].publish(TIME_STATUS, "node", {"synced": False, "syncDisabled": False})
+    fleet[THREE].publish(VOLUME_STATUSES, "ETCD", {"type": "partition"})
     return fleet
 
 
@@ -165,6 +156,16 @@ def test_facts_of_one_damaged_cluster() -> None:
 
     assert {fact: told for fact, told in facts.items() if not all(told)} == {}
     assert not {"member.unreachable", "member.forces_new_cluster"} & set(looks.findings)  # told with more of the node
+
+
+def test_two_bootstraps_made_two_clusters() -> None:
+    fleet = FakeFleet.healthy(2)
+    fleet[ONE].members, fleet[TWO].members = fleet[ONE].members[:1], fleet[TWO].members[1:]
+
+    looks = Looks.at(fleet)
+
+    assert "etcd.views_differ" in looks.findings
+    assert "There may be two clusters" in looks.assessment.two_clusters
 
 
 def test_lost_quorum() -> None:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import threading
-import time
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.nodes.report import TalosObservation
-from etcd_dr.domain.nodes.talos import MACHINE_TYPE, TalosResource, TalosVersion
+from etcd_dr.domain.nodes.talos import MACHINE_TYPE, TalosVersion
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
 from etcd_dr.workflows.nodes.examine import EtcdLook, examine_talos
 from fakes.talos import FakeFleet, FakeNode, observer_of
@@ -24,7 +23,7 @@ class ClosedPorts:
         return Answer("aa")
 
 
-def look(fleet: FakeFleet, *, deadline: float = 2.0) -> TalosObservation:
+def look(fleet: FakeFleet, *, deadline: float = 60.0) -> TalosObservation:
     clock = SystemClock()
     etcd = EtcdLook(observer_of(fleet, clock=clock).observe)
     return examine_talos(fleet, fleet.nodes(), probe=ClosedPorts(), clock=clock, deadline=deadline, etcd=etcd)
@@ -33,8 +32,7 @@ def look(fleet: FakeFleet, *, deadline: float = 2.0) -> TalosObservation:
 def test_answers_of_all_nodes_are_taken_in() -> None:
     """Each under its address."""
     fleet = FakeFleet(2)
-    kind = TalosResource(MACHINE_TYPE, "machine-type", "controlplane")
-    fleet["10.0.0.1:50000"].published[(MACHINE_TYPE.type, "machine-type")] = kind
+    fleet["10.0.0.1:50000"].publish(MACHINE_TYPE, "machine-type", "controlplane")
 
     first, second = look(fleet).nodes
 
@@ -43,28 +41,15 @@ def test_answers_of_all_nodes_are_taken_in() -> None:
     assert first.trustd.value is False
 
 
-def test_refusal_of_one_question_does_not_end_the_others() -> None:
-    """A role that is missing for the services says nothing about the version."""
-    fleet = FakeFleet(1)
-    fleet["10.0.0.1:50000"].fail("ServiceList", AccessDenied("no"))
-
-    [node] = look(fleet).nodes
-
-    assert node.version.is_known
-    assert node.services.failure_code == "etcd.denied"
-    assert node.mounts.is_known
-
-
-def test_question_that_hangs_silences_no_other() -> None:
-    """What is not known of the clock says nothing of the rest."""
+def test_question_that_is_refused_or_hangs_silences_no_other() -> None:
     fleet = FakeFleet.healthy(1)
+    fleet["10.0.0.1:50000"].fail("ServiceList", AccessDenied("no"))
     fleet["10.0.0.1:50000"].fail("clock", MemberTimeout("silent"))
 
     [node] = look(fleet).nodes
 
-    assert node.clock.failure_code == "etcd.timeout"
-    assert node.mounts.is_known
-    assert node.status.is_known
+    assert (node.services.failure_code, node.clock.failure_code) == ("etcd.denied", "etcd.timeout")
+    assert all(answer.is_known for answer in (node.version, node.mounts, node.status))
 
 
 def test_node_without_a_connection_is_asked_nothing_more() -> None:
@@ -72,13 +57,12 @@ def test_node_without_a_connection_is_asked_nothing_more() -> None:
     fleet = FakeFleet(1)
     fleet["10.0.0.1:50000"].fail("Version", MemberUnreachable("connection refused"))
 
-    examine_talos(fleet, fleet.nodes(), probe=ClosedPorts(), clock=SystemClock(), deadline=2.0)
+    examine_talos(fleet, fleet.nodes(), probe=ClosedPorts(), clock=SystemClock(), deadline=60.0)
 
     assert fleet["10.0.0.1:50000"].asked == ["Version"]
 
 
 def test_dead_node_is_a_value() -> None:
-    """And not an answer."""
     fleet = FakeFleet(1)
     for call in ("Version", "EtcdStatus", "EtcdMemberList through quorum"):
         fleet["10.0.0.1:50000"].fail(call, MemberUnreachable("connection refused"))
@@ -89,12 +73,12 @@ def test_dead_node_is_a_value() -> None:
 
 
 class HangingNode(FakeNode):
-    """Never answers about its version."""
+    """Does not answer about its version until the look is over."""
 
     released = threading.Event()
 
     def version(self, *, deadline: float) -> TalosVersion:
-        self.released.wait(20)
+        self.released.wait()
         return super().version(deadline=deadline)
 
 
@@ -105,12 +89,8 @@ class HangingFleet(FakeFleet):
 
 def test_call_that_ignores_its_deadline_holds_up_nobody() -> None:
     """A name lookup, say: the look ends, and the question is a failure."""
-    begun = time.monotonic()
-
     [node] = look(HangingFleet(1), deadline=0.3).nodes
-    seconds = time.monotonic() - begun
     HangingNode.released.set()
 
-    assert seconds < 15  # the call hangs for 20
     assert node.version.failure_code == "etcd.timeout"
     assert node.status.was_asked

@@ -1,4 +1,4 @@
-"""What a node that refuses our certificate is told as: TLS 1.3 says it after the handshake, and it may take a while."""
+"""A node's connection: a refusal that comes after the handshake, the short way out of a chunk, and its close."""
 
 from __future__ import annotations
 
@@ -12,21 +12,20 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from google.protobuf.message import DecodeError
 from grpclib.exceptions import StreamTerminatedError
+from hypothesis import given
+from hypothesis import strategies as some
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.adapters.talos.connection import NodeConnection
+from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
+from etcd_dr.adapters.talos.connection import ForwardedError, NodeConnection, RawChunk, RawChunkCodec
+from etcd_dr.adapters.talos.proto import common_pb2
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext
 from etcd_dr.errors import TlsRefused
 from real.peers.talos.pki import Authority, Pair
 
-NOW = datetime.now(UTC)  # the standard library's `ssl` judges certificates by the machine's clock
-DAY = timedelta(days=1)  # however long after the collection of the tests it is that these run
 REFUSAL_TAKES_SECONDS = 0.5  # longer than any look at a connection that is content, and far from what is waited for
-
-
-def authority() -> Authority:
-    return Authority("talos", is_ed25519=True, valid_from=NOW - DAY, valid_until=NOW + 3 * DAY)
 
 
 class SlowRefuser:
@@ -68,7 +67,7 @@ class SlowRefuser:
 
 @pytest.fixture
 def trusted() -> Authority:
-    return authority()
+    return Authority.of_ten_years()
 
 
 @pytest.fixture
@@ -99,7 +98,7 @@ def why(port: int, *, trusted: Authority, own: Pair) -> object:
 
 def test_refusal_of_a_foreign_certificate_is_waited_for(port: int, trusted: Authority) -> None:
     """A certificate that another authority signed is told as that, and not as a node that cannot be reached."""
-    foreign = authority().issue("", organizations=["os:reader"])
+    foreign = Authority.of_ten_years().issue("", organizations=["os:reader"])
 
     reason = why(port, trusted=trusted, own=foreign)
 
@@ -108,8 +107,112 @@ def test_refusal_of_a_foreign_certificate_is_waited_for(port: int, trusted: Auth
 
 def test_any_other_refusal_is_waited_for(port: int, trusted: Authority) -> None:
     """A certificate that is not valid yet is refused for a reason that TLS has no alert of its own for."""
-    early = trusted.issue("", organizations=["os:reader"], valid_from=NOW + DAY)
+    early = trusted.issue("", organizations=["os:reader"], valid_from=datetime.now(UTC) + timedelta(days=1))
 
     reason = why(port, trusted=trusted, own=early)
 
     assert reason == "client-certificate"
+
+
+CODEC = RawChunkCodec()
+
+
+@pytest.mark.parametrize("size", [0, 1, 127, 128, 1024, 16383, 16384, 70_000])
+def test_every_length_is_read(size: int) -> None:
+    """Around the borders of the length's encoding."""
+    body = bytes(range(256)) * (size // 256 + 1)
+
+    assert CODEC.decode(common_pb2.Data(bytes=body[:size]).SerializeToString(), RawChunk) == body[:size]
+
+
+def test_metadata_of_a_forwarding_node_is_skipped() -> None:
+    """A node that passes a stream on puts its name in front."""
+    message = common_pb2.Data(metadata=common_pb2.Metadata(hostname="10.0.0.2"), bytes=b"abc")
+
+    assert CODEC.decode(message.SerializeToString(), RawChunk) == b"abc"
+
+
+def test_error_of_a_forwarded_node_is_raised() -> None:
+    """The call as a whole ends well, so this is the only place that tells."""
+    message = common_pb2.Data(metadata=common_pb2.Metadata(error="rpc error"))
+
+    with pytest.raises(ForwardedError):
+        CODEC.decode(message.SerializeToString(), RawChunk)
+
+
+@given(some.binary(max_size=300), some.binary(max_size=40))
+def test_agrees_with_protobuf_on_anything(body: bytes, tail: bytes) -> None:
+    """Whatever follows in a message, both read the same or both refuse."""
+    data = common_pb2.Data(bytes=body).SerializeToString() + tail
+    try:
+        parsed = common_pb2.Data.FromString(data)
+    except DecodeError:
+        with pytest.raises(DecodeError):
+            CODEC.decode(data, RawChunk)
+        return
+    if not parsed.metadata.error:
+        assert CODEC.decode(data, RawChunk) == parsed.bytes
+
+
+_PATIENCE_SECONDS = 60.0
+
+
+class Hold:
+    """Holds the loop's thread from when it comes to it until it is let go."""
+
+    def __init__(self) -> None:
+        self.reached, self.let_go = threading.Event(), threading.Event()
+
+    def __call__(self) -> None:
+        self.reached.set()
+        self.let_go.wait(_PATIENCE_SECONDS)
+
+
+async def one() -> int:
+    return 1
+
+
+def test_call_that_ends_in_the_turn_of_the_stop_is_answered() -> None:
+    """A loop that is closed drops what it has not done yet, and among that the word that a call has ended."""
+    loop, before, after = LoopThread("test"), Hold(), Hold()
+    loop.run(one(), seconds=_PATIENCE_SECONDS)
+    loop.call_soon(before)
+    call = loop.submit(one())
+    loop.call_soon(after)
+    before.let_go.set()
+    assert after.reached.wait(_PATIENCE_SECONDS)
+
+    stopping = threading.Thread(target=loop.stop)
+    stopping.start()
+    while not loop.is_stopped:
+        stopping.join(0.01)
+    loop.call_soon(print)  # comes back when the stop is handed over
+    after.let_go.set()
+
+    assert call.result(_PATIENCE_SECONDS) == 1
+    stopping.join()
+
+
+@pytest.mark.parametrize("moment", range(20))
+def test_callers_hear_of_a_stop_whenever_it_comes(moment: int) -> None:
+    """A wish to stop closes connections that other threads are about to use."""
+    loop = LoopThread("test")
+    ended: list[bool] = []
+
+    def ask_on_and_on() -> None:
+        try:
+            while True:
+                loop.run(one(), seconds=_PATIENCE_SECONDS)
+        except LoopClosed:
+            ended.append(True)
+
+    callers = [threading.Thread(target=ask_on_and_on, daemon=True) for _ in range(3)]
+    for caller in callers:
+        caller.start()
+
+    callers[0].join(0.0005 * moment)
+    loop.stop()
+    for caller in callers:
+        caller.join(_PATIENCE_SECONDS)
+
+    assert len(ended) == len(callers)

@@ -1,16 +1,23 @@
-"""A Talos node as an etcd member: what it says of itself, and not of the others."""
+"""Talos nodes as etcd members: what each says of itself, and one connection for all who ask it at once."""
 
 from __future__ import annotations
 
+import socket
+from collections.abc import Iterator
+from pathlib import Path
 from typing import cast
 
 import pytest
 
+from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.talos.members import TalosMember, TalosNodes
+from etcd_dr.config.connections import TalosSection
 from etcd_dr.domain.health.observation import HttpProbe, MemberMetrics
-from etcd_dr.domain.nodes.talos import ETCD_SPEC, TalosResource
-from etcd_dr.errors import MemberTimeout
+from etcd_dr.domain.nodes.talos import ETCD_SPEC
+from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable
 from fakes.talos import FakeFleet, FakeTalosProbe
+from real.peers.talos.pki import Authority
+from real.peers.talos.talosconfig import write_talosconfig
 
 
 def test_read_through_quorum_goes_through_the_node_itself() -> None:
@@ -29,7 +36,7 @@ def test_probe_tells_what_talos_publishes_of_etcd() -> None:
     fleet = FakeFleet.healthy(1)
     [address] = fleet.nodes()
     spec = {"name": "talos-1", "extraArgs": {"quota-backend-bytes": "8589934592"}}
-    fleet[address].published[(ETCD_SPEC.type, "etcd")] = TalosResource(ETCD_SPEC, "etcd", spec)
+    fleet[address].publish(ETCD_SPEC, "etcd", spec)
 
     seen = FakeTalosProbe(cast("TalosNodes", fleet)).visit(f"talos://{address}", deadline=1.0)
 
@@ -44,3 +51,47 @@ def test_probe_that_may_not_ask_tells_nothing() -> None:
     fleet[address].roles = ("os:etcd:backup",)
 
     assert FakeTalosProbe(cast("TalosNodes", fleet)).visit(f"talos://{address}", deadline=1.0) == HttpProbe()
+
+
+@pytest.fixture
+def deaf() -> Iterator[str]:
+    """An address at which nobody listens."""
+    with socket.socket() as held:
+        held.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{held.getsockname()[1]}"
+
+
+@pytest.fixture
+def nodes(tmp_path: Path) -> TalosNodes:
+    authority = Authority.of_ten_years()
+    own = authority.issue("", organizations=["os:reader"])
+    file = write_talosconfig(
+        tmp_path / "config", context="x", ca=authority.certificate, pair=own, endpoints=(), nodes=()
+    )
+    return TalosNodes(TalosSection(config_file=file), clock=SystemClock(), shares=True)
+
+
+def test_connection_ends_with_the_last_who_uses_it(nodes: TalosNodes, deaf: str) -> None:
+    """A health round that is over must not cut off the doctor."""
+    round_, doctor = nodes.open(f"talos://{deaf}"), nodes.open(deaf)
+
+    round_.close()
+    round_.close()
+
+    with pytest.raises(MemberUnreachable):
+        doctor.version(deadline=60.0)
+    doctor.close()
+    with pytest.raises(EtcdError) as closed:
+        doctor.version(deadline=60.0)
+    assert closed.value.context["reason"] == "closed"
+
+
+def test_node_that_everyone_left_is_connected_anew(nodes: TalosNodes, deaf: str) -> None:
+    """With the talosconfig as it is then: in a pod it is renewed every few hours."""
+    nodes.open(deaf).close()
+
+    again = nodes.open(deaf)
+
+    with pytest.raises(MemberUnreachable):
+        again.version(deadline=60.0)
+    again.close()

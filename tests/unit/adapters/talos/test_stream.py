@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import sys
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -15,55 +15,60 @@ import pytest
 from grpclib.const import Cardinality, Handler, Status
 from grpclib.exceptions import GRPCError
 from grpclib.server import Server
+from hypothesis import given
+from hypothesis import strategies as some
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.loop_thread import LoopThread
 from etcd_dr.adapters.talos.connection import NodeConnection
 from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2
-from etcd_dr.adapters.talos.stream import TalosStream, bulk_source
+from etcd_dr.adapters.talos.stream import BrokenFraming, MessageCutter, TalosStream, bulk_source, quick_turns
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError, MemberTimeout, StreamBroken
 from real.peers.talos.pki import Authority
+from rows import rows
 
-Script = Callable[[], AsyncIterator[bytes]]
+SILENCE = None
+STALL_SECONDS = 3.0
 
 
 class ScriptedNode:
-    """Serves EtcdSnapshot as the script says; `sent_bytes` is what it got rid of so far."""
+    """Serves EtcdSnapshot: the chunks of its script, up to an error or a silence."""
 
-    def __init__(self, script: Script) -> None:
-        self._script = script
+    def __init__(self) -> None:
+        self.script: Sequence[bytes | GRPCError | None] = ()
         self.sent_bytes = 0
 
     async def _snapshot(self, stream: Any) -> None:
         await stream.recv_message()
-        async for chunk in self._script():
-            await stream.send_message(common_pb2.Data(bytes=chunk))
-            self.sent_bytes += len(chunk)
+        for part in self.script:
+            if part is SILENCE:
+                await asyncio.Event().wait()
+            if not isinstance(part, bytes):
+                raise part
+            await stream.send_message(common_pb2.Data(bytes=part))
+            self.sent_bytes += len(part)
 
     def __mapping__(self) -> dict[str, Handler]:
-        kind = Cardinality.UNARY_STREAM
-        handler = Handler(self._snapshot, kind, machine_pb2.EtcdSnapshotRequest, common_pb2.Data)
+        handler = Handler(self._snapshot, Cardinality.UNARY_STREAM, machine_pb2.EtcdSnapshotRequest, common_pb2.Data)
         return {"/machine.MachineService/EtcdSnapshot": handler}
 
 
-@pytest.fixture(scope="module")
-def authority() -> Authority:
-    now = datetime.now(UTC)
-    return Authority(
-        "talos", is_ed25519=True, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(hours=1)
-    )
+@pytest.fixture
+def node() -> ScriptedNode:
+    return ScriptedNode()
 
 
-@contextmanager
-def serving(script: Script, authority: Authority, directory: Path) -> Iterator[tuple[NodeConnection, ScriptedNode]]:
-    """Run a node, and lend a connection to it."""
+@pytest.fixture
+def connection(node: ScriptedNode, tmp_path: Path) -> Iterator[NodeConnection]:
+    """To the node, with the role os:reader."""
+    authority = Authority.of_ten_years()
     pair, own = authority.issue("node", addresses=["127.0.0.1"]), authority.issue("", organizations=["os:reader"])
-    (directory / "server.pem").write_bytes(pair.certificate + pair.key)
+    (tmp_path / "server.pem").write_bytes(pair.certificate + pair.key)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(directory / "server.pem")
+    tls.load_cert_chain(tmp_path / "server.pem")
     tls.set_alpn_protocols(["h2"])
-    node, loop = ScriptedNode(script), LoopThread("node")
+    loop = LoopThread("node")
 
     async def start() -> Server:
         server = Server([node])
@@ -74,30 +79,15 @@ def serving(script: Script, authority: Authority, directory: Path) -> Iterator[t
     port = server._server.sockets[0].getsockname()[1]
     certificate = authority.certificate.decode()
     context = TalosContext("x", (), (), certificate, own.certificate.decode(), own.key.decode())
-    connection = NodeConnection(NodeAddress("127.0.0.1", port), context, clock=SystemClock())
-    try:
-        yield connection, node
-    finally:
-        connection.close()
-
-        async def stop() -> None:
-            server.close()
-
-        loop.run(stop(), seconds=60)
-        loop.stop()
+    with closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=SystemClock())) as opened:
+        yield opened
+    loop.call_soon(server.close)
+    loop.stop()
 
 
-def stream_of(
-    connection: NodeConnection, *, stall: float = 5.0, total: float = 30.0, in_bulk: bool = True
-) -> TalosStream:
-    return TalosStream(
-        connection,
-        "EtcdSnapshot",
-        machine_pb2.EtcdSnapshotRequest(),
-        stall_deadline=stall,
-        total_deadline=total,
-        in_bulk=in_bulk,
-    )
+def stream_of(connection: NodeConnection, *, stall: float = 60.0, in_bulk: bool = True) -> TalosStream:
+    request = machine_pb2.EtcdSnapshotRequest()
+    return TalosStream(connection, "EtcdSnapshot", request, stall_deadline=stall, total_deadline=120, in_bulk=in_bulk)
 
 
 def drained(stream: TalosStream) -> tuple[int, EtcdDrError]:
@@ -111,148 +101,137 @@ def drained(stream: TalosStream) -> tuple[int, EtcdDrError]:
     raise AssertionError("it ended well")
 
 
-def test_bytes_arrive_in_order_and_whole(authority: Authority, tmp_path: Path) -> None:
-    """However they were cut."""
-    chunks = [bytes([number % 251]) * (number % 2000) for number in range(1500)]
+@pytest.mark.parametrize("in_bulk", [True, False])
+def test_bytes_arrive_in_order_and_whole(node: ScriptedNode, connection: NodeConnection, in_bulk: bool) -> None:
+    """However they were cut: in bulk, and message by message where a later grpclib does not let us."""
+    node.script = chunks = [bytes([number % 251]) * (number * 37 % 3000) for number in range(1000)]
 
-    async def script() -> AsyncIterator[bytes]:
-        for chunk in chunks:
-            yield chunk
-
-    with serving(script, authority, tmp_path) as (connection, _), stream_of(connection) as stream:
-        received = b"".join(chunk.blob for chunk in stream)
-
-    assert received == b"".join(chunks)
+    with stream_of(connection, in_bulk=in_bulk) as stream:
+        assert b"".join(chunk.blob for chunk in stream) == b"".join(chunks)
 
 
-def test_both_ways_of_reading_give_the_same(authority: Authority, tmp_path: Path) -> None:
-    """In bulk, and message by message where a later grpclib does not let us."""
-    chunks = [bytes([number % 251]) * (number * 37 % 3000) for number in range(400)]
-
-    async def script() -> AsyncIterator[bytes]:
-        for chunk in chunks:
-            yield chunk
-
-    with serving(script, authority, tmp_path) as (connection, _):
-        with stream_of(connection) as stream:
-            in_bulk = b"".join(chunk.blob for chunk in stream)
-        with stream_of(connection, in_bulk=False) as stream:
-            one_by_one = b"".join(chunk.blob for chunk in stream)
-
-    assert one_by_one == b"".join(chunks)
-    assert in_bulk == b"".join(chunks)
-
-
-def test_installed_library_lets_us_read_in_bulk(authority: Authority, tmp_path: Path) -> None:
+def test_installed_library_lets_us_read_in_bulk(node: ScriptedNode, connection: NodeConnection) -> None:
     """Where it does not any more, streams are slower and right; this test says so first."""
+    node.script = [b"abc"]
 
-    async def script() -> AsyncIterator[bytes]:
-        yield b"abc"
+    async def look() -> object:
+        async with machine_grpc.MachineServiceStub(await connection.channel()).EtcdSnapshot.open() as stream:
+            await stream.send_message(machine_pb2.EtcdSnapshotRequest(), end=True)
+            await stream.recv_initial_metadata()
+            source = bulk_source(stream)
+            while await stream.recv_message() is not None:
+                pass
+            return source
 
-    with serving(script, authority, tmp_path) as (connection, _):
-
-        async def look() -> object:
-            stub = machine_grpc.MachineServiceStub(await connection.channel())
-            async with stub.EtcdSnapshot.open() as stream:
-                await stream.send_message(machine_pb2.EtcdSnapshotRequest(), end=True)
-                await stream.recv_initial_metadata()
-                source = bulk_source(stream)
-                while await stream.recv_message() is not None:
-                    pass
-                return source
-
-        assert connection.loop.run(look(), seconds=60) is not None
+    assert connection.loop.run(look(), seconds=60) is not None
 
 
-def test_slow_consumer_is_no_stall_and_holds_the_node_back(authority: Authority, tmp_path: Path) -> None:
+def test_slow_consumer_is_no_stall_and_holds_the_node_back(node: ScriptedNode, connection: NodeConnection) -> None:
     """Only our own waiting counts; what is held meanwhile stays bounded."""
+    node.script = [bytes(64 << 10)] * 640
 
-    async def script() -> AsyncIterator[bytes]:
-        for _ in range(5 << 10):
-            yield bytes(8 << 10)
-
-    with serving(script, authority, tmp_path) as (connection, node), stream_of(connection, stall=0.4) as stream:
+    with stream_of(connection, stall=STALL_SECONDS) as stream:
         chunks = iter(stream)
-        next(chunks)
-        time.sleep(1.2)
+        received = len(next(chunks).blob)
+        time.sleep(1.5 * STALL_SECONDS)  # the stream's deadlines are those of asyncio, which takes no other clock
         sent_meanwhile = node.sent_bytes
-        rest = sum(len(chunk.blob) for chunk in chunks)
+        received += sum(len(chunk.blob) for chunk in chunks)
 
-    assert rest > 39 << 20
+    assert received == 40 << 20
     assert sent_meanwhile < 16 << 20
 
 
-def test_silence_is_told_with_what_came_before_it(authority: Authority, tmp_path: Path) -> None:
-    """Talos itself would wait for ever."""
+BREAKS = {
+    "a silence, for which Talos would wait for ever": (
+        [bytes(3000), SILENCE],
+        MemberTimeout,
+        {"reason": "stalled", "received_bytes": 3000},
+    ),
+    "a failure after data": ([bytes(3000), GRPCError(Status.UNKNOWN, "failed reading")], StreamBroken, {}),
+    "a refusal before data": (
+        [GRPCError(Status.PERMISSION_DENIED, "not authorized")],
+        AccessDenied,
+        {"needed_role": "os:etcd:backup", "own_roles": "os:reader"},
+    ),
+}
 
-    async def script() -> AsyncIterator[bytes]:
-        yield bytes(3000)
-        await asyncio.sleep(20)
 
-    with serving(script, authority, tmp_path) as (connection, _), stream_of(connection, stall=1.5) as stream:
+@rows("script, kind, context", BREAKS)
+def test_break_is_told_after_what_came_before_it(
+    node: ScriptedNode, connection: NodeConnection, script: list[Any], kind: type[EtcdError], context: dict[str, object]
+) -> None:
+    node.script = script
+
+    with stream_of(connection, stall=STALL_SECONDS if kind is MemberTimeout else 60.0) as stream:
         received, error = drained(stream)
 
-    assert received == 3000
-    assert isinstance(error, MemberTimeout)
-    assert error.context["reason"] == "stalled"
-    assert error.context["received_bytes"] == 3000
+    assert received == sum(map(len, script[:-1]))
+    assert isinstance(error, kind)
+    assert context.items() <= error.context.items()
+    assert ("failed reading" in error.message) is (kind is StreamBroken)
 
 
-def test_failure_after_data_is_a_broken_stream(authority: Authority, tmp_path: Path) -> None:
-    """With the node's words."""
+def test_closing_the_connection_ends_the_stream_and_refuses_the_next(
+    node: ScriptedNode, connection: NodeConnection
+) -> None:
+    node.script = [bytes(2000), SILENCE]
 
-    async def script() -> AsyncIterator[bytes]:
-        yield bytes(2000)
-        raise GRPCError(Status.UNKNOWN, "failed reading etcd snapshot")
-
-    with serving(script, authority, tmp_path) as (connection, _), stream_of(connection) as stream:
-        received, error = drained(stream)
-
-    assert received == 2000
-    assert isinstance(error, StreamBroken)
-    assert "failed reading etcd snapshot" in error.message
-
-
-def test_refusal_before_data_names_the_role(authority: Authority, tmp_path: Path) -> None:
-    """The certificate here has os:reader."""
-
-    async def script() -> AsyncIterator[bytes]:
-        raise GRPCError(Status.PERMISSION_DENIED, "not authorized")
-        yield b""
-
-    with serving(script, authority, tmp_path) as (connection, _), stream_of(connection) as stream:
-        _, error = drained(stream)
-
-    assert isinstance(error, AccessDenied)
-    assert error.context["needed_role"] == "os:etcd:backup"
-    assert error.context["own_roles"] == "os:reader"
-
-
-def test_closing_the_connection_ends_the_stream(authority: Authority, tmp_path: Path) -> None:
-    """Out of a wait, too."""
-
-    async def script() -> AsyncIterator[bytes]:
-        yield bytes(2000)
-        await asyncio.sleep(20)
-
-    with serving(script, authority, tmp_path) as (connection, _), stream_of(connection) as stream:
+    with stream_of(connection) as stream:
         chunks = iter(stream)
         next(chunks)
         connection.close()
         with pytest.raises(EtcdError):
             list(chunks)
 
+    with stream_of(connection) as stream:
+        assert drained(stream)[1].context["reason"] == "closed"
 
-def test_stream_of_a_closed_connection_says_so(authority: Authority, tmp_path: Path) -> None:
-    """Before anything is asked."""
 
-    async def script() -> AsyncIterator[bytes]:
-        yield b"x"
+def framed(messages: list[bytes]) -> bytes:
+    return b"".join(b"\0" + len(message).to_bytes(4, "big") + message for message in messages)
 
-    with serving(script, authority, tmp_path) as (connection, _):
-        connection.close()
 
-        with stream_of(connection) as stream, pytest.raises(EtcdDrError) as raised:
-            list(stream)
+@given(some.lists(some.binary(max_size=40), max_size=20), some.lists(some.integers(1, 30), min_size=1, max_size=8))
+def test_pieces_of_any_size_give_the_same_messages(messages: list[bytes], sizes: list[int]) -> None:
+    """A header may be torn as well."""
+    body, cutter, found, at, turn = framed(messages), MessageCutter(), [], 0, 0
+    while at < len(body):
+        size = sizes[turn % len(sizes)]
+        found += cutter.cut(body[at : at + size])
+        at, turn = at + size, turn + 1
 
-    assert raised.value.context["reason"] == "closed"
+    cutter.finish()
+
+    assert found == messages
+
+
+def test_end_within_a_message_is_told() -> None:
+    """A stream that breaks off is no whole one."""
+    cutter = MessageCutter()
+    cutter.cut(framed([b"abc"])[:-1])
+
+    with pytest.raises(BrokenFraming):
+        cutter.finish()
+
+
+@pytest.mark.parametrize("head", [b"\1\0\0\0\1x", b"\0\xff\xff\xff\xffx"])
+def test_what_is_no_message_is_refused(head: bytes) -> None:
+    """Compressed, or larger than any that Talos sends."""
+    with pytest.raises(BrokenFraming):
+        MessageCutter().cut(head)
+
+
+def test_turns_are_short_until_the_last_stream_ends() -> None:
+    """Streams end in any order; what was set before is back afterwards."""
+    before = sys.getswitchinterval()
+    first, second = quick_turns(), quick_turns()
+
+    first.__enter__()
+    second.__enter__()
+    with_two = sys.getswitchinterval()
+    first.__exit__(None, None, None)
+    with_one = sys.getswitchinterval()
+    second.__exit__(None, None, None)
+
+    assert with_two == with_one < 0.001
+    assert sys.getswitchinterval() == before

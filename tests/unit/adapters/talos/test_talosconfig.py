@@ -1,4 +1,4 @@
-"""talosconfig in all its forms, and what is said of one that cannot be used."""
+"""talosconfig and the addresses of nodes in all their forms, and what is said of one that cannot be used."""
 
 from __future__ import annotations
 
@@ -10,7 +10,13 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.adapters.talos.talosconfig import IN_CLUSTER_FILE, find_talosconfig, parse_talosconfig, read_talosconfig
+from etcd_dr.adapters.talos.talosconfig import (
+    IN_CLUSTER_FILE,
+    find_talosconfig,
+    parse_address,
+    parse_talosconfig,
+    read_talosconfig,
+)
 from etcd_dr.errors import ConfigError
 
 KEY = "-----BEGIN ED25519 PRIVATE KEY-----\nAAAA\n-----END ED25519 PRIVATE KEY-----\n"
@@ -121,3 +127,38 @@ def test_file_that_cannot_be_read_is_a_config_error(tmp_path: Path) -> None:
     """A directory in its place, say."""
     with pytest.raises(ConfigError):
         read_talosconfig(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("text", "host", "port"),
+    [
+        ("10.0.0.2", "10.0.0.2", 50000),
+        ("10.0.0.2:50001", "10.0.0.2", 50001),
+        ("cp-1.example.org", "cp-1.example.org", 50000),
+        ("https://talos.example.org", "talos.example.org", 443),
+        ("https://talos.example.org:8443", "talos.example.org", 8443),
+        ("talos://10.0.0.2:50000", "10.0.0.2", 50000),
+        ("talos://10.0.0.2", "10.0.0.2", 50000),
+        ("2001:db8::2", "2001:db8::2", 50000),
+        ("talos://2001:db8::2", "2001:db8::2", 50000),
+        ("[2001:db8::2]:50001", "2001:db8::2", 50001),
+        ("https://10.0.0.3:2379", "10.0.0.3", 50000),
+    ],
+)
+def test_forms_of_an_address(text: str, host: str, port: int) -> None:
+    """The last one is a client URL of etcd: the node's API is beside it."""
+    found = parse_address(text)
+
+    assert (found.host, found.port) == (host, port)
+
+
+@pytest.mark.parametrize("text", ["", "://", "10.0.0.2:port", "user@10.0.0.2", "10.0.0.2/path", "[::1"])
+def test_what_is_no_address(text: str) -> None:
+    """Said with an example of what is."""
+    with pytest.raises(ConfigError):
+        parse_address(text)
+
+
+def test_address_is_shown_as_it_can_be_typed() -> None:
+    """IPv6 in brackets."""
+    assert str(parse_address("2001:db8::2")) == "[2001:db8::2]:50000"

@@ -14,39 +14,13 @@ from google.protobuf.descriptor import FieldDescriptor, FileDescriptor
 
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2, state_pb2, time_pb2
 
+OF_THE_MACHINE = (
+    "Bootstrap Containers Copy EtcdAlarmDisarm EtcdAlarmList EtcdDefragment EtcdForfeitLeadership EtcdLeaveCluster "
+    "EtcdMemberList EtcdRecover EtcdRemoveMemberByID EtcdSnapshot EtcdStatus Events Hostname Kubeconfig List Logs "
+    "Mounts Read Reboot Reset ServiceList ServiceRestart ServiceStart ServiceStop Version"
+)
 PATHS = {
-    *(
-        f"/machine.MachineService/{name}"
-        for name in [
-            "Bootstrap",
-            "Containers",
-            "Copy",
-            "EtcdAlarmDisarm",
-            "EtcdAlarmList",
-            "EtcdDefragment",
-            "EtcdForfeitLeadership",
-            "EtcdLeaveCluster",
-            "EtcdMemberList",
-            "EtcdRecover",
-            "EtcdRemoveMemberByID",
-            "EtcdSnapshot",
-            "EtcdStatus",
-            "Events",
-            "Hostname",
-            "Kubeconfig",
-            "List",
-            "Logs",
-            "Mounts",
-            "Read",
-            "Reboot",
-            "Reset",
-            "ServiceList",
-            "ServiceRestart",
-            "ServiceStart",
-            "ServiceStop",
-            "Version",
-        ]
-    ),
+    *(f"/machine.MachineService/{name}" for name in OF_THE_MACHINE.split()),
     *(f"/cosi.resource.State/{name}" for name in ("Get", "List", "Watch")),
     *(f"/time.TimeService/{name}" for name in ("Time", "TimeCheck")),
 }

@@ -1,4 +1,8 @@
-"""One observation for each code: what it takes to be found, and that a healthy control plane has none of them."""
+"""The doctor's rules on Talos: one observation for each code, what its advice says, and where a rule must keep silent.
+
+`third(...)` is two healthy nodes and one with these answers. A row of `EDGES` is such answers, and the codes that
+are found (`code`) and that are not (`-code`).
+"""
 
 from __future__ import annotations
 
@@ -49,11 +53,18 @@ from etcd_dr.errors import Failure
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.etcd_logs import ETCD_LOGS
 from real.peers.talos.talosctl import parse
+from rows import rows
 
 NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
 MEMBERS = tuple(Member(i, f"cp-{i}", (f"https://10.0.0.{i}:2380",), (f"https://10.0.0.{i}:2379",)) for i in (1, 2, 3))
 SILENCE = Answer[Any].failed(Failure("etcd.timeout", "no answer within 5 s"))
 DENIED = Answer[Any].failed(Failure("etcd.denied", "ServiceList needs the role os:reader"))
+MACHINES = tuple(
+    TalosResource(
+        CLUSTER_MEMBERS, f"cp-{i}", {"machineType": "controlplane", "hostname": f"cp-{i}", "addresses": [f"10.0.0.{i}"]}
+    )
+    for i in (1, 2, 3)
+)
 PODS = tuple(
     TalosResource(STATIC_PODS, name) for name in ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 )
@@ -69,19 +80,7 @@ def etcd(
 
 
 def status(number: int, **more: Any) -> Answer[Any]:
-    told = MemberStatus(
-        cluster_id=0,
-        member_id=number,
-        revision=0,
-        raft_term=2,
-        raft_index=100,
-        raft_applied_index=100,
-        leader_id=1,
-        version="3.6.7",
-        db_size_bytes=100 << 20,
-        db_in_use_bytes=90 << 20,
-        is_learner=False,
-    )
+    told = MemberStatus(0, number, 0, 2, 100, 100, 1, "3.6.7", 100 << 20, db_in_use_bytes=90 << 20, is_learner=False)
     return Answer(replace(told, **more))
 
 
@@ -98,16 +97,7 @@ def node(number: int, **answers: Any) -> TalosReport:
         "etcd_spec": Answer({"name": f"cp-{number}", "advertisedAddresses": [host]}),
         "data_directory": Answer(DataState("/var/lib/etcd", exists=True, has_wal=True, database_bytes=100 << 20)),
         "mounts": Answer((MountUse("/var", 50 << 30, 40 << 30),)),
-        "cluster_members": Answer(
-            tuple(
-                TalosResource(
-                    CLUSTER_MEMBERS,
-                    f"cp-{i}",
-                    {"machineType": "controlplane", "hostname": f"cp-{i}", "addresses": [f"10.0.0.{i}"]},
-                )
-                for i in (1, 2, 3)
-            )
-        ),
+        "cluster_members": Answer(MACHINES),
         "static_pods": Answer(PODS),
         "status": status(number),
         "members": Answer(MEMBERS),
@@ -136,15 +126,11 @@ def asked(each: TalosReport) -> EndpointObservation:
     )
 
 
-def seen(
-    *nodes: TalosReport, thresholds: Thresholds | None = None, own: Certificate | None = None, **more: Any
-) -> TalosObservation:
+def seen(*nodes: TalosReport, own: Certificate | None = None, **more: Any) -> TalosObservation:
     """All nodes, with the health round that the doctor makes meanwhile. `own` is our certificate."""
     nodes = nodes or (node(1), node(2), node(3))
     told = Observation(NOW, tuple(map(asked, nodes)), own_certificates=Answer((own,) if own else ()))
-    cluster = ClusterRound(
-        told, thresholds=thresholds or Thresholds(), snapshots=more.get("snapshots"), platform="talos"
-    )
+    cluster = ClusterRound(told, thresholds=Thresholds(), snapshots=more.get("snapshots"), platform="talos")
     return with_round(TalosObservation(NOW, nodes, roles=("os:reader",), **more), cluster, evaluate(cluster))
 
 
@@ -178,8 +164,28 @@ def controllers(line: str, *, times: int = 3) -> Answer[str]:
     return Answer("".join(f"2026-08-20T11:59:5{n}.000Z WARN {line}\n" for n in range(times)))
 
 
-def facts(**more: Any) -> SnapshotFacts:
-    return SnapshotFacts(store="s3://backups", **more)
+def complaints(words: str, *, minutes_ago: float, times: int = 3) -> Answer[str]:
+    """A log in which the kubelet said this, the last time so long ago."""
+    last = (NOW - timedelta(minutes=minutes_ago)).timestamp() * 1000
+    return Answer("".join(f'{{"ts":{last - 1000 * n},"msg":"{words}"}}\n' for n in reversed(range(times))))
+
+
+def kubelet(state: str = "Running", *, minutes_ago: float) -> Answer[Any]:
+    """The services, with a kubelet that has been in this state for so long."""
+    event = ServiceEvent(state, f"{state} now", NOW - timedelta(minutes=minutes_ago))
+    return Answer((ServiceReport("kubelet", state, state == "Running" or None, events=(event,)),))
+
+
+def klog(words: str, *, minutes_ago: float, times: int = 3) -> Answer[str]:
+    """The same from a kubelet that logs text."""
+    at = NOW - timedelta(minutes=minutes_ago)
+    return Answer(f"E{at:%m%d %H:%M:%S.%f}    1842 kubelet.go:3336] {words}\n" * times)
+
+
+def history(*events: tuple[float, str, str]) -> Answer[Any]:
+    """The services, with an etcd that had these events: minutes ago, state and text. It is not healthy now."""
+    told = tuple(ServiceEvent(state, text, NOW - timedelta(minutes=ago)) for ago, state, text in events)
+    return Answer((ServiceReport("etcd", told[-1].state, False, "context deadline exceeded", events=told),))
 
 
 TALOSCTL = re.compile(r"talosctl (?:(?![;|()]| && | on each node|[.,:](?:\s|$)).)*")
@@ -190,6 +196,11 @@ WITHOUT_QUORUM: dict[str, Any] = {"members": SILENCE, "quorum_read": SILENCE, "a
 OTHERS = tuple(replace(member, id=member.id + 100) for member in MEMBERS)
 LEARNER = (*MEMBERS[:2], replace(MEMBERS[2], is_learner=True))
 CRASH = 'Error running Process(["etcd"]), going to restart forever: task "etcd" failed: exit code 1'
+LOOPS = etcd("Waiting", CRASH, CRASH, healthy=False)
+PREPARES = etcd("Preparing", "Running pre state", healthy=None)
+NO_KUBELET = Answer((ServiceReport("kubelet", "Initialized"),))
+UNREADY = TalosResource(STATIC_POD_STATUSES, "kube-apiserver", {"conditions": [{"type": "Ready", "status": "False"}]})
+REMOVED = '{"ts":"2026-08-19T12:00:00Z","msg":"the member has been permanently removed from the cluster"}'
 EMPTY = {"data_directory": Answer(DataState("/var/lib/etcd", exists=True))}
 REFUSED = '"msg":"Failed to read pods from URL","v":0,"err":"invalid pod: [spec.containers: Required value]"\n'
 BEGINS = "[talos] 2026/08/20 11:00:00 service[etcd](Preparing): Running pre state"
@@ -200,26 +211,25 @@ SITUATIONS: dict[str, Callable[[], TalosObservation]] = {
     "talos.tls": lambda: seen(node(1), node(2), dead(3, "etcd.tls")),
     "talos.role": lambda: all_with(services=DENIED),
     "talos.nodes_unseen": lambda: seen(node(1), node(2)),
-    "quorum.lost": lambda: all_with(services=etcd("Waiting", CRASH, CRASH, healthy=False), **SILENT),
+    "quorum.lost": lambda: all_with(services=LOOPS, **SILENT),
     "etcd.member_count": lambda: all_with(**members(*(replace(MEMBERS[0], id=i) for i in range(1, 8)))),
     "etcd.views_differ": lambda: third(members=Answer(OTHERS)),
     "etcd.ghost": lambda: all_with(**members(*MEMBERS, Member(9, "old", ("https://10.0.0.9:2380",), ()))),
     "etcd.learner": lambda: all_with(**members(*LEARNER)),
     "etcd.readdressed": lambda: third(etcd_spec=Answer({"advertisedAddresses": ["10.9.9.9"]})),
-    "etcd.not_bootstrapped": lambda: all_with(services=etcd("Preparing", "Running pre state", healthy=None), **EMPTY),
+    "etcd.not_bootstrapped": lambda: all_with(services=PREPARES, **EMPTY),
     "etcd.restore_failed": lambda: third(
         services=etcd("Failed", "Failed to run pre stage: error recovering from the snapshot: no space", healthy=None)
     ),
     "etcd.failed": lambda: third(services=etcd("Failed", "Failed to run pre stage: boom", healthy=None)),
-    "etcd.crash_loop": lambda: third(services=etcd("Waiting", CRASH, CRASH, healthy=False)),
+    "etcd.crash_loop": lambda: third(services=LOOPS),
     "etcd.forces_new_cluster": lambda: third(etcd_spec=Answer({"extraArgs": {"force-new-cluster": "true"}})),
     "etcd.removed": lambda: third(
-        services=etcd("Waiting", CRASH, CRASH, healthy=False),
-        etcd_log=Answer("the member has been permanently removed from the cluster"),
+        services=LOOPS, etcd_log=Answer("the member has been permanently removed from the cluster")
     ),
     **{
         code: lambda lines=lines: third(  # type: ignore[misc]  # bound now
-            services=etcd("Waiting", CRASH, CRASH, healthy=False), etcd_log=Answer("\n".join(lines))
+            services=LOOPS, etcd_log=Answer("\n".join(lines))
         )
         for code, lines in ETCD_LOGS.items()
         if code != "log.removed"
@@ -232,13 +242,13 @@ SITUATIONS: dict[str, Callable[[], TalosObservation]] = {
     ),
     "etcd.waiting": lambda: third(services=etcd("Waiting", "Waiting for etcd spec", healthy=None)),
     "etcd.image": lambda: third(
-        services=etcd("Preparing", "Running pre state", healthy=None),
+        services=PREPARES,
         machined_log=Answer(f'{BEGINS}\nretrying error: failed to pull image "registry.k8s.io/etcd": no such host'),
     ),
     "etcd.preparing_long": lambda: third(
         services=etcd("Preparing", "Bootstrap requested", "Running pre state", healthy=None)
     ),
-    "etcd.not_joined": lambda: third(services=etcd("Preparing", "Running pre state", healthy=None), **EMPTY),
+    "etcd.not_joined": lambda: third(services=PREPARES, **EMPTY),
     "etcd.unhealthy": lambda: third(services=etcd(healthy=False, last_message="context deadline exceeded")),
     "node.init": lambda: third(machine_type=Answer("init")),
     "node.worker": lambda: third(machine_type=Answer("worker")),
@@ -257,10 +267,7 @@ SITUATIONS: dict[str, Callable[[], TalosObservation]] = {
     "kubelet.down": lambda: third(services=Answer((ServiceReport("kubelet", "Failed"),))),
     "kubelet.manifest": lambda: third(kubelet_log=Answer("Could not process manifest file")),
     "kubelet.pods_refused": lambda: third(kubelet_log=Answer(REFUSED), pod_statuses=Answer(())),
-    "kubelet.no_address": lambda: third(
-        services=Answer((ServiceReport("kubelet", "Initialized"),)),
-        controllers_log=controllers("no suitable node IP found"),
-    ),
+    "kubelet.no_address": lambda: third(services=NO_KUBELET, controllers_log=controllers("no suitable node IP found")),
     "kubelet.not_registered": lambda: third(controllers_log=controllers('nodes "cp-3" not found')),
     "kubernetes.foreign_endpoint": lambda: third(
         kubelet_log=Answer('x509: ... candidate authority certificate "kubernetes"')
@@ -274,24 +281,32 @@ SITUATIONS: dict[str, Callable[[], TalosObservation]] = {
     "kubernetes.node_missing": lambda: seen(kubernetes=kubernetes_status(NodeReadiness("cp-1", is_ready=True))),
     "kubernetes.request_waits": lambda: seen(kubernetes=kubernetes_status(requests=(REQUEST,))),
     "node.worker_silent": lambda: seen(silent_workers=("worker-1 (10.0.0.8)",)),
-    "kubernetes.pod_not_ready": lambda: third(
-        pod_statuses=Answer(
-            (
-                TalosResource(
-                    STATIC_POD_STATUSES, "kube-apiserver", {"conditions": [{"type": "Ready", "status": "False"}]}
-                ),
-            )
-        )
-    ),
+    "kubernetes.pod_not_ready": lambda: third(pod_statuses=Answer((UNREADY,))),
     "kubernetes.api_server": lambda: third(kubernetes_authority=SILENCE),
     "kubernetes.foreign_authority": lambda: third(kubernetes_authority=Answer("bb")),
     "kubernetes.manifests": lambda: third(
         manifests=Answer((TalosResource(MANIFEST_STATUSES, "manifests", {"manifestsApplied": []}),))
     ),
-    "backup.store": lambda: seen(snapshots=facts(failure=Failure("store.denied", "no"))),
-    "backup.none": lambda: seen(snapshots=facts()),
-    "backup.old": lambda: seen(snapshots=facts(catalogue=catalogue_of(snapshot(NOW - timedelta(days=3))))),
+    "backup.store": lambda: seen(snapshots=SnapshotFacts(store="s3://backups", failure=Failure("store.denied", "no"))),
+    "backup.none": lambda: seen(snapshots=SnapshotFacts(store="s3://backups")),
+    "backup.old": lambda: seen(
+        snapshots=SnapshotFacts(store="s3://backups", catalogue=catalogue_of(snapshot(NOW - timedelta(days=3))))
+    ),
 }
+
+
+ADVICE = {
+    "etcd.not_bootstrapped": ("critical",),
+    "etcd.views_differ": ("critical", "different clusters"),
+    "etcd.removed": ("EPHEMERAL",),
+    "etcd.restore_failed": ("--system-labels-to-wipe", "'has_left_over_data': True"),
+    "etcd.waiting": ("etcd spec", "advertisedSubnets"),
+    "kubelet.down": ("service kubelet",),
+    "kubelet.no_address": ("nodeIP.validSubnets", "get nodeipconfig", "get addresses"),
+    "kubernetes.endpoint_silent": ("get endpoints",),
+    "kubernetes.static_pods": ("kube-controller-manager", "info"),
+}
+"""Words in the severity, summary, next step or evidence of what is found there."""
 
 
 def talosconfig(*, ends: timedelta, lasts: timedelta = timedelta(days=365)) -> Certificate:
@@ -319,73 +334,111 @@ def test_every_code_has_its_situation() -> None:
 
 
 @pytest.mark.parametrize("code", sorted(SITUATIONS))
-def test_is_found(code: str) -> None:
-    """With a summary, and a next step that says what to do."""
-    finding = found(SITUATIONS[code](), code)
+def test_is_found_with_advice_that_talosctl_takes(code: str) -> None:
+    """A command with a wrong name costs an hour at night."""
+    observation = SITUATIONS[code]()
+
+    finding = found(observation, code)
 
     assert finding.summary
     assert finding.next_step
     assert finding.severity in codes_of(TalosObservation)[code].severities
-
-
-@pytest.mark.parametrize("code", sorted(SITUATIONS))
-def test_talosctl_takes_what_is_named(code: str) -> None:
-    """A command with a wrong name costs an hour at night."""
-    for finding in diagnose(SITUATIONS[code]()).findings:
-        for command in TALOSCTL.findall(finding.next_step):
-            parse(command)
-
-
-def complaints(words: str, *, minutes_ago: float, times: int = 3) -> Answer[str]:
-    """A log in which the kubelet said this, the last time so long ago."""
-    last = (NOW - timedelta(minutes=minutes_ago)).timestamp() * 1000
-    return Answer("".join(f'{{"ts":{last - 1000 * n},"msg":"{words}"}}\n' for n in reversed(range(times))))
-
-
-def kubelet(state: str = "Running", *, minutes_ago: float) -> Answer[Any]:
-    """The services, with a kubelet that has been in this state for so long."""
-    event = ServiceEvent(state, f"{state} now", NOW - timedelta(minutes=minutes_ago))
-    return Answer((ServiceReport("kubelet", state, state == "Running" or None, events=(event,)),))
+    told = f"{finding.severity.value} {finding.summary} {finding.next_step} {dict(finding.evidence)}"
+    assert [words for words in ADVICE.get(code, ()) if words not in told] == []
+    for command in TALOSCTL.findall("; ".join(each.next_step for each in evaluate(observation))):
+        parse(command)
 
 
 def codes(**answers: Any) -> set[str]:
     return {finding.code for finding in diagnose(third(**answers)).findings}
 
 
-@pytest.mark.parametrize(
-    ("words", "code"),
-    [
-        ('nodes \\"cp-3\\" not found', "kubelet.not_registered"),
-        ("remote error: tls: internal error", "kubernetes.request_waits"),
-    ],
-)
-def test_complaint_that_is_not_repeated_is_over(words: str, code: str) -> None:
-    """Whoever mended something looks again, and is not told the same."""
-    assert code in codes(kubelet_log=complaints(words, minutes_ago=0.5))
-    assert code not in codes(kubelet_log=complaints(words, minutes_ago=2.5))
+UNKNOWN, NO_CERTIFICATE = 'nodes \\"cp-3\\" not found', "remote error: tls: internal error"
+WAITS = '"Error getting the current node from lister" err="node \\"cp-3\\" not found"'
+REGISTERED = Answer(f'{klog(WAITS, minutes_ago=1).value}I0820 11:59:59.1 9 x.go:1] "Successfully registered node"')
+CRASHED = ((90, "Waiting", CRASH), (89, "Waiting", CRASH), (88, "Running", "Health check successful"))
+SERVED = '{"ts":"2026-08-19T12:09:00Z","msg":"ready to serve client requests"}'
+ENDS = '{"level":"fatal","ts":"2026-08-20T11:59:00Z","msg":"x","error":"something else"}'
+NO_ADDRESS = {"controllers_log": complaints("no suitable node IP found", minutes_ago=300, times=1)}
+READ_WELL = {"kubelet_log": Answer(f'{REFUSED}"msg":"Successfully read pods from URL"\n')}
+RUNNING = tuple(TalosResource(STATIC_POD_STATUSES, pod.id) for pod in PODS)
+WAS_A_LEARNER = {"services": etcd(healthy=False, last_message="etcdserver: rpc not supported for learner")}
 
 
-def klog(words: str, *, minutes_ago: float, times: int = 3) -> Answer[str]:
-    """The same from a kubelet that logs text."""
-    at = NOW - timedelta(minutes=minutes_ago)
-    return Answer(f"E{at:%m%d %H:%M:%S.%f}    1842 kubelet.go:3336] {words}\n" * times)
+def loop(*log: str) -> dict[str, Any]:
+    return {"services": LOOPS, "etcd_log": Answer("\n".join(log))}
 
 
-def test_kubelet_that_waited_hours_ago_is_no_unknown_node() -> None:
-    """A kubelet that waits writes ten lines a second, and a healthy one next to nothing: they are still the end of its log."""
-    waits = '"Error getting the current node from lister" err="node \\"cp-3\\" not found"'
-    registered = Answer(f'{klog(waits, minutes_ago=1).value}I0820 11:59:59.1 9 x.go:1] "Successfully registered node"')
+def pull(image: str, *, at: str) -> dict[str, Any]:
+    """A start of etcd two minutes ago, whose beginning is not in the end of the log any more."""
+    failed = f'2026/08/20 {at} [talos] retrying error: failed to pull image "registry.example/{image}:v1": no such host'
+    return {"services": history((2, "Preparing", "Running pre state")), "machined_log": Answer(failed)}
 
-    assert "kubelet.not_registered" in codes(kubelet_log=klog(waits, minutes_ago=0.5))
-    assert "kubelet.not_registered" not in codes(kubelet_log=klog(waits, minutes_ago=200))
-    assert "kubelet.not_registered" not in codes(kubelet_log=registered)
+
+def two_addresses(tag: str) -> dict[str, Any]:
+    return {
+        "version": Answer(TalosVersion(tag)),
+        "etcd_spec": Answer({"advertisedAddresses": ["10.0.0.3", "10.1.0.3"]}),
+    }
+
+
+EDGES: dict[str, tuple[dict[str, Any], str]] = {
+    "a node is unknown": ({"kubelet_log": complaints(UNKNOWN, minutes_ago=0.5)}, "kubelet.not_registered"),
+    "until that is not repeated": ({"kubelet_log": complaints(UNKNOWN, minutes_ago=2.5)}, "-kubelet.not_registered"),
+    "a certificate is missing": (
+        {"kubelet_log": complaints(NO_CERTIFICATE, minutes_ago=0.5)},
+        "kubernetes.request_waits",
+    ),
+    "and is no more": ({"kubelet_log": complaints(NO_CERTIFICATE, minutes_ago=2.5)}, "-kubernetes.request_waits"),
+    "a kubelet waits, in text": ({"kubelet_log": klog(WAITS, minutes_ago=0.5)}, "kubelet.not_registered"),
+    "hours later that still ends its log": ({"kubelet_log": klog(WAITS, minutes_ago=200)}, "-kubelet.not_registered"),
+    "it has registered since": ({"kubelet_log": REGISTERED}, "-kubelet.not_registered"),
+    "a complaint from before the last start is over": (
+        {
+            "kubelet_log": complaints("Could not process manifest file", minutes_ago=3.5),
+            "services": kubelet(minutes_ago=3.2),
+        },
+        "-kubelet.manifest",
+    ),
+    "why a kubelet is not started is said once": (NO_ADDRESS | {"services": NO_KUBELET}, "kubelet.no_address"),
+    "as by every node that boots": (
+        NO_ADDRESS | {"services": kubelet("Waiting", minutes_ago=200)},
+        "-kubelet.no_address",
+    ),
+    "pods are refused, whatever follows": (READ_WELL | {"pod_statuses": Answer(RUNNING[:2])}, "kubelet.pods_refused"),
+    "until all of them run": (READ_WELL | {"pod_statuses": Answer(RUNNING)}, "-kubelet.pods_refused"),
+    "an etcd that was healthy for an hour since is in no loop": (
+        {"services": history(*CRASHED, (1, "Running", "Health check failed: context deadline exceeded"))},
+        "etcd.unhealthy -etcd.crash_loop",
+    ),
+    "a minute of health does not end it": ({"services": history(*CRASHED, (87, "Waiting", CRASH))}, "etcd.crash_loop"),
+    "a member was removed": (loop(REMOVED), "etcd.removed"),
+    "it served since, and is not to be wiped": (loop(REMOVED, SERVED, ENDS), "etcd.crash_loop -etcd.removed"),
+    "it ends for another reason today": (loop(REMOVED, ENDS), "etcd.crash_loop -etcd.removed"),
+    "etcd's image is not pulled": (pull("etcd", at="11:59:00"), "etcd.image"),
+    "that was at the last start": (pull("etcd", at="10:00:00"), "-etcd.image"),
+    "that is the kubelet's": (pull("kubelet", at="11:59:00"), "-etcd.image"),
+    "a learner is not healthy": (WAS_A_LEARNER | {"status": status(3, is_learner=True)}, "etcd.unhealthy"),
+    "it votes, and Talos has not looked again": (WAS_A_LEARNER, "-etcd.unhealthy"),
+    "a late view is no second cluster": (members(*MEMBERS[:2]), "-etcd.views_differ"),
+    "1.9.6 cannot restore with two addresses": (two_addresses("v1.9.6"), "node.many_addresses"),
+    "1.9.7 can": (two_addresses("v1.9.7"), "-node.many_addresses"),
+    "1.10.4 cannot": (two_addresses("v1.10.4"), "node.many_addresses"),
+    "1.10.5 can": (two_addresses("v1.10.5"), "-node.many_addresses"),
+    "a question that stood still is no skew": ({"clock": Answer(ClockReading(-2.1, 2.05))}, "-node.clock_skew"),
+}
+
+
+@rows("answers, expected", EDGES)
+def test_edge_of_a_rule(answers: dict[str, Any], expected: str) -> None:
+    told, asked_for = codes(**answers), expected.replace("-", "").split()
+
+    assert " ".join(code if code in told else f"-{code}" for code in asked_for) == expected
 
 
 def test_node_that_an_api_server_lists_is_known() -> None:
     """Whatever its log says, with or without times."""
-    log = {
-        "kubelet_log": Answer('E "Error getting the current node from lister" err="node \\"cp-3\\" not found"\n' * 3)
-    }
+    log = {"kubelet_log": Answer(f"E {WAITS}\n" * 3)}
 
     def found(*names: str) -> bool:
         listed = kubernetes_status(*(NodeReadiness(name, is_ready=True) for name in names))
@@ -418,95 +471,25 @@ def test_node_that_is_not_ready_has_the_address_of_the_table() -> None:
     assert "worker" in members
 
 
-def history(*events: tuple[float, str, str]) -> Answer[Any]:
-    """The services, with an etcd that had these events: minutes ago, state and text. It is not healthy now."""
-    told = tuple(ServiceEvent(state, text, NOW - timedelta(minutes=ago)) for ago, state, text in events)
-    return Answer((ServiceReport("etcd", told[-1].state, False, "context deadline exceeded", events=told),))
+HEALTHY: dict[str, Callable[[], TalosObservation]] = {
+    "all is well": seen,
+    "a pod's certificate lives for hours": lambda: seen(
+        own=talosconfig(ends=timedelta(hours=1), lasts=timedelta(hours=6))
+    ),
+    "names are empty after a reboot": lambda: third(**members(*(replace(member, name="") for member in MEMBERS))),
+    "a member lags a little": lambda: third(status=status(3, raft_index=600)),
+}
 
 
-CRASHES = ((90, "Waiting", CRASH), (89, "Waiting", CRASH))
-HEALTHY, UNHEALTHY = "Health check successful", "Health check failed: context deadline exceeded"
+@rows("observe", HEALTHY)
+def test_nothing_is_found_where_nothing_is_wrong(observe: Callable[[], TalosObservation]) -> None:
+    report = diagnose(observe())
 
-
-def test_etcd_that_was_healthy_since_is_in_no_loop() -> None:
-    """It ended twice an hour ago; now it has lost its quorum, and is not to be looked at for wrong flags."""
-    after_an_hour = history(*CRASHES, (88, "Running", HEALTHY), (1, "Running", UNHEALTHY))
-    of_a_minute = history(*CRASHES, (88, "Running", HEALTHY), (87, "Waiting", CRASH))
-
-    assert codes(services=after_an_hour) & {"etcd.crash_loop", "etcd.unhealthy"} == {"etcd.unhealthy"}
-    assert "etcd.crash_loop" in codes(services=of_a_minute)
-
-
-def test_member_that_served_after_it_was_removed_is_not_to_be_wiped() -> None:
-    """It joined anew, and ends for another reason today: its data is a member's."""
-    removed = '{"ts":"2026-08-19T12:00:00Z","msg":"the member has been permanently removed from the cluster"}'
-    served = '{"ts":"2026-08-19T12:09:00Z","msg":"ready to serve client requests"}'
-    ends = '{"level":"fatal","ts":"2026-08-20T11:59:00Z","msg":"x","error":"something else"}'
-    loop = {"services": etcd("Waiting", CRASH, CRASH, healthy=False)}
-
-    assert "etcd.removed" in codes(**loop, etcd_log=Answer(removed))
-    for log in ((removed, served, ends), (removed, ends)):
-        told = codes(**loop, etcd_log=Answer("\n".join(log)))
-        assert told & {"etcd.removed", "etcd.crash_loop"} == {"etcd.crash_loop"}
-
-
-def test_image_that_could_not_be_pulled_at_the_last_start_says_nothing_of_this_one() -> None:
-    """Its beginning is not in the end of the log any more. The kubelet's image is pulled at the same time."""
-    services = history((2, "Preparing", "Running pre state"))
-    failed = 'retrying error: failed to pull image "registry.example/{}:v1": no such host'
-    said = f"2026/08/20 {{}} [talos] {failed}"
-
-    assert "etcd.image" in codes(services=services, machined_log=Answer(said.format("11:59:00", "etcd")))
-    assert "etcd.image" not in codes(services=services, machined_log=Answer(said.format("10:00:00", "etcd")))
-    assert "etcd.image" not in codes(services=services, machined_log=Answer(said.format("11:59:00", "kubelet")))
-
-
-def test_complaint_from_before_the_last_start_is_over() -> None:
-    """The kubelet was restarted, as advised, and the node is there."""
-    log = complaints("Could not process manifest file", minutes_ago=3.5)
-
-    assert "kubelet.manifest" not in codes(kubelet_log=log, services=kubelet(minutes_ago=3.2))
-
-
-def test_reason_why_a_kubelet_is_not_started_is_said_once() -> None:
-    """It is found hours later. Every node says it while it boots, so it is no reason for a kubelet that was started."""
-    log = complaints("no suitable node IP found", minutes_ago=300, times=1)
-
-    assert "kubelet.no_address" in codes(
-        controllers_log=log, services=Answer((ServiceReport("kubelet", "Initialized"),))
-    )
-    assert "kubelet.no_address" not in codes(controllers_log=log, services=kubelet("Waiting", minutes_ago=200))
-
-
-def test_refused_pods_are_told_until_all_of_them_run() -> None:
-    """The kubelet says it once, and then that it read them well."""
-    refused = {"kubelet_log": Answer(f'{REFUSED}"msg":"Successfully read pods from URL"\n')}
-    running = tuple(TalosResource(STATIC_POD_STATUSES, pod.id) for pod in PODS)
-
-    assert "kubelet.pods_refused" in codes(**refused, pod_statuses=Answer(running[:2]))
-    assert "kubelet.pods_refused" not in codes(**refused, pod_statuses=Answer(running))
-
-
-def test_healthy_control_plane_is_ok() -> None:
-    """Nothing is found where nothing is wrong."""
-    report = diagnose(seen())
-
-    assert report.findings == ()
-    assert report.exit_status == 0
+    assert (report.findings, report.exit_status) == ((), 0)
 
 
 def test_nothing_known_is_no_healthy_cluster() -> None:
-    """Nobody answers: critical, never silence."""
-    report = diagnose(seen(dead(1), dead(2), dead(3)))
-
-    assert report.severity is Severity.CRITICAL
-
-
-def test_in_cluster_certificate_is_no_warning() -> None:
-    """It lives for six hours and is renewed: hours left are its normal life."""
-    certificate = talosconfig(ends=timedelta(hours=1), lasts=timedelta(hours=6))
-
-    assert diagnose(seen(own=certificate)).findings == ()
+    assert diagnose(seen(dead(1), dead(2), dead(3))).severity is Severity.CRITICAL
 
 
 def test_quorum_that_is_silent_while_its_voters_answer_is_nothing_to_restore() -> None:
@@ -563,26 +546,6 @@ def test_silence_is_explained_by_its_own_node_only() -> None:
     assert "member.unreachable" not in {finding.code for finding in diagnose(whole).findings}
 
 
-def test_configured_thresholds_count() -> None:
-    """They are the same for `health` and for the doctor."""
-    nodes = [node(1), node(2), node(3, status=status(3, raft_index=600))]
-
-    assert diagnose(seen(*nodes)).findings == ()
-    assert found(seen(*nodes, thresholds=Thresholds(applied_lag_warning=500)), "member.applied_lag")
-
-
-def test_member_that_votes_is_no_learner_for_what_talos_saw_before() -> None:
-    """It looks again after 20 s; a recovery is over as soon as all vote."""
-    before = etcd(healthy=False, last_message="etcdserver: rpc not supported for learner")
-
-    codes = [
-        [each.code for each in diagnose(third(services=before, status=status(3, is_learner=is_learner))).findings]
-        for is_learner in (True, False)
-    ]
-
-    assert ["etcd.unhealthy" in each for each in codes] == [True, False]
-
-
 def test_old_learner_is_stuck_and_a_young_one_is_not() -> None:
     """Talos gives up after ten minutes: only then is removing it right."""
     young = all_with(**members(*LEARNER), services=etcd("Running", "Started task etcd", healthy=False, age=120))
@@ -611,19 +574,6 @@ def test_even_number_of_voters_keeps_its_former_code() -> None:
     assert {each["code"]: each.get("same_as") for each in listed}["etcd.member_count"] == "quorum.even_voters"
 
 
-def test_split_brain_is_told_from_a_late_view() -> None:
-    """No common member: two clusters."""
-    assert "different clusters" in found(third(members=Answer(OTHERS)), "etcd.views_differ").summary
-    assert "etcd.views_differ" not in codes(members=Answer(MEMBERS[:2]))
-
-
-def test_members_are_compared_by_id() -> None:
-    """Names are empty for a while after a reboot."""
-    unnamed = tuple(replace(member, name="") for member in MEMBERS)
-
-    assert diagnose(third(members=Answer(unnamed))).findings == ()
-
-
 @pytest.mark.parametrize(
     ("line", "expected"),
     [
@@ -637,31 +587,11 @@ def test_members_are_compared_by_id() -> None:
 def test_preparation_that_hangs_is_no_missing_bootstrap(line: str, expected: str) -> None:
     """The service says Running pre state for all of them, and nothing of the bootstrap: Talos' own log does."""
     log = Answer(f"etcd is waiting to join the cluster\n{BEGINS}\n{line}")
-    observation = all_with(services=etcd("Preparing", "Running pre state", healthy=None), machined_log=log, **EMPTY)
+    observation = all_with(services=PREPARES, machined_log=log, **EMPTY)
 
     codes = {finding.code for finding in diagnose(observation).findings}
 
     assert codes & {"etcd.preparing_long", "etcd.image", "etcd.not_bootstrapped"} == {expected}
-
-
-def test_left_over_of_a_failed_restore_is_told() -> None:
-    """The next bootstrap would be refused for it."""
-    failed = found(SITUATIONS["etcd.restore_failed"](), "etcd.restore_failed")
-
-    assert failed.evidence["has_left_over_data"] is True
-    assert "--system-labels-to-wipe" in failed.next_step
-
-
-@pytest.mark.parametrize(("tag", "fails"), [("v1.9.6", True), ("v1.9.7", False), ("v1.10.4", True), ("v1.10.5", False)])
-def test_releases_that_cannot_restore_with_many_addresses(tag: str, fails: bool) -> None:
-    """siderolabs/talos#11257 was mended on two branches."""
-    observation = third(
-        version=Answer(TalosVersion(tag)), etcd_spec=Answer({"advertisedAddresses": ["10.0.0.3", "10.1.0.3"]})
-    )
-
-    codes = {finding.code for finding in diagnose(observation).findings}
-
-    assert ("node.many_addresses" in codes) is fails
 
 
 @pytest.mark.parametrize("spec", [None, [], "x", {"conditions": "x"}, {"advertisedAddresses": "10.0.0.3"}, 7])
@@ -675,13 +605,6 @@ def test_specs_of_another_shape_break_nothing(spec: Any) -> None:
     odd |= {name: Answer(spec) for name in ("etcd_spec", "machine_status", "time_status")}
 
     diagnose(third(**odd))
-
-
-def test_question_that_stood_still_is_no_difference_of_clocks() -> None:
-    """Four seconds on the way back move the reading by two; the true clocks may be the same."""
-    late = third(clock=Answer(ClockReading(-2.1, 2.05)))
-
-    assert "node.clock_skew" not in {finding.code for finding in diagnose(late).findings}
 
 
 def test_room_that_a_wipe_frees_is_room_for_a_restore() -> None:

@@ -1,11 +1,14 @@
-"""What may be done on Talos, and the plan that comes of it: rules on sights, without a node."""
+"""What may be done on Talos, and the plan that comes of it: rules on sights, without a node.
+
+A row of `OBSTACLES` is the nodes that were seen, a way, and the words that stand against it; none: it is possible.
+"""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
+from typing import Any
 
 import pytest
 
@@ -23,9 +26,11 @@ from etcd_dr.domain.recovery.new_cluster_options import Situation
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin
 from etcd_dr.domain.recovery.planner import make_plan, propose
 from etcd_dr.domain.recovery.steps import DefragmentMember, DisarmAlarms, RemoveMember, TalosBootstrap, TalosWipe
+from etcd_dr.domain.recovery.talos import IN_CONTAINER, REPLACE_CONTAINER
 from etcd_dr.errors import Failure
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.clock import MORNING
+from rows import rows
 
 WIPED = DataState("/var/lib/etcd", exists=True)
 FULL = DataState(
@@ -35,7 +40,10 @@ STAMP = PlanOrigin("R", "etcd-dr-token", MORNING, "a@b", "0")
 _TAKEN = snapshot(MORNING - timedelta(hours=1), cluster_id=None)
 _BY_TALOS = _TAKEN.manifest.source.but(kind="talos")
 STORED = catalogue_of(replace(_TAKEN, manifest=_TAKEN.manifest.but(source=_BY_TALOS)))
-UNSEEN: Answer[NodeReport] = Answer.failed(Failure("etcd.unreachable", "no route"))
+UNSEEN = NodeLook("10.0.0.3", "talos 10.0.0.3", Answer.failed(Failure("etcd.unreachable", "no route")))
+LITTLE, BOTH = 1 << 20, ("EPHEMERAL", "ETCD")
+ROOM = ["talos-compact", *["talos-defragment"] * 3, "talos-disarm"]
+END = ["talos-verify", "take-snapshot"]
 
 
 def node(
@@ -46,30 +54,34 @@ def node(
     machine_type: str = "controlplane",
     service_state: str = "Preparing",
     listed_ids: Sequence[int] = (),
-    wipe_labels: Sequence[str] = ("EPHEMERAL",),
-    var: MountUse | None = None,
-    etcd_volume: MountUse | None = None,
+    size: int = 1 << 40,
+    etcd_free: int | None = None,
     tag: str = "v1.13.9",
     mode: str = "",
     advertised: int = 1,
+    forced: bool = False,
 ) -> NodeLook:
-    """Return a look at node `10.0.0.N`, whose etcd waits for a cluster or stands still with data."""
+    """Return a look at node `10.0.0.N`, whose etcd waits or stands still. `etcd_free` is of a partition of its own."""
     address = f"10.0.0.{number}"
-    mounts = (var or MountUse("/var", 1 << 40, free), *([etcd_volume] if etcd_volume else []))
+    mounts = (MountUse("/var", size, free), *([MountUse("/var/lib/etcd", size, etcd_free)] if etcd_free else []))
+    spec = {"name": f"cp{number}", "image": "etcd:v3.5.30", "advertisedAddresses": [address, "fd00::1"][:advertised]}
     talos = TalosReport(
         address,
         version=Answer(TalosVersion(tag, mode=mode)),
         machine_type=Answer(machine_type),
         services=Answer((ServiceReport("etcd", service_state),)),
-        etcd_spec=Answer(
-            {"name": f"cp{number}", "image": "etcd:v3.5.30", "advertisedAddresses": [address, "fd00::1"][:advertised]}
-        ),
+        etcd_spec=Answer(spec | {"extraArgs": {"force-new-cluster": forced}}),
         data_directory=Answer(data),
         mounts=Answer(mounts),
-        etcd_volume=Answer({"type": "partition"}) if "ETCD" in wipe_labels else NOT_ASKED,
+        etcd_volume=Answer({"type": "partition"}) if etcd_free else NOT_ASKED,
         members=Answer(tuple(Member(each, "", (), ()) for each in listed_ids)),
     )
     return NodeLook(address, f"talos {address}", Answer(NodeReport.of_talos(talos)))
+
+
+def down(number: int, **more: Any) -> NodeLook:
+    """Return a look at a node that has its data, and whose etcd has failed."""
+    return node(number, FULL, service_state="Failed", **more)
 
 
 def seen(*looks: NodeLook, statements: Mapping[str, Statement] | None = None) -> Assessment:
@@ -81,15 +93,98 @@ def way(assessment: Assessment, wanted: Way) -> Candidate:
     return next(c for c in propose(Situation(assessment, Answer(STORED))) if c.way is wanted)
 
 
-def plan(assessment: Assessment) -> Plan:
-    """Return the plan of what is recommended."""
-    ways = propose(Situation(assessment, Answer(STORED)))
-    [best] = [c for c in ways if c.is_recommended]
-    return make_plan(Situation(assessment, Answer(STORED)), best, origin=STAMP)
+def plan(assessment: Assessment, wanted: Way | None = None) -> Plan:
+    """Return the plan of what is recommended, or of the first of that way that is possible."""
+    situation = Situation(assessment, Answer(STORED))
+    chosen = next(c for c in propose(situation) if (c.way is wanted and c.is_possible if wanted else c.is_recommended))
+    return make_plan(situation, chosen, origin=STAMP)
+
+
+def serving(*looks: NodeLook, alarms: tuple[str, ...] = (), third: MemberVerdict | None = None) -> Assessment:
+    """Return a cluster with a quorum, of three by default: the first one leads, and the last one has the alarms."""
+    dead = seen(*looks or [node(number, FULL) for number in (1, 2, 3)])
+    members = []
+    for number, member in enumerate(dead.members, start=1):
+        verdict = (third if number == 3 else None) or (
+            MemberVerdict.HEALTHY if member.has_data else MemberVerdict.WIPED
+        )
+        own = alarms if member is dead.members[-1] else ()
+        is_live = verdict is MemberVerdict.HEALTHY or bool(own)
+        members.append(replace(member, id=number, verdict=verdict, is_live=is_live, is_leader=number == 1, alarms=own))
+    return replace(dead, members=tuple(members), quorum=QuorumStatus.HELD, alarms=alarms)
 
 
 def kinds(made: Plan) -> list[str]:
     return [step.kind for step in made.steps]
+
+
+BOX: dict[str, Any] = {"mode": "container"}
+SURVIVOR_IN_A_BOX = seen(down(1, **BOX), node(2, **BOX))
+WHOLE = (node(1, FULL), node(2, FULL))
+FORCED = "cluster.etcd.extraArgs"
+OBSTACLES: dict[str, tuple[Assessment, Way, tuple[str, ...]]] = {
+    "init would ignore the snapshot": (
+        seen(node(1), node(2, machine_type="init")),
+        Way.RESTORE,
+        ("10.0.0.2 is of type init", "edit machineconfig --mode=staged"),
+    ),
+    "a worker has no etcd": (seen(node(1), node(2, machine_type="worker")), Way.RESTORE, ("10.0.0.2 is a worker",)),
+    "data left anywhere could join": (seen(node(1), node(2), UNSEEN), Way.RESTORE, ("--lost 10.0.0.3",)),
+    "unless it is lost": (seen(node(1), node(2), UNSEEN, statements={"10.0.0.3": Statement.LOST}), Way.RESTORE, ()),
+    "a boot would throw the others out": (
+        seen(node(1, FULL, forced=True), node(2, FULL), node(3)),
+        Way.START,
+        (FORCED,),
+    ),
+    "of a new cluster too": (seen(node(1, forced=True), node(2), node(3)), Way.RESTORE, (FORCED,)),
+    "so one that serves is not left alone": (serving(*WHOLE, node(3, FULL, forced=True)), Way.NOTHING, (FORCED,)),
+    "a wipe frees the disk": (seen(down(1, free=LITTLE, size=20 << 30), node(2, free=LITTLE)), Way.REBUILD, ()),
+    "but for images": (
+        seen(down(1, free=LITTLE, size=(2 << 30) + (64 << 20)), node(2, free=LITTLE)),
+        Way.REBUILD,
+        ("10.0.0.1 has 67 MB", "10.0.0.2 has 1.0 MB"),
+    ),
+    "/var takes the upload only": (seen(node(1, free=LITTLE, etcd_free=1 << 30)), Way.RESTORE, ()),
+    "etcd's own partition the rest": (
+        seen(node(1, free=1 << 30, etcd_free=LITTLE)),
+        Way.RESTORE,
+        ("on /var/lib/etcd",),
+    ),
+    "several addresses on 1.9.6": (seen(node(1, tag="v1.9.6", advertised=2)), Way.RESTORE, ("talos#11257",)),
+    "on 1.9.7": (seen(node(1, tag="v1.9.7", advertised=2)), Way.RESTORE, ()),
+    "on 1.10.4": (seen(node(1, tag="v1.10.4", advertised=2)), Way.RESTORE, ("talos#11257",)),
+    "on 1.10.5": (seen(node(1, tag="v1.10.5", advertised=2)), Way.RESTORE, ()),
+    "CORRUPT must not go with another": (serving(alarms=("CORRUPT", "NOSPACE")), Way.REPAIR, ("all alarms at once",)),
+    "there is no alarm": (serving(), Way.REPAIR, ("no alarm",)),
+    "empty containers are restored": (seen(node(1, **BOX), node(2, **BOX)), Way.RESTORE, ()),
+    "and replaced": (serving(*WHOLE, node(3, **BOX)), Way.REPLACE, ()),
+}
+
+
+@rows("assessment, wanted, words", OBSTACLES)
+def test_what_stands_against_a_way(assessment: Assessment, wanted: Way, words: tuple[str, ...]) -> None:
+    candidate = way(assessment, wanted)
+
+    assert [each for each in words if each not in candidate.obstacle] == []
+    assert candidate.is_possible is not bool(words)
+    assert not (candidate.is_recommended if words else candidate.manual_steps)
+
+
+BY_HAND = {
+    "rebuilt from": (SURVIVOR_IN_A_BOX, Way.REBUILD, "--disaster-copy"),
+    "restored": (SURVIVOR_IN_A_BOX, Way.RESTORE, "--disaster-copy"),
+    "replaced": (serving(*WHOLE, node(3, FULL, **BOX), third=MemberVerdict.DAMAGED), Way.REPLACE, REPLACE_CONTAINER),
+    "started": (seen(down(1, **BOX)), Way.START, "docker restart cp1"),
+}
+
+
+@rows("assessment, wanted, remedy", BY_HAND)
+def test_container_with_data_is_neither_wiped_nor_rebooted(assessment: Assessment, wanted: Way, remedy: str) -> None:
+    candidate = way(assessment, wanted)
+
+    assert not candidate.is_possible
+    assert IN_CONTAINER in candidate.obstacle
+    assert [hand for hand in candidate.manual_steps if remedy in hand]
 
 
 def test_all_wiped_is_restored_on_one_node_and_followed_on_the_others() -> None:
@@ -97,28 +192,26 @@ def test_all_wiped_is_restored_on_one_node_and_followed_on_the_others() -> None:
     made = plan(seen(node(1), node(2), node(3)))
 
     assert made.way is Way.RESTORE
-    assert kinds(made) == [
-        "talos-preflight",
-        "fetch-snapshot",
-        "build-data",
-        "talos-await-ready",
-        "talos-bootstrap",
-        "talos-await-members",
-        "talos-verify",
-        "take-snapshot",
-    ]
+    prepared = ["talos-preflight", "fetch-snapshot", "build-data", "talos-await-ready"]
+    assert kinds(made) == [*prepared, "talos-bootstrap", "talos-await-members", *END]
     assert made.expected is not None
     assert made.expected.cluster_id == f"{expected_ids({'cp2': ('https://10.0.0.2:2380',)}, '')[0]:x}"
     assert [member.name for member in made.expected.members] == ["cp2"]
 
 
-@pytest.mark.parametrize(("numbers", "first"), [((10, 9, 2), 9), ((3, 2), 3), ((7,), 7)])
-def test_cluster_begins_on_the_second_lowest_address(numbers: tuple[int, ...], first: int) -> None:
-    """Nodes that join ask for their promotion from the lowest address on, and wait at each without an etcd."""
-    made = plan(seen(*map(node, numbers)))
+TARGETS = {
+    "by numbers, not by texts": ((node(10), node(9), node(2)), 9),
+    "of two": ((node(3), node(2)), 3),
+    "of one": ((node(7),), 7),
+    "whatever room the lowest has": ((node(1, free=LITTLE), node(2), node(3)), 2),
+    "the next where it has no room": ((node(1), node(2, free=LITTLE), node(3)), 3),
+}
 
-    [bootstrap] = [step for step in made.steps if isinstance(step, TalosBootstrap)]
-    assert bootstrap.node == f"10.0.0.{first}"
+
+@rows("looks, first", TARGETS)
+def test_cluster_begins_on_the_second_lowest_address(looks: tuple[NodeLook, ...], first: int) -> None:
+    """Nodes that join ask for their promotion from the lowest address on, and wait at each without an etcd."""
+    assert [step.node for step in plan(seen(*looks)).steps if isinstance(step, TalosBootstrap)] == [f"10.0.0.{first}"]
 
 
 def test_single_node_waits_for_nobody() -> None:
@@ -127,14 +220,13 @@ def test_single_node_waits_for_nobody() -> None:
 
 def test_survivor_is_proven_and_copied_before_anything_is_wiped() -> None:
     """A wipe has no undo, and its step says so by having none; EPHEMERAL and a partition of etcd's own are named."""
-    labels = ("EPHEMERAL", "ETCD")
-    made = plan(seen(node(1, FULL, service_state="Failed", wipe_labels=labels), node(2), node(3)))
+    made = plan(seen(down(1, etcd_free=1 << 40), node(2), node(3)))
 
     order = kinds(made)
     assert made.way is Way.REBUILD
     assert order.index("fetch-survivor") < order.index("talos-copy-data") < order.index("talos-wipe")
     [wipe] = [step for step in made.steps if isinstance(step, TalosWipe)]
-    assert (wipe.node, wipe.labels, wipe.undo) == ("10.0.0.1", labels, "")
+    assert (wipe.node, wipe.labels, wipe.undo) == ("10.0.0.1", BOTH, "")
 
 
 def test_survivor_that_wrote_last_before_the_snapshot_goes_behind_it() -> None:
@@ -149,24 +241,6 @@ def test_no_wipe_without_a_label() -> None:
         TalosWipe(id="1", phase=0, title="", why="", check="", labels=())
 
 
-@pytest.mark.parametrize(("machine_type", "word"), [("init", "of type init"), ("worker", "is a worker")])
-def test_wrong_machines_are_refused(machine_type: str, word: str) -> None:
-    told = way(seen(node(1), node(2, machine_type=machine_type)), Way.RESTORE)
-
-    assert word in told.obstacle
-
-
-def test_unseen_node_stands_against_it_until_it_is_stated_that_it_is_lost() -> None:
-    """Ids follow from addresses alone, so data left anywhere could become part of the new cluster."""
-    looks = (node(1), node(2), NodeLook("10.0.0.3", "talos 10.0.0.3", UNSEEN))
-
-    silent = way(seen(*looks), Way.RESTORE)
-    said = way(seen(*looks, statements={"10.0.0.3": Statement.LOST}), Way.RESTORE)
-
-    assert "--lost 10.0.0.3" in silent.obstacle
-    assert said.is_possible
-
-
 def test_two_member_lists_stop_everything() -> None:
     """Perhaps two clusters: nothing is recommended, and nothing that wipes is possible."""
     assessment = seen(node(1, FULL, listed_ids=(1,)), node(2, FULL, listed_ids=(2,)))
@@ -174,110 +248,21 @@ def test_two_member_lists_stop_everything() -> None:
     ways = propose(Situation(assessment, Answer(STORED)))
 
     assert not any(c.is_recommended for c in ways)
+    assert "There may be two clusters" in way(assessment, Way.NOTHING).obstacle
     assert not any(c.is_possible for c in ways if c.way in (Way.START, Way.REPLACE, Way.REBUILD, Way.RESTORE))
 
 
 def test_majority_with_its_data_is_rebooted_and_not_replaced() -> None:
-    made = plan(seen(node(1, FULL, service_state="Failed"), node(2, FULL, service_state="Failed"), node(3)))
+    made = plan(seen(down(1), down(2), node(3)))
 
     assert made.way is Way.START
     assert kinds(made).count("talos-reboot") == 2
     assert "talos-wipe" not in kinds(made)
 
 
-def test_no_node_is_booted_that_would_throw_the_others_out() -> None:
-    """Talos hands --force-new-cluster on at every boot; a new cluster would lose its members in the same way."""
-    looks = [forced(node(1, FULL)), node(2, FULL), node(3)]
-    wiped = [forced(node(1)), node(2), node(3)]
-
-    refused = [way(seen(*looks), Way.START), way(seen(*wiped), Way.RESTORE)]
-
-    for candidate in refused:
-        assert "cluster.etcd.extraArgs" in candidate.obstacle
-        assert not candidate.is_recommended
-
-
-def forced(look: NodeLook) -> NodeLook:
-    """Return the same look at a node that would start etcd with --force-new-cluster."""
-    sight = look.node_state.value
-    assert sight is not None
-    assert sight.etcd is not None
-    launch = replace(sight.etcd, forces_new_cluster="cluster.etcd.extraArgs")
-    return replace(look, node_state=Answer(replace(sight, etcd=launch)))
-
-
-def test_bootstrap_goes_where_there_is_room() -> None:
-    """The uploaded file and the restored database lie on one partition together."""
-    made = plan(seen(node(1, free=1 << 20), node(2), node(3)))
-
-    [bootstrap] = [step for step in made.steps if step.kind == "talos-bootstrap"]
-    assert bootstrap.node == "10.0.0.2"
-
-
-def test_room_of_a_node_that_is_wiped_is_its_whole_disk_but_for_images() -> None:
-    """What is free now says nothing there; a disk that is too small even then is named with what it will have."""
-    full = {"service_state": "Failed", "free": 1 << 20}
-    large, small = (MountUse("/var", size, 1 << 20) for size in (20 << 30, (2 << 30) + (64 << 20)))
-
-    enough = way(seen(node(1, FULL, **full, var=large), node(2, free=1 << 20)), Way.REBUILD)
-    short = way(seen(node(1, FULL, **full, var=small), node(2, free=1 << 20)), Way.REBUILD)
-
-    assert enough.is_possible
-    told = dict(re.findall(r"(10\.0\.0\.\d) has ([\d.]+ MB)", short.obstacle))
-    assert told == {"10.0.0.1": "67 MB", "10.0.0.2": "1.0 MB"}
-
-
-def test_partition_of_etcds_own_takes_what_is_restored_and_var_the_upload() -> None:
-    labels, little, much = ("EPHEMERAL", "ETCD"), 1 << 20, 1 << 30
-
-    def restore(*, var: int, etcd: int) -> Candidate:
-        volume = MountUse("/var/lib/etcd", 1 << 40, etcd)
-        return way(seen(node(1, free=var, wipe_labels=labels, etcd_volume=volume)), Way.RESTORE)
-
-    assert restore(var=little, etcd=much).is_possible
-    assert "on /var/lib/etcd" in restore(var=much, etcd=little).obstacle
-
-
-def test_containers_are_neither_wiped_nor_rebooted() -> None:
-    """Where neither is needed, the same is possible as on machines; else a person is told what does for it."""
-    box = {"mode": "container"}
-    empty = seen(node(1, **box), node(2, **box))
-    survivor = seen(node(1, FULL, service_state="Failed", **box), node(2, **box))
-    down = seen(node(1, FULL, service_state="Failed", **box))
-
-    assert way(empty, Way.RESTORE).is_possible
-    for assessment, wanted, remedy in [
-        (survivor, Way.REBUILD, "--disaster-copy"),
-        (survivor, Way.RESTORE, "--disaster-copy"),
-        (down, Way.START, "docker restart cp1"),
-    ]:
-        candidate = way(assessment, wanted)
-        assert not candidate.is_possible
-        assert [hand for hand in candidate.manual_steps if remedy in hand]
-
-
-@pytest.mark.parametrize(("data", "can"), [(WIPED, True), (FULL, False)])
-def test_member_in_a_container_is_replaced_where_it_is_empty(data: DataState, *, can: bool) -> None:
-    whole = seen(node(1, FULL), node(2, FULL), node(3, data, mode="container"))
-    verdicts = [
-        MemberVerdict.HEALTHY,
-        MemberVerdict.HEALTHY,
-        MemberVerdict.DAMAGED if data is FULL else MemberVerdict.WIPED,
-    ]
-    members = tuple(
-        replace(m, id=number, verdict=verdict, is_live=verdict is MemberVerdict.HEALTHY)
-        for number, (m, verdict) in enumerate(zip(whole.members, verdicts, strict=True), start=1)
-    )
-
-    candidate = way(replace(whole, members=members, quorum=QuorumStatus.HELD), Way.REPLACE)
-
-    assert candidate.is_possible is can
-    assert bool(candidate.manual_steps) is not can
-
-
 def test_missing_program_is_told_before_a_word_about_data_is_asked_for() -> None:
     """A node that is merely off would be given up for a restore that cannot take place."""
-    assessment = seen(node(1), node(2), NodeLook("10.0.0.3", "talos 10.0.0.3", UNSEEN))
+    assessment = seen(node(1), node(2), UNSEEN)
 
     [restore] = [c for c in propose(Situation(assessment, Answer(STORED), tools=())) if c.way is Way.RESTORE]
 
@@ -287,63 +272,38 @@ def test_missing_program_is_told_before_a_word_about_data_is_asked_for() -> None
 
 
 def test_node_that_may_come_back_is_wiped_with_the_partitions_that_the_others_have() -> None:
-    looks = (node(1, wipe_labels=("EPHEMERAL", "ETCD")), NodeLook("10.0.0.2", "talos 10.0.0.2", UNSEEN))
-
-    made = plan(seen(*looks, statements={"10.0.0.2": Statement.LOST}))
+    made = plan(seen(node(1, etcd_free=1 << 40), UNSEEN, statements={"10.0.0.3": Statement.LOST}))
 
     assert [told for told in made.afterwards if "--system-labels-to-wipe=EPHEMERAL,ETCD" in told]
 
 
-@pytest.mark.parametrize(("tag", "can"), [("v1.10.4", False), ("v1.9.6", False), ("v1.9.7", True), ("v1.10.5", True)])
-def test_old_releases_cannot_restore_with_several_addresses(tag: str, *, can: bool) -> None:
-    """siderolabs/talos#11257."""
-    assert way(seen(node(1, tag=tag, advertised=2)), Way.RESTORE).is_possible is can
-
-
-def serving(*alarms: str) -> Assessment:
-    """Return a cluster of three that serves, the first one leading, with these alarms on the third."""
-    dead = seen(node(1, FULL), node(2, FULL), node(3, FULL))
-    members = tuple(
-        replace(
-            member,
-            verdict=MemberVerdict.HEALTHY,
-            is_leader=member is dead.members[0],
-            alarms=alarms if member is dead.members[-1] else (),
-        )
-        for member in dead.members
-    )
-    return replace(dead, members=members, quorum=QuorumStatus.HELD, alarms=alarms)
-
-
 def test_full_database_is_defragmented_followers_first_and_the_alarm_taken_back_last() -> None:
     """By itself: a cluster that refuses every write is not left alone."""
-    made = plan(serving("NOSPACE"))
+    made = plan(serving(alarms=("NOSPACE",)))
 
     assert made.way is Way.REPAIR
-    assert kinds(made) == ["talos-compact", *["talos-defragment"] * 3, "talos-disarm", "talos-verify", "take-snapshot"]
+    assert kinds(made) == [*ROOM, *END]
     defragmented = [step.node for step in made.steps if isinstance(step, DefragmentMember)]
     assert defragmented == ["10.0.0.2", "10.0.0.3", "10.0.0.1"]
 
 
-def test_new_cluster_of_full_data_gets_room_before_it_is_written_to() -> None:
-    """The alarm comes with the data, and the first write would raise it again."""
-    dead = seen(node(1, FULL, service_state="Failed"), node(2), node(3))
+def test_alarms_are_ended_once_the_members_have_joined() -> None:
+    """They come with the data, or name a member that is gone, and would fail the verification."""
+    two_down = seen(down(1), down(2), node(3))
+    were_full = tuple(replace(m, cause=Cause.NO_SPACE) if m.has_data else m for m in two_down.members)
 
-    made = kinds(plan(replace(dead, alarms=("NOSPACE",))))
+    def afterwards(assessment: Assessment, wanted: Way | None = None) -> list[str]:
+        made = kinds(plan(assessment, wanted))
+        return made[made.index("talos-await-members") + 1 :]
 
-    awaited = made.index("talos-await-members")
-    assert made[awaited + 1 :] == [
-        "talos-compact",
-        *["talos-defragment"] * 3,
-        "talos-disarm",
-        "talos-verify",
-        "take-snapshot",
-    ]
+    assert afterwards(replace(seen(down(1), node(2), node(3)), alarms=("NOSPACE",))) == [*ROOM, *END]
+    assert afterwards(replace(two_down, members=were_full)) == [*ROOM[:3], "talos-disarm", *END]
+    assert afterwards(serving(alarms=("CORRUPT",), third=MemberVerdict.DAMAGED), Way.REPLACE) == ["talos-disarm", *END]
 
 
 def test_alarms_of_a_stopped_survivor_are_known_once_it_serves() -> None:
     """So the steps are planned, and say on what they depend; an alarm that is left would fail the verification."""
-    made = plan(seen(node(1, FULL, service_state="Failed"), node(2), node(3)))
+    made = plan(seen(down(1), node(2), node(3)))
 
     [first, *_] = defragmented = [step for step in made.steps if isinstance(step, DefragmentMember)]
     [disarmed] = [step for step in made.steps if isinstance(step, DisarmAlarms)]
@@ -352,63 +312,10 @@ def test_alarms_of_a_stopped_survivor_are_known_once_it_serves() -> None:
     assert disarmed.kinds == ("CORRUPT", "NOSPACE")
 
 
-def test_started_cluster_that_was_full_gets_room() -> None:
-    dead = seen(node(1, FULL, service_state="Failed"), node(2, FULL, service_state="Failed"), node(3))
-    members = tuple(replace(m, cause=Cause.NO_SPACE) if m.has_data else m for m in dead.members)
-
-    made = kinds(plan(replace(dead, members=members)))
-
-    assert made[made.index("talos-await-members") + 1 :] == [
-        "talos-compact",
-        *["talos-defragment"] * 2,
-        "talos-disarm",
-        "talos-verify",
-        "take-snapshot",
-    ]
-
-
-def test_alarm_of_a_member_that_was_replaced_is_disarmed() -> None:
-    """It names a member that is gone, and would fail the verification."""
-    whole = serving("CORRUPT")
-    bad = replace(whole.members[-1], id=3, verdict=MemberVerdict.DAMAGED, is_live=True)
-    members = (*(replace(m, id=number, is_live=True) for number, m in enumerate(whole.members[:-1], start=1)), bad)
-    assessment = replace(whole, members=members)
-
-    chosen = next(c for c in propose(Situation(assessment, Answer(STORED))) if c.way is Way.REPLACE and c.is_possible)
-    made = kinds(make_plan(Situation(assessment, Answer(STORED)), chosen, origin=STAMP))
-
-    assert made[made.index("talos-await-members") + 1 :] == ["talos-disarm", "talos-verify", "take-snapshot"]
-
-
-def test_two_kinds_of_alarm_are_never_taken_back_together() -> None:
-    """Talos knows no single alarm, and CORRUPT must not go unseen with the other."""
-    candidate = way(serving("CORRUPT", "NOSPACE"), Way.REPAIR)
-
-    assert not candidate.is_possible
-
-
-def test_without_an_alarm_there_is_nothing_to_take_back() -> None:
-    """The way is told with its obstacle, as everywhere."""
-    candidate = way(serving(), Way.REPAIR)
-
-    assert candidate.obstacle
-    assert not candidate.is_recommended
-
-
 def test_lost_members_leave_the_list_before_another_joins() -> None:
     """etcd refuses every addition while a voter of its list is not connected."""
-    looks = [node(number, FULL) for number in range(1, 4)]
-    whole = seen(*looks, node(4), node(5))
-    verdicts = [MemberVerdict.HEALTHY] * 3 + [MemberVerdict.WIPED] * 2
-    members = tuple(
-        replace(m, id=number, verdict=verdict, is_live=verdict is MemberVerdict.HEALTHY)
-        for number, (m, verdict) in enumerate(zip(whole.members, verdicts, strict=True), start=1)
-    )
-    assessment = replace(whole, members=members, quorum=QuorumStatus.HELD)
+    made = plan(serving(*WHOLE, node(3, FULL), node(4), node(5)), Way.REPLACE)
 
-    chosen = next(c for c in propose(Situation(assessment, Answer(STORED))) if c.way is Way.REPLACE and c.is_possible)
-    made = make_plan(Situation(assessment, Answer(STORED)), chosen, origin=STAMP)
-
-    removed = [step.member_id for step in made.steps if isinstance(step, RemoveMember)]
-    assert sorted(removed) == ["4", "5"]
-    assert removed[-1] == next(f"{m.id}" for m in members if m.name == chosen.target)
+    removed = [step for step in made.steps if isinstance(step, RemoveMember)]
+    assert sorted(step.member_id for step in removed) == ["4", "5"]
+    assert removed[-1].member == made.chosen.target

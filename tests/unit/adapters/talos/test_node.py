@@ -1,0 +1,196 @@
+"""What a node answers, taken in: texts as one line, its clock out of its log, a kubeconfig out of an unfinished tar.
+
+Lines of logs are as 1.4.6 and 1.13.9 write them, on machines and in containers.
+"""
+
+from __future__ import annotations
+
+import gzip
+import io
+import tarfile
+from typing import Any
+
+import pytest
+
+from etcd_dr.adapters.talos.node import GrpclibTalosNode, kubeconfig_in, reading_of_call
+from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
+from etcd_dr.domain.health.observation import ClockReading
+from etcd_dr.errors import EtcdError
+
+SAID = "1 error occurred:\n\t* context deadline exceeded\n\n"
+LINE = "1 error occurred: * context deadline exceeded"
+
+
+class Connection:
+    """One that answers every call with the same message."""
+
+    def __init__(self, answer: Any) -> None:
+        self._answer = answer
+        self.metadata: dict[str, str] = {}
+
+    def ask(self, *_: object, **__: object) -> Any:
+        return self._answer
+
+    def __str__(self) -> str:
+        return "10.0.0.1:50000"
+
+
+def node(answer: Any) -> GrpclibTalosNode:
+    return GrpclibTalosNode(Connection(answer), leave=lambda: None)  # type: ignore[arg-type]  # all that a call needs
+
+
+def told_of_a_service(said: str) -> tuple[str, str]:
+    """Return what becomes of these words as the message of a service's health, and as an event."""
+    events = machine_pb2.ServiceEvents(events=[machine_pb2.ServiceEvent(state="Running", msg=said)])
+    service = machine_pb2.ServiceInfo(id="etcd", events=events, health=machine_pb2.ServiceHealth(last_message=said))
+    answer = machine_pb2.ServiceListResponse(messages=[machine_pb2.ServiceList(services=[service])])
+    [report] = node(answer).services(deadline=1)
+    return report.last_message, report.events[0].message
+
+
+def test_service_tells_its_history_in_lines() -> None:
+    assert told_of_a_service(SAID) == (LINE, LINE)
+
+
+def test_error_beside_an_answer_is_one_line() -> None:
+    """A node that asks another one puts its failure there."""
+    failed = machine_pb2.Version(metadata=common_pb2.Metadata(error=SAID))
+
+    with pytest.raises(EtcdError) as caught:
+        node(machine_pb2.VersionResponse(messages=[failed])).version(deadline=1)
+
+    assert caught.value.message == f"Version: {LINE}"
+
+
+def test_long_text_keeps_its_end() -> None:
+    """Talos lists every error of many attempts, and the last one says how it ended."""
+    message, event = told_of_a_service("first attempt\n" + "x" * 1000 + "\n\tlast attempt")
+
+    assert message == event
+    assert message.startswith("first attempt x")
+    assert message.endswith("x last attempt")
+    assert len(message) <= 301
+
+
+NOON = 1_787_227_200.0  # 2026-08-20T12:00:00Z
+CALL = "[/machine.MachineService/Version] 1.2ms unary Success (:authority=localhost;etcd-dr-call={word};talos-role=os:reader)"
+ON_A_MACHINE = f"2026/08/20 12:00:02.500000 machined OK {CALL}"
+IN_A_CONTAINER = f"2026/08/20 12:00:02.500000 machined 2026/08/20 12:00:02 OK {CALL}"
+OF_APID = f"2026/08/20 12:00:02.500000 log.go:98: OK {CALL}"
+OLD = f"machined OK {CALL}"
+OLD_IN_A_CONTAINER = f"machined 2026/08/20 12:00:02 OK {CALL}"
+
+
+def read(*lines: str, word: str = "ours", took: float = 0.0) -> ClockReading | None:
+    log = "\n".join(line.replace("{word}", "ours") for line in lines)
+    return reading_of_call(log, word, asked_at=NOON, answered_at=NOON + took)
+
+
+@pytest.mark.parametrize("line", [ON_A_MACHINE, IN_A_CONTAINER, OF_APID])
+def test_clock_is_known_to_the_microsecond(line: str) -> None:
+    """The first time in the line has them."""
+    reading = read(line)
+
+    assert reading is not None
+    assert reading.offset_seconds == pytest.approx(2.5, abs=1e-5)
+    assert reading.resolution_seconds < 1e-5
+
+
+def test_clock_is_read_as_surely_as_the_question_was_short() -> None:
+    """Half of the time that it took is the uncertainty: within it lies the truth, here a node that is 2.5 s ahead or less."""
+    reading = read(ON_A_MACHINE, took=4.0)
+
+    assert reading is not None
+    assert reading.offset_seconds == pytest.approx(0.5, abs=1e-5)
+    assert reading.certain_seconds == 0.0
+
+
+def test_whole_seconds_are_taken_for_what_they_are() -> None:
+    """A time that was cut off lies anywhere in its second."""
+    assert read(OLD_IN_A_CONTAINER) == ClockReading(offset_seconds=2.5, resolution_seconds=0.5)
+
+
+def test_other_lines_do_not_count() -> None:
+    """Calls of others before and after ours, and of ours from an earlier look, before the clock was set."""
+    before = ON_A_MACHINE.replace("{word}", "earlier").replace("12:00:02", "03:00:00")
+    after = "2026/08/20 12:00:09.000000 machined OK [/machine.MachineService/Memory] 1ms unary Success (:authority=localhost)"
+
+    reading = read(before, ON_A_MACHINE, after)
+
+    assert reading is not None
+    assert round(reading.offset_seconds, 3) == 2.5
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        [],
+        [OLD],
+        [ON_A_MACHINE.replace("{word}", "theirs")],
+        [ON_A_MACHINE.replace("2026/08/20", "2026/13/45")],
+        [
+            "2026/08/20 12:00:02.500000 machined OK [/machine.MachineService/Version] 1ms unary Success (:authority=localhost)"
+        ],
+    ],
+    ids=["no line", "no time", "another caller's", "no such day", "without what was sent"],
+)
+def test_clock_that_is_not_told_is_not_known(lines: list[str]) -> None:
+    """Nothing is guessed."""
+    assert read(*lines) is None
+
+
+CONFIG = b"apiVersion: v1\nkind: Config\n" * 40
+
+
+def header(name: str = "kubeconfig", *, size: int = len(CONFIG), kind: bytes = tarfile.REGTYPE) -> bytes:
+    """Return what stands before the content."""
+    entry = tarfile.TarInfo(name)
+    entry.size, entry.type = size, kind
+    return entry.tobuf(tarfile.USTAR_FORMAT)
+
+
+def finished(*names: str) -> bytes:
+    """Return a whole tar in which every file has the same content."""
+    packed = io.BytesIO()
+    with tarfile.open(fileobj=packed, mode="w") as tar:
+        for name in names:
+            entry = tarfile.TarInfo(name)
+            entry.size = len(CONFIG)
+            tar.addfile(entry, io.BytesIO(CONFIG))
+    return packed.getvalue()
+
+
+def gz(data: bytes) -> bytes:
+    """Pack it without the time: pytest names cases by their bytes, and each of its processes must find the same names."""
+    return gzip.compress(data, mtime=0)
+
+
+@pytest.mark.parametrize(
+    "tar",
+    [header() + CONFIG, finished("kubeconfig"), finished("other", "./kubeconfig")],
+    ids=["without an end", "finished", "second of two"],
+)
+def test_file_is_read_wherever_the_archive_ends(tar: bytes) -> None:
+    """Talos' own ends with the content."""
+    assert kubeconfig_in(gz(tar)) == CONFIG
+
+
+@pytest.mark.parametrize(
+    ("packed", "says"),
+    [
+        (b"", "the answer is empty"),
+        (b"apiVersion: v1", "no gzip archive"),
+        (gz(b""), "the answer is empty"),
+        (gz(CONFIG), "no tar archive"),
+        (gz(header()[:300]), "cut off"),
+        (gz(header() + CONFIG[:700]), f"cut off after 700 of {len(CONFIG)} bytes"),
+        (gz(finished("kubeconfig"))[:-9], "cut off"),
+        (gz(finished("other")), "there is no kubeconfig"),
+        (gz(header("other") + CONFIG), "there is no kubeconfig"),
+        (gz(header(kind=tarfile.DIRTYPE, size=0) + bytes(1024)), "there is no kubeconfig"),
+    ],
+)
+def test_what_is_no_such_archive_is_named(packed: bytes, says: str) -> None:
+    """Whoever reads it learns whether to ask again or to look for what stands between."""
+    with pytest.raises(ValueError, match=says):
+        kubeconfig_in(packed)
