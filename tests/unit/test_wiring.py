@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
+import subprocess
+import sys
+from datetime import timedelta
 from importlib import import_module
 from pathlib import Path
 from zoneinfo import ZoneInfo
@@ -10,8 +12,6 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from etcd_dr.adapters.connections import read_tls_material
-from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.local_cluster import LocalAuthority
 from etcd_dr.adapters.local_files import DirectoryScratch, MemoryScratch
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
@@ -23,67 +23,58 @@ from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSec
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.errors import ConfigError
-from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_store
 from etcd_dr.wiring.members import connect_etcd, make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_encoder, snapshot_limits
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
-from fakes.clock import CountingTokens, FakeClock
-from fakes.etcd_section import etcd_section
-from fakes.events import RecordingEvents, RecordingProgress
+from fakes.clock import FakeClock
+from fakes.context import fake_context
+from fakes.etcd_section import authority_in, etcd_section
 
 RECIPIENT = "age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2"
-
-
-def context() -> Context:
-    return Context(
-        clock=FakeClock(),
-        tokens=CountingTokens(),
-        events=RecordingEvents(),
-        progress=RecordingProgress(),
-        cancellation=CancellationSwitch(),
-    )
-
-
-def test_every_kind_of_store_can_be_opened() -> None:
-    """A section without an adapter of its name would be a store that is configured and never opened."""
-    for kind in StoreSection.kinds():
-        assert import_module(f"etcd_dr.adapters.stores.{kind}").STORE
+DIRECTORY = """
+from types import SimpleNamespace
+from etcd_dr.config.stores import parse_store_url
+from etcd_dr.wiring import open_store
+parts = dict.fromkeys(('clock', 'tokens', 'events', 'cancellation', 'is_awaited'))
+open_store(parse_store_url('/nowhere'), SimpleNamespace(**parts), None)
+"""
+PLAIN_MEMBER = """
+import etcd_dr.adapters.member_probe, etcd_dr.adapters.etcd.client
+from etcd_dr.adapters.connections import read_tls_material
+from etcd_dr.config.connections import EtcdSection
+read_tls_material(EtcdSection(endpoints=('http://10.0.0.1:2379',)))
+"""
+LEAN = {DIRECTORY: "boto3 botocore urllib3 crc32c", PLAIN_MEMBER: "cryptography"}
 
 
 def test_store_is_of_the_configured_kind(tmp_path: Path) -> None:
-    """Opening makes no call yet."""
+    """Opening makes no call yet. A section without an adapter would be configured and never opened."""
     directory = StoreSection.model_validate({"name": "a", "directory": {"path": tmp_path}, "prefix": "x/y"})
     bucket = StoreSection.model_validate({"name": "b", "s3": {"bucket": "backups", "region": "eu-1"}})
     below = bucket.model_copy(update={"prefix": "etcd/prod"})
 
-    assert isinstance(open_store(directory, context(), None), DirectoryObjectStore)
-    assert isinstance(open_store(bucket, context(), None), S3ObjectStore)
-    assert open_store(below, context(), None)._folder == "etcd/prod/"  # type: ignore[attr-defined]  # a bucket's
+    assert all(import_module(f"etcd_dr.adapters.stores.{kind}").STORE for kind in StoreSection.kinds())
+    assert isinstance(open_store(directory, fake_context(), None), DirectoryObjectStore)
+    assert isinstance(open_store(bucket, fake_context(), None), S3ObjectStore)
+    assert open_store(below, fake_context(), None)._folder == "etcd/prod/"  # type: ignore[attr-defined]  # a bucket's
     assert layout_of(directory, "prod").root == "x/y/v1/prod/"
     assert layout_of(bucket, "prod").root == "v1/prod/"
 
 
 def test_etcd_settings_arrive_at_both_of_its_adapters(tmp_path: Path) -> None:
     """gRPC and the HTTP probe trust and show the same files."""
-    now = datetime.now(UTC)
-    authority = LocalAuthority(tmp_path, valid_from=now - timedelta(days=1), valid_until=now + timedelta(days=1))
-    tls = authority.issue("client", serves=False)
+    tls = authority_in(tmp_path).issue("client", serves=False)
     section = etcd_section(["https://h:2379"], tls, server_name="etcd")
 
     material, shown = read_tls_material(section), HttpMemberProbe(section, clock=FakeClock()).own_certificates().value
 
-    assert connect_etcd(section, context()).endpoints == ("https://h:2379",)
+    assert connect_etcd(section, fake_context()).endpoints == ("https://h:2379",)
     assert material.identity is not None
-    assert (material.ca_file, material.identity.cert_file, material.identity.key_file) == (
-        tls.ca,
-        tls.certificate,
-        tls.key,
-    )
-    assert material.expected_name == "etcd"
-    assert shown is not None
-    assert [certificate.source for certificate in shown] == [str(tls.certificate), str(tls.ca)]
+    assert (material.identity.cert_file, material.identity.key_file) == (tls.certificate, tls.key)
+    assert (material.ca_file, material.expected_name) == (tls.ca, "etcd")
+    assert [certificate.source for certificate in shown or ()] == [str(tls.certificate), str(tls.ca)]
 
 
 def test_etcd_user_needs_a_password() -> None:
@@ -91,7 +82,7 @@ def test_etcd_user_needs_a_password() -> None:
     section = etcd_section(["http://h:2379"], username="root")
 
     with pytest.raises(ConfigError, match="root"):
-        connect_etcd(section, context()).connect("http://h:2379")
+        connect_etcd(section, fake_context()).connect("http://h:2379")
 
 
 def test_envelope_is_as_configured(tmp_path: Path) -> None:
@@ -126,29 +117,17 @@ def test_limits_of_a_run_are_as_configured() -> None:
 
 
 def test_schedule_and_retention_are_as_configured() -> None:
-    """Every rule of the file is a rule of the policy."""
-    section = ScheduleSection.model_validate({"cron": "@daily", "time_zone": "Europe/Berlin", "jitter": "5m"})
-    schedule = section.of_cluster("prod")
-    policy = RetentionSection.model_validate(
-        {
-            "keep_last": 1,
-            "keep_hourly": 2,
-            "keep_daily": 3,
-            "keep_weekly": 4,
-            "keep_monthly": 5,
-            "keep_yearly": 6,
-            "keep_within": "7d",
-            "min_restore_points": 2,
-            "time_zone": "Europe/Berlin",
-        }
-    ).policy
+    counts = {"keep_last": 1, "keep_hourly": 2, "keep_daily": 3, "keep_weekly": 4, "keep_monthly": 5, "keep_yearly": 6}
+    counts |= {"min_restore_points": 2}
+    zone = {"time_zone": "Europe/Berlin"}
+
+    schedule = ScheduleSection.model_validate({"cron": "@daily", "jitter": "5m", **zone}).of_cluster("prod")
+    policy = RetentionSection.model_validate({"keep_within": "7d", **counts, **zone}).policy
 
     assert (schedule.fields, schedule.time_zone, schedule.name) == ("0 0 * * *", "Europe/Berlin", "prod")
     assert schedule.jitter == timedelta(minutes=5)
-    counts = (policy.keep_last, policy.keep_hourly, policy.keep_daily, policy.keep_weekly, policy.keep_monthly)
-    assert counts == (1, 2, 3, 4, 5)
-    assert (policy.keep_yearly, policy.keep_within, policy.min_restore_points) == (6, timedelta(days=7), 2)
-    assert policy.time_zone == ZoneInfo("Europe/Berlin")
+    assert {name: getattr(policy, name) for name in counts} == counts
+    assert (policy.keep_within, policy.time_zone) == (timedelta(days=7), ZoneInfo("Europe/Berlin"))
     assert RetentionSection().policy.is_empty
 
 
@@ -164,7 +143,7 @@ def test_scratch_is_where_it_was_configured(tmp_path: Path) -> None:
 
 def test_snapshot_is_not_begun_without_endpoints_or_recipients(tmp_path: Path) -> None:
     """Before anything is connected or written."""
-    shared = context()
+    shared = fake_context()
     store = open_store(StoreSection.model_validate({"name": "a", "directory": {"path": tmp_path}}), shared, None)
     archive = Archive(store, ClusterLayout("", "prod"), shared)
     order = SnapshotOrder(reason="on-demand", taken_by="test")
@@ -177,16 +156,18 @@ def test_snapshot_is_not_begun_without_endpoints_or_recipients(tmp_path: Path) -
     assert list(tmp_path.iterdir()) == []
 
 
-def test_toolset_does_without_members() -> None:
-    """With the bucket alone a verification goes as far as that allows."""
-    etcd = EtcdSection.model_validate({"endpoints": "http://h:1"})
+def test_toolset_does_without_members_and_makes_each_part_once() -> None:
+    """With the bucket alone a verification goes as far as that allows. Keys are read for each run, not each use."""
+    tools = ConfiguredToolset(Target(), fake_context())
 
-    assert ConfiguredToolset(Target(), context()).etcd is None
-    assert ConfiguredToolset(Target(etcd=etcd), context()).etcd is not None
-
-
-def test_part_of_a_toolset_is_made_once() -> None:
-    """Keys are read from files for each run, and not for each use."""
-    tools = ConfiguredToolset(Target(), context())
-
+    assert tools.etcd is None
     assert tools.decoder is tools.decoder
+    assert ConfiguredToolset(Target(etcd=etcd_section(["http://h:1"])), fake_context()).etcd is not None
+
+
+@pytest.mark.parametrize(("program", "heavy"), LEAN.items(), ids=LEAN.values())
+def test_heavy_library_is_loaded_only_where_it_is_needed(program: str, heavy: str) -> None:
+    """`members` and `health` are asked in loops: a directory pays for no boto3, a plain member for no cryptography."""
+    loaded = subprocess.check_output([sys.executable, "-c", f"{program}import sys\nprint(*sys.modules)"], text=True)
+
+    assert not set(heavy.split()) & set(loaded.split())

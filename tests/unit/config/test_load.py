@@ -1,14 +1,22 @@
-"""The file and the environment: every mistake is named, no typo is passed over."""
+"""The file and the environment: every mistake is named, no typo is passed over.
+
+A row of REFUSED is a text and words of the complaint; one of READ is a text, a field and its value; one of VARIABLES is
+a variable's text, a field and its value. `put` changes the whole file, `cluster` adds a line to a bare cluster.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from datetime import timedelta
+from functools import reduce
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from etcd_dr.config import Config, load_config, parse_config
 from etcd_dr.errors import ConfigError
+from rows import rows
 
 WHOLE = """
 clusters:
@@ -25,6 +33,13 @@ stores:
     directory: {path: /var/backups}
 encryption: {recipients: [age1abc]}
 """
+put = WHOLE.replace
+CA, SECOND, DAILY = "cacert: /pki/ca.crt", "https://10.0.0.2:2379", "keep_daily: 7"
+SECRETS = ("hunter2", "QQQ")
+
+
+def cluster(line: str) -> str:
+    return put(WHOLE[WHOLE.index("schedule") : WHOLE.index("\nstores")], line)
 
 
 def parse(text: str, **environment: str) -> Config:
@@ -37,530 +52,319 @@ def refused(text: str, **environment: str) -> ConfigError:
     return raised.value
 
 
-def test_whole_file_is_read_into_values() -> None:
-    """Durations, zones, cron aliases and prefixes are parsed once, here."""
-    config = parse(WHOLE)
-
-    [cluster] = config.clusters
-    assert cluster.schedule is not None
-    assert cluster.schedule.cron == "0 * * * *"
-    assert cluster.schedule.jitter == timedelta(minutes=2)
-    assert cluster.retention.keep_daily == 7
-    assert config.store("here").prefix == "backups"
-    assert config.encryption.enabled
+def field(config: Config, path: str) -> Any:
+    return reduce(lambda at, step: at[int(step)] if step.isdigit() else getattr(at, step), path.split("."), config)
 
 
-def test_empty_file_is_a_configuration_without_clusters() -> None:
-    """Flags may say the rest."""
-    assert parse("").clusters == ()
+REFUSED = {
+    "typo": (put("daily", "dayly"), "clusters.prod.retention.keep_dayly: is not a known key (is keep_daily meant?)"),
+    "typo in a section": (put("tion: {k", "sion: {k"), "prod.retension: is not a known key (is retention meant?)"),
+    "secret in the wrong place": (WHOLE + "secret_key: hunter2\n", "secret_key: is not a known key"),
+    "jitter without a unit": (put("2m}", "120}"), "clusters.prod.schedule.jitter"),
+    "day that never comes": (put("@hourly", "0 0 31 2 *"), "clusters.prod.schedule.cron"),
+    "four fields": (put("@hourly", "* * * *"), "clusters.prod.schedule.cron"),
+    "unknown zone": (put("Berlin", "Atlantis"), "clusters.prod.schedule.time_zone"),
+    "zone that is a path": (put("Europe/Berlin", "../../etc/passwd"), "clusters.prod.schedule.time_zone"),
+    "zone by its town": (put("Europe/Berlin", "berlin"), "write Europe/Berlin"),
+    "name with other signs": (put("prod", "Prod!"), "clusters.0.name"),
+    "name with two dots": (put("prod", "a..b"), "clusters.0.name"),
+    "unknown store": (put("store: here", "store: there"), "store 'there' is not under stores (here)"),
+    "endpoint twice": (put("0.0.2", "0.0.1"), "an endpoint is listed twice"),
+    "endpoint without a scheme": (put(SECOND, "10.0.0.2:2379"), "write it as https://10.0.0.2:2379"),
+    "endpoint with a password": (put(SECOND, "https://u:hunter2@10.0.0.2:2379"), "must not hold credentials"),
+    "certificate alone": (put(CA, "cert: /pki/c.crt"), "cert and key go together"),
+    "key alone": (put(CA, "key: /pki/c.key"), "cert and key go together"),
+    "empty path": (put(CA, 'cacert: ""'), "clusters.prod.etcd.cacert"),
+    "home of nobody": (put(CA, "cacert: ~nobody-of-this-name/ca"), "clusters.prod.etcd.cacert"),
+    "password of nobody": (put(CA, "password_file: /p"), "password_file is given without username"),
+    "store of no kind": (put("directory: {path: /var/backups}", "{}"), ""),
+    "prefix that climbs": (put("/backups/", "a/../b"), "stores.here.prefix"),
+    "less than none": (put("last: 3", "last: -1"), "clusters.prod.retention.keep_last"),
+    "list for a section": (put("encryption:", "encryption: []\nlog:"), "encryption"),
+    "cluster twice": (put("stores:", "  - {name: prod, store: here, talos: {nodes: h}}\nstores:"), "used twice"),
+    "two stores of a name": (put("encr", "  - {name: here, directory: {path: /x}}\nencr"), "name used twice"),
+    "unknown threshold": (cluster("health: {thresholds: {changes_per_minute: 1}}"), "changes_per_minute"),
+    # What YAML reads otherwise than it was meant.
+    "quotes of a word processor": (put('"@hourly"', "\u201c@hourly\u201d"), "line 8: \u201c is no quote to YAML"),
+    "tab": (put("    store", "\tstore"), "line 4: a tab stands where only spaces may"),
+    "colon without a space": (put("store: here", "store:here"), "line 4: it lacks a colon with a space behind it"),
+    "two documents": (WHOLE + "---\nlog: {level: debug}\n", "holds 2 documents"),
+    "name that is a number": (put("prod", "123"), "clusters.0.name: needs quotes"),
+    "label that is a number": (cluster("labels: {zone: 1}"), "labels.zone: needs quotes"),
+    "variable": (put("/var/backups", "$HOME/backups"), "variables are not filled in"),
+    "size with a unit": (WHOLE + "scratch_memory_bytes: 64 MiB\n", "write 67108864"),
+    "star": (cluster("schedule: {cron: */30 * * * *}"), "line 8: a text that begins with * needs quotes in YAML"),
+    "star before a key": (cluster("schedule: {cron: */30 * * * *, jitter: 2m}"), '; write cron: "*/30 * * * *"'),
+    "star in a block": (cluster("schedule:\n      cron: * * * * *   # always"), 'YAML; write cron: "* * * * *"'),
+    "alias": (cluster("schedule:\n      cron: *daily"), 'write cron: "*daily"'),
+    "at sign": (cluster("schedule: {cron: @daily}  # each night"), 'write cron: "@daily"'),
+    "comma": (cluster("schedule: {cron: 0,30 * * * *}"), "needs quotes around all five fields"),
+    "yes is not 1": (cluster("snapshot: {attempts: yes}"), "clusters.prod.snapshot.attempts: must be a number"),
+    "on is not 1": (cluster("verify: {fraction: on}"), "clusters.prod.verify.fraction: must be a number"),
+    "nor in a threshold": (cluster("health: {thresholds: {quota_warning_ratio: yes}}"), "ratio: must be a number"),
+    # What one reading keeps, the other deletes.
+    "keep yes": (put(": 7", ": yes"), "daily: must be a number; yes, no, on and off are true and false to YAML"),
+    "keep an octal number": (put(": 7", ": 010"), "is 8 to YAML; write 10, or 8"),
+    "keep a time of day": (put(": 7", ": 1:30"), "must be a whole number"),
+    "keep months or minutes": (put(DAILY, "keep_within: 6m"), "write 180d or 6min"),
+    "keep less than a gap": (put(DAILY, "keep_within: 59min"), "(59min) is shorter than the 1h between two snapshots"),
+    "keep without a unit": (put(DAILY, "keep_within: 30"), "has no unit"),
+    # A section that was shortened is answered with the line to write.
+    "changes on": (cluster("changes: true"), "changes: {enabled: true}"),
+    "changes often": (cluster("changes: 10s"), "changes: {enabled: true, interval: 10s}"),
+    "retention by time": (cluster("retention: 7d"), "retention: {keep_within: 7d}"),
+    "retention by number": (cluster("retention: 7"), "retention: {keep_last: 7}"),
+    "retention in words": (cluster("retention: 30 days"), "write 30d"),
+    "schedule by name": (cluster("schedule: hourly"), "schedule: {cron: hourly}"),
+    "schedule on": (cluster("schedule: true"), "schedule: {cron: daily}"),
+    "drill by name": (cluster("drill: weekly"), "drill: {cron: weekly}"),
+    "drill off": (cluster("drill: false"), "leave drill out"),
+    "verify off": (cluster("verify: false"), "verify: null"),
+    "objectives": (cluster("objectives: 15m"), "objectives: {rpo: 15m}"),
+    "health": (cluster("health: 30"), "write 30s, 30min"),
+    "companions": (cluster("companions: true"), "companions: {kubeadm: true}"),
+    "control plane": (cluster("control_plane: static-pod"), "control_plane: {platform: static-pod, …}"),
+    "talos": (cluster("talos: 10.0.0.1"), "talos: {nodes: 10.0.0.1}"),
+    "labels": (cluster("labels: prod"), "labels: {NAME: VALUE}"),
+    "stores as a URL": ("stores: s3://backups/etcd", "{name: backups, prefix: etcd, s3: {bucket: backups}}"),
+    "stores as a path": ("stores: [/var/backups]", "{name: backups, directory: {path: /var/backups}}"),
+    "directory": ("stores: {name: a, directory: /var/backups}", "directory: {path: /var/backups}"),
+    "s3": ("stores: {name: a, s3: s3://backups/etcd}", "write bucket: backups, and beside s3 prefix: etcd"),
+    "store without a name": ("stores: {s3: {bucket: backups}}", "stores.0.name: is missing"),
+    "etcd": ("clusters: [{name: a, etcd: https://10.0.0.1:2379}]", "etcd: {endpoints: 'https://10.0.0.1:2379'}"),
+    "etcd with a secret": ("clusters: [{name: a, etcd: 'https://root:hunter2@h:2379'}]", "etcd: {endpoints: …, …}"),
+    "bare address": ("clusters: [{name: a, etcd: {endpoints: 10.0.0.1}}]", "write it as https://10.0.0.1:2379"),
+    "log": ("log: debug", "log: {level: debug}"),
+    "kubernetes": ("kubernetes: true", "kubernetes: {}"),
+    "encryption with a secret": ("encryption: AGE-SECRET-KEY-1" + "Q" * 58, "encryption: {recipients: …}"),
+    # A key of another tool, or one that stands elsewhere, is answered with ours.
+    "every": (cluster("schedule: {every: 1h}"), "is cron meant?"),
+    "ttl": (cluster("retention: {ttl: 30d}"), "retention.ttl: is not a known key (is keep_within meant?)"),
+    "camel case": (cluster("retention: {keepDaily: 7}"), "(is keep_daily meant?)"),
+    "capitals": (cluster("objectives: {RPO: 1h}"), "(is rpo meant?)"),
+    "schedule of a drill": (cluster("drill: {schedule: weekly}"), "(is cron meant?)"),
+    "too deep": (cluster("schedule: {cron: daily, retention: {keep_last: 3}}"), "(it belongs beside schedule)"),
+    "too shallow": (cluster("keep_last: 7"), "(is retention.keep_last meant?)"),
+    "no value": (cluster("verify: {cron: }"), "verify.cron: is empty, and must be text"),
+}
+HALF_A_BUCKET = [
+    *("object_lock_mode: GOVERNANCE", "object_lock_for: 30d", "object_lock_mode: GOVERNANCE, object_lock_for: 36h"),
+    *(
+        "access_key_file: /k",
+        "session_token_file: /t",
+        "credentials_file: /c, access_key_file: /k, secret_key_file: /s",
+    ),
+    *("sse: customer", "sse_kms_key_id: abc", "endpoint: s3.example.com", "part_size_bytes: 1000"),
+]
+REFUSED |= {half: (f"stores: [{{name: s, s3: {{bucket: backups, {half}}}}}]", "stores.s.s3") for half in HALF_A_BUCKET}
+REFUSED |= {
+    f"namespace {name}": (f"kubernetes: {{namespace: '{name}'}}", "kubernetes.namespace")
+    for name in ("A B", "..", "kube-system/../x", "", "-a", "a" * 64)  # it would become part of the path of every call
+}
+REFUSED |= {
+    f"listen at {said}": (f"operator: {{listen: {said}}}", 'write it as 127.0.0.1:9379, or "[::]:9379"')
+    for said in ("9379", "http://0.0.0.0:9379", "0.0.0.0", "127.0.0.1:99999", '"::1"')
+}
+REFUSED |= {
+    f"IPv6 in {text.partition(':')[0]}": (text % "http://fd00::5:2381", "needs brackets: http://[fd00::5]:2381")
+    for text in (
+        "clusters: [{name: a, store: s, health: {http_urls: {'https://a:1': '%s'}}}]",
+        "notifications: [{name: a, format: generic, url: '%s'}]",
+        "stores: [{name: a, s3: {bucket: backups, endpoint: '%s'}}]",
+    )
+}
 
 
-@pytest.mark.parametrize(
-    ("text", "place"),
-    [
-        (
-            WHOLE.replace("keep_daily", "keep_dayly"),
-            "clusters.prod.retention.keep_dayly: is not a known key (is keep_daily meant?)",
-        ),
-        (
-            WHOLE.replace("retention:", "retension:"),
-            "clusters.prod.retension: is not a known key (is retention meant?)",
-        ),
-        (WHOLE + "nonsense: 1\n", "nonsense: is not a known key"),
-        (WHOLE.replace("2m}", "120}"), "clusters.prod.schedule.jitter"),
-        (WHOLE.replace("2m}", "soon}"), "clusters.prod.schedule.jitter"),
-        (WHOLE.replace("@hourly", "61 * * * *"), "clusters.prod.schedule.cron"),
-        (WHOLE.replace("@hourly", "0 0 31 2 *"), "clusters.prod.schedule.cron"),
-        (WHOLE.replace("@hourly", "* * * *"), "clusters.prod.schedule.cron"),
-        (WHOLE.replace("Europe/Berlin", "Europe/Atlantis"), "clusters.prod.schedule.time_zone"),
-        (WHOLE.replace("Europe/Berlin", "../../etc/passwd"), "clusters.prod.schedule.time_zone"),
-        (WHOLE.replace("name: prod", "name: Prod!"), "clusters.0.name"),
-        (WHOLE.replace("name: prod", "name: a..b"), "clusters.0.name"),
-        (WHOLE.replace("store: here", "store: there"), "store 'there' is not under stores (here)"),
-        (WHOLE.replace("https://10.0.0.2:2379", "https://10.0.0.1:2379"), "an endpoint is listed twice"),
-        (WHOLE.replace("https://10.0.0.2:2379", "10.0.0.2:2379"), "write it as https://10.0.0.2:2379"),
-        (WHOLE.replace("https://10.0.0.2:2379", "https://u:p@10.0.0.2:2379"), "must not hold credentials"),
-        (WHOLE.replace("cacert: /pki/ca.crt", "cert: /pki/c.crt"), "cert and key go together"),
-        (WHOLE.replace("cacert: /pki/ca.crt", 'cacert: ""'), "clusters.prod.etcd.cacert"),
-        (WHOLE.replace("cacert: /pki/ca.crt", "cacert: ~nobody-of-this-name/ca"), "clusters.prod.etcd.cacert"),
-        (WHOLE.replace("cacert: /pki/ca.crt", "password_file: /p"), "password_file is given without username"),
-        (WHOLE.replace("directory: {path: /var/backups}", "{}"), ""),
-        (WHOLE.replace("/backups/", "a/../b"), "stores.here.prefix"),
-        (WHOLE.replace("keep_last: 3", "keep_last: -1"), "clusters.prod.retention.keep_last"),
-        (WHOLE.replace("encryption:", "encryption: []\nlog:"), "encryption"),
-    ],
-)
-def test_every_mistake_is_named_with_its_place(text: str, place: str) -> None:
-    """The message says where in the file the mistake is."""
+@rows("text, words", REFUSED)
+def test_mistake_is_named_with_its_place_or_remedy_and_no_secret(text: str, words: str) -> None:
     error = refused(text)
 
-    assert place in error.message
+    assert words in error.message
     assert error.exit_status == 78
+    assert not any(secret in str(error) for secret in SECRETS)
 
 
 def test_all_mistakes_are_named_at_once() -> None:
     """Whoever repairs a file at night should not have to start it five times."""
-    error = refused(WHOLE.replace("keep_daily", "keep_dayly").replace("2m}", "soon}"))
+    told = refused(put("keep_daily", "keep_dayly").replace("2m}", "soon}")).message
 
-    assert "2 mistakes" in error.message
-    assert "keep_dayly" in error.message
-    assert "jitter" in error.message
-
-
-def test_values_are_never_shown_in_a_complaint() -> None:
-    """A secret in the wrong place is not repeated in a log."""
-    error = refused(WHOLE + "secret_key: hunter2-in-clear\n")
-
-    assert "hunter2" not in str(error)
-
-
-@pytest.mark.parametrize(
-    "text", ["a: [", "- 1", "just words", "a: !!python/object:os.system {}", "\0", "a: " + "[" * 1000]
-)
-def test_what_is_no_mapping_in_yaml_is_a_config_error(text: str) -> None:
-    """Broken or hostile YAML ends in one clear line."""
-    assert "\n" not in refused(text).message
-
-
-@pytest.mark.parametrize(
-    "saved",
-    [
-        WHOLE.encode("utf-16"),
-        b"\xef\xbb\xbf" + WHOLE.replace("\n", "\r\n").encode(),
-        WHOLE.replace("  ", "\u00a0 ").encode(),
-        WHOLE.replace("\n", "\t\n").replace("store: ", "store:\t\t").encode(),
-        WHOLE.replace("here", "here\u200b").encode(),
-        f"---\n{WHOLE}---\n\x1a".encode(),
-    ],
-    ids=["utf-16", "notepad", "no-break-spaces", "tabs", "zero-width", "documents"],
-)
-def test_file_is_read_however_it_was_saved(tmp_path: Path, saved: bytes) -> None:
-    """PowerShell, Notepad, and what is copied from a web page."""
-    path = tmp_path / "etcd-dr.yaml"
-    path.write_bytes(saved)
-
-    assert load_config(path, {}) == parse(WHOLE)
-
-
-@pytest.mark.parametrize(
-    ("text", "words"),
-    [
-        (WHOLE.replace('"@hourly"', "\u201c@hourly\u201d"), "line 8: \u201c is no quote to YAML"),
-        (WHOLE.replace("    store", "\tstore"), "line 4: a tab stands where only spaces may"),
-        (WHOLE.replace("store: here", "store:here"), "line 4: it lacks a colon with a space behind it"),
-        (WHOLE + "---\nlog: {level: debug}\n", "holds 2 documents"),
-        (WHOLE.replace("name: prod", "name: 123"), "clusters.0.name: needs quotes"),
-        (WHOLE.replace("store: here", "store: here\n    labels: {zone: 1}"), "labels.zone: needs quotes"),
-        (WHOLE.replace("/var/backups", "$HOME/backups"), "variables are not filled in"),
-        (WHOLE + "scratch_memory_bytes: 64 MiB\n", "write 67108864"),
-        (WHOLE.replace("Europe/Berlin", "berlin"), "write Europe/Berlin"),
-    ],
-)
-def test_what_yaml_reads_otherwise_is_named_with_the_remedy(text: str, words: str) -> None:
-    """One line says where it is and what to write."""
-    assert words in refused(text).message
-
-
-def test_section_whose_keys_are_comments_is_empty() -> None:
-    """Whoever takes out the last key leaves the name of the section."""
-    assert parse(WHOLE.replace("{keep_last: 3, keep_daily: 7}", "")).clusters[0].retention.keep_daily == 0
+    assert all(words in told for words in ("2 mistakes", "keep_dayly", "clusters.prod.schedule.jitter"))
 
 
 def test_key_that_stands_twice_is_an_error() -> None:
     """YAML keeps the last of two equal keys without a word."""
-    error = refused("log: {level: debug}\nencryption: {}\nlog: {level: info}\n")
-
-    assert all(value in error.message for value in ("'log'", "line 3"))
-
-
-@pytest.mark.parametrize("section", ["clusters", "stores"])
-def test_names_must_differ(section: str) -> None:
-    """Two clusters or stores of one name cannot be told apart."""
-    twin = {
-        "clusters": WHOLE.replace("stores:", "  - {name: prod, store: here, etcd: {endpoints: [http://h:1]}}\nstores:"),
-        "stores": WHOLE.replace("encryption:", "  - {name: here, directory: {path: /x}}\nencryption:"),
-    }
-
-    assert "name used twice" in refused(twin[section]).message
-
-
-def test_environment_lies_over_the_file() -> None:
-    """A field is named by its path; an entry of a list by its name or index."""
-    config = parse(
-        WHOLE,
-        ETCD_DR_LOG__LEVEL="debug",
-        ETCD_DR_CLUSTERS__PROD__ETCD__CACERT="/other/ca.crt",
-        ETCD_DR_CLUSTERS__0__RETENTION__KEEP_LAST="9",
-        ETCD_DR_ENCRYPTION__ENABLED="false",
-        ETCD_DR_SCRATCH_DIR="/scratch",
-    )
-
-    assert config.log.level == "debug"
-    assert config.clusters[0].etcd.cacert == Path("/other/ca.crt")
-    assert config.clusters[0].retention.keep_last == 9
-    assert not config.encryption.enabled
-    assert config.scratch_dir == Path("/scratch")
-
-
-def test_lists_and_text_in_the_environment_are_what_a_shell_gives() -> None:
-    """No quotes, commas or one variable for each entry; a comment behind it is one, as systemd hands it on."""
-    config = parse(
-        WHOLE,
-        ETCD_DR_ENCRYPTION__RECIPIENTS__0="age1new",
-        ETCD_DR_ENCRYPTION__RECIPIENTS__1="age1more",
-        ETCD_DR_ENCRYPTION__IDENTITY_FILES__0="/key",
-        ETCD_DR_TOOLS__DIRECTORIES="/opt/a,/opt/b",
-        ETCD_DR_STORES__HERE__PREFIX="prod # the real one",
-        ETCD_DR_CLUSTERS__0__RETENTION__KEEP_LAST="9 # nights",
-        ETCD_DR_CLUSTERS__PROD__NAME="123",
-    )
-
-    assert config.encryption.recipients == ("age1new", "age1more")
-    assert config.encryption.identity_files == (Path("/key"),)
-    assert config.tools.directories == (Path("/opt/a"), Path("/opt/b"))
-    assert config.stores[0].prefix == "prod"
-    assert config.clusters[0].retention.keep_last == 9
-    assert config.clusters[0].name == "123"
-
-
-def test_mistake_may_lie_in_the_environment_and_is_counted_once() -> None:
-    """Nobody finds in the file what a variable of the pod has written over it."""
-    error = refused(
-        WHOLE,
-        ETCD_DR_PAGE__ENABLED="true",
-        ETCD_DR_PAGE__PROXY="{trusted_addresses: [nonsense]}",
-    )
-
-    assert error.message.count("page.proxy.trusted_addresses.0") == 1
-    assert "ETCD_DR_PAGE__ENABLED, ETCD_DR_PAGE__PROXY" in error.next_step
-
-
-@pytest.mark.parametrize(
-    "name",
-    ["ETCD_DR_LOGG__LEVEL", "ETCD_DR_CLUSTERS__STAGING__STORE", "ETCD_DR_CLUSTERS__7__STORE", "ETCD_DR_X"],
-)
-def test_environment_that_leads_nowhere_is_an_error(name: str) -> None:
-    """A typo in a variable must not silently change nothing."""
-    with pytest.raises(ConfigError) as raised:
-        parse(WHOLE, **{name: "x"})
-
-    assert raised.value.subject == name
-
-
-@pytest.mark.parametrize(
-    "name",
-    [
-        "ETCD_DR_SERVICE_HOST",
-        "ETCD_DR_SERVICE_PORT_HTTP",
-        "ETCD_DR_PORT",
-        "ETCD_DR_PORT_9379_TCP_ADDR",
-        "ETCD_DR_METRICS_SERVICE_HOST",
-        "ETCD_DR_METRICS_PORT_80_TCP",
-        "ETCD_DR_CONFIG",
-        "ETCD_DR_STORE",
-        "ETCD_DR_TOOLS_DIR",
-        "ETCDCTL_ENDPOINTS",
-    ],
-)
-def test_variables_of_others_are_left_alone(name: str) -> None:
-    """Kubernetes sets some for a Service called etcd-dr; they are no typos of ours."""
-    assert parse(WHOLE, **{name: "tcp://10.1.2.3:9379"}) == parse(WHOLE)
-
-
-@pytest.mark.parametrize("kind", ["missing", "directory", "not utf-8", "too large"])
-def test_file_that_cannot_be_read_says_why(tmp_path: Path, kind: str) -> None:
-    """The error names the file and the reason."""
-    path = tmp_path / "etcd-dr.yaml"
-    if kind == "directory":
-        path.mkdir()
-    elif kind == "not utf-8":
-        path.write_bytes(b"\xff\xfe\x00")
-    elif kind == "too large":
-        path.write_bytes(b"#" * (5 << 20))
-
-    with pytest.raises(ConfigError) as raised:
-        load_config(path, {})
-
-    assert raised.value.subject == str(path)
-
-
-def test_s3_fields_that_go_together_are_checked_together() -> None:
-    """Half of a pair is a mistake, not a default."""
-    for half in (
-        "object_lock_mode: GOVERNANCE",
-        "object_lock_for: 30d",
-        "access_key_file: /k",
-        "session_token_file: /t",
-        "sse: customer",
-        "sse_kms_key_id: abc",
-        "object_lock_mode: GOVERNANCE, object_lock_for: 36h",
-        "credentials_file: /c, access_key_file: /k, secret_key_file: /s",
-        "endpoint: s3.example.com",
-        "part_size_bytes: 1000",
-    ):
-        error = refused(f"stores: [{{name: s, s3: {{bucket: backups, {half}}}}}]")
-        assert "stores.s.s3" in error.message, half
-
-
-def test_unknown_threshold_is_named_in_the_file() -> None:
-    """A rule's limit that does not exist would never fire."""
-    text = WHOLE.replace("    retention:", "    health: {thresholds: {leader_changes_per_minute: 1}}\n    retention:")
-
-    assert "leader_changes_per_minute" in refused(text).message
-
-
-@pytest.mark.parametrize(
-    ("said", "place"),
-    [
-        ("keep_daily: yes", "retention.keep_daily: must be a number; yes, no, on and off are true and false to YAML"),
-        ("keep_daily: 010", "is 8 to YAML; write 10, or 8"),
-        ("keep_daily: 1:30", "must be a whole number"),
-        ("keep_within: 6m", "write 180d or 6min"),
-        ("keep_within: 59min", "retention: keep_within (59min) is shorter than the 1h between two snapshots"),
-        ("keep_within: 30", "has no unit"),
-    ],
-)
-def test_retention_that_could_be_misread_is_refused(said: str, place: str) -> None:
-    """What is kept by one reading is deleted by the other."""
-    error = refused(WHOLE.replace("keep_daily: 7", said))
-
-    assert place.removeprefix("retention: ") in error.message
-
-
-@pytest.mark.parametrize(
-    ("section", "place"),
-    [
-        ("snapshot: {attempts: yes}", "clusters.prod.snapshot.attempts: must be a number"),
-        ("verify: {fraction: on}", "clusters.prod.verify.fraction: must be a number"),
-        ("health: {thresholds: {quota_warning_ratio: yes}}", "quota_warning_ratio: must be a number"),
-    ],
-)
-def test_numbers_of_every_section_are_numbers(section: str, place: str) -> None:
-    """`yes` is not 1."""
-    assert place in refused(WHOLE.replace("    retention:", f"    {section}\n    retention:")).message
-
-
-@pytest.mark.parametrize("within", ["1h", "6min, keep_hourly: 2", "0s", "07d"])
-def test_retention_with_one_reading_is_taken(within: str) -> None:
-    """As long as the interval, or 0 for a rule that is off."""
-    text = WHOLE.replace("keep_daily: 7", f"keep_within: {within}")
-    if "6min" in within:
-        text = text.replace("@hourly", "*/5 * * * *")
-
-    policy = parse(text).clusters[0].retention.policy
-
-    assert policy.keep_within is None if within == "0s" else policy.keep_within
-
-
-@pytest.mark.parametrize(
-    ("line", "right"),
-    [
-        (
-            "    schedule: {cron: */30 * * * *, jitter: 2m}",
-            'line 8: a text that begins with * needs quotes in YAML; write cron: "*/30 * * * *"',
-        ),
-        ("    schedule: {cron: */30 * * * *}", 'write cron: "*/30 * * * *"'),
-        ("    schedule: {cron: @daily}  # each night", 'write cron: "@daily"'),
-        (
-            "    schedule:\n      cron: * * * * *   # always",
-            'line 9: a text that begins with * needs quotes in YAML; write cron: "* * * * *"',
-        ),
-        ("    schedule:\n      cron: *daily", 'write cron: "*daily"'),
-        ("    schedule: {cron: 0,30 * * * *}", "needs quotes around all five fields"),
-    ],
-)
-def test_text_without_its_quotes_is_answered_with_the_line_to_write(line: str, right: str) -> None:
-    """YAML's own words speak of aliases and tokens."""
-    text = "\n".join(line if "schedule" in each else each for each in WHOLE.splitlines())
-
-    assert right in refused(text).message
-
-
-def test_cron_fields_in_the_environment_need_no_quotes() -> None:
-    """The shell has taken them."""
-    config = parse(WHOLE, ETCD_DR_CLUSTERS__PROD__SCHEDULE__CRON="*/30 * * * *")
-
-    assert config.clusters[0].schedule is not None
-    assert config.clusters[0].schedule.cron == "*/30 * * * *"
-
-
-@pytest.mark.parametrize(
-    ("said", "recipients"),
-    [
-        ("age1abc", ("age1abc",)),
-        ("'age1abc, age1def'", ("age1abc", "age1def")),
-        ("'ssh-ed25519 AAAA me, at home'", ("ssh-ed25519 AAAA me, at home",)),
-        ('"age1abc\\nage1def\\n"', ("age1abc", "age1def")),
-        ("''", ()),
-    ],
-)
-def test_one_recipient_may_be_a_text(said: str, recipients: tuple[str, ...]) -> None:
-    """As endpoints may."""
-    assert parse(WHOLE.replace("[age1abc]", said)).encryption.recipients == recipients
-
-
-def test_one_entry_may_stand_where_a_list_belongs() -> None:
-    """A path, a store."""
-    text = WHOLE.replace("stores:\n  - name: here\n    prefix", "stores:\n    name: here\n    prefix")
-    config = parse(text.replace("[age1abc]", "age1abc, identity_files: /keys/mine"))
-
-    assert [store.name for store in config.stores] == ["here"]
-    assert config.encryption.identity_files == (Path("/keys/mine"),)
-
-
-def test_relative_paths_belong_to_the_file_that_names_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """As in a kubeconfig; what lies in the working directory alone is found there, as the environment's always is."""
-    for place in ("kit/pki", "work"):
-        (tmp_path / place).mkdir(parents=True)
-    for file in ("kit/pki/ca.crt", "kit/both", "work/both", "work/here"):
-        (tmp_path / file).touch()
-    (tmp_path / "kit" / "etcd-dr.yaml").write_text(
-        "encryption: {identity_files: [pki/ca.crt, both, here, nowhere, /abs]}\nscratch_dir: both\n"
-    )
-    monkeypatch.chdir(tmp_path / "work")
-
-    config = load_config(Path("../kit/etcd-dr.yaml"), {"ETCD_DR_STATE_DIR": "both"})
-
-    kit = tmp_path / "work" / ".." / "kit"
-    found = (kit / "pki/ca.crt", kit / "both", Path("here"), kit / "nowhere", Path("/abs"))
-    assert config.encryption.identity_files == found
-    assert (config.scratch_dir, config.state_dir) == (kit / "both", Path("both"))
-
-
-@pytest.mark.parametrize(
-    "said",
-    ["[::]:9379", '"[::]:9379"', '":9379"', '"*:9379"', '":::9379"'],
-    ids=["bare", "quoted", "Go", "netstat", "ss"],
-)
-def test_every_address_is_written_in_many_ways(said: str) -> None:
-    """The brackets of an IPv6 address are a list to YAML, and a variable has no quotes."""
-    written = (f"operator: {{listen: {said}}}", f"operator:\n  listen: {said}\nlog: {{level: info}}")
-
-    found = {parse(text).operator.listen for text in written}
-    found.add(parse("", ETCD_DR_OPERATOR__LISTEN=said.strip('"')).operator.listen)
-
-    assert found == {"[::]:9379"}
-
-
-@pytest.mark.parametrize("said", ["9379", "http://0.0.0.0:9379", "0.0.0.0", "127.0.0.1:99999", '"::1"'])
-def test_address_that_is_none_is_answered_with_the_line_to_write(said: str) -> None:
-    assert 'write it as 127.0.0.1:9379, or "[::]:9379"' in refused(f"operator: {{listen: {said}}}").message
-
-
-@pytest.mark.parametrize(
-    "said",
-    [
-        "[https://[fd00::a]:2379, https://[fd00::b]:2379]",
-        "https://[fd00::a]:2379,https://[fd00::b]:2379",
-        '["https://[fd00::a]:2379", https://[fd00::b]:2379]',
-    ],
-)
-def test_ipv6_endpoints_need_no_quotes(said: str) -> None:
-    text = WHOLE.replace("[https://10.0.0.1:2379, https://10.0.0.2:2379]", said)
-
-    for config in (parse(text), parse(WHOLE, ETCD_DR_CLUSTERS__PROD__ETCD__ENDPOINTS=said)):
-        assert config.clusters[0].etcd is not None
-        assert config.clusters[0].etcd.endpoints == ("https://[fd00::a]:2379", "https://[fd00::b]:2379")
-
-
-@pytest.mark.parametrize(
-    ("said", "right"),
-    [
-        ("changes: true", "changes: {enabled: true}"),
-        ("changes: 10s", "changes: {enabled: true, interval: 10s}"),
-        ("retention: 7d", "retention: {keep_within: 7d}"),
-        ("retention: 7", "retention: {keep_last: 7}"),
-        ("retention: 30 days", "write 30d"),
-        ("schedule: hourly", "schedule: {cron: hourly}"),
-        ("schedule: true", "schedule: {cron: daily}"),
-        ("schedule: {every: 1h}", "is cron meant?"),
-        ("drill: weekly", "drill: {cron: weekly}"),
-        ("drill: false", "leave drill out"),
-        ("verify: false", "verify: null"),
-        ("objectives: 15m", "objectives: {rpo: 15m}"),
-        ("health: 30", "write 30s, 30min"),
-        ("companions: true", "companions: {kubeadm: true}"),
-        ("control_plane: static-pod", "control_plane: {platform: static-pod, …}"),
-        ("talos: 10.0.0.1", "talos: {nodes: 10.0.0.1}"),
-        ("labels: prod", "labels: {NAME: VALUE}"),
-    ],
-)
-def test_section_that_was_shortened_is_answered_with_the_line_to_write(said: str, right: str) -> None:
-    text = WHOLE.replace("    retention: {keep_last: 3, keep_daily: 7}\n", "").replace(
-        '    schedule: {cron: "@hourly", time_zone: Europe/Berlin, jitter: 2m}', f"    {said}"
-    )
-
-    assert right in refused(text).message
-
-
-@pytest.mark.parametrize(
-    ("said", "right"),
-    [
-        ("stores: s3://backups/etcd", "{name: backups, prefix: etcd, s3: {bucket: backups}}"),
-        ("stores: [/var/backups]", "{name: backups, directory: {path: /var/backups}}"),
-        ("stores: {name: a, directory: /var/backups}", "directory: {path: /var/backups}"),
-        ("stores: {name: a, s3: s3://backups/etcd}", "write bucket: backups, and beside s3 prefix: etcd"),
-        ("clusters: [{name: a, etcd: https://10.0.0.1:2379}]", "etcd: {endpoints: 'https://10.0.0.1:2379'}"),
-        ("clusters: [{name: a, etcd: {endpoints: 10.0.0.1}}]", "write it as https://10.0.0.1:2379"),
-        ("log: debug", "log: {level: debug}"),
-        ("kubernetes: true", "kubernetes: {}"),
-        ("stores: {s3: {bucket: backups}}", "stores.0.name: is missing"),
-        ("encryption: AGE-SECRET-KEY-1" + "Q" * 58, "encryption: {recipients: …}"),
-        ("clusters: [{name: a, etcd: 'https://root:hunter2@10.0.0.1:2379'}]", "etcd: {endpoints: …, …}"),
-    ],
-)
-def test_so_is_one_of_the_whole_file_and_secrets_are_not_repeated(said: str, right: str) -> None:
-    told = refused(said).message
-
-    assert right in told
-    assert not any(secret in told for secret in ("hunter2", "QQQ"))
+    told = refused("log: {level: debug}\nencryption: {}\nlog: {level: info}\n").message
+
+    assert all(words in told for words in ("'log'", "line 3"))
+
+
+@pytest.mark.parametrize("text", ["a: [", "- 1", "words", "a: !!python/object:os.system {}", "\0", "a: " + "[" * 1000])
+def test_what_is_no_mapping_in_yaml_ends_in_one_line(text: str) -> None:
+    assert "\n" not in refused(text).message
+
+
+RECIPIENTS, WITHIN = "encryption.recipients", "clusters.0.retention.policy.keep_within"
+OFTEN = put("@hourly", "*/5 * * * *")
+READ = {
+    "alias of cron": (WHOLE, "clusters.0.schedule.cron", "0 * * * *"),
+    "duration": (WHOLE, "clusters.0.schedule.jitter", timedelta(minutes=2)),
+    "number": (WHOLE, "clusters.0.retention.keep_daily", 7),
+    "prefix without its slashes": (WHOLE, "stores.0.prefix", "backups"),
+    "encrypted unless said": (WHOLE, "encryption.enabled", True),
+    "empty file": ("", "clusters", ()),
+    "section whose keys are comments": (cluster("retention:"), "clusters.0.retention.keep_daily", 0),
+    "keep as long as the gap": (put(DAILY, "keep_within: 1h"), WITHIN, timedelta(hours=1)),
+    "keep minutes": (OFTEN.replace(DAILY, "keep_within: 6min, keep_hourly: 2"), WITHIN, timedelta(minutes=6)),
+    "rule that is off": (put(DAILY, "keep_within: 0s"), WITHIN, None),
+    "leading zero before a unit": (put(DAILY, "keep_within: 07d"), WITHIN, timedelta(days=7)),
+    "one recipient": (put("[age1abc]", "age1abc"), RECIPIENTS, ("age1abc",)),
+    "recipients with commas": (put("[age1abc]", "'age1abc, age1def'"), RECIPIENTS, ("age1abc", "age1def")),
+    "comma in a comment": (put("[age1abc]", "'ssh-ed25519 A me, home'"), RECIPIENTS, ("ssh-ed25519 A me, home",)),
+    "recipients in lines": (put("[age1abc]", '"age1abc\\nage1def\\n"'), RECIPIENTS, ("age1abc", "age1def")),
+    "no recipient": (put("[age1abc]", "''"), RECIPIENTS, ()),
+    "one path for a list": ("encryption: {identity_files: /mine}", "encryption.identity_files", (Path("/mine"),)),
+    "one store for a list": (put("  - name: here", "    name: here"), "stores.0.name", "here"),
+}
+READ |= {
+    f"namespace {name}": (f"kubernetes: {{namespace: '{name}'}}", "kubernetes.namespace", name)
+    for name in ("kube-system", "a", "1", "a" * 63)
+}
+
+
+@rows("text, path, value", READ)
+def test_file_is_read_into_values(text: str, path: str, value: object) -> None:
+    assert field(parse(text), path) == value
 
 
 @pytest.mark.parametrize("name", ["prod", "etcd"])
 def test_one_of_a_list_and_a_mapping_of_names_are_read_as_meant(name: str) -> None:
     """A cluster may be called like one of its keys."""
-    config = parse(
-        f"""
-        clusters:
-          {name}: {{store: [here], etcd: {{endpoints: "https://10.0.0.1:2379"}}, schedule: [{{cron: ["@hourly"]}}]}}
-        stores: {{here: {{directory: {{path: /var/backups}}}}}}
-        """
-    )
+    fields = '{store: [here], etcd: {endpoints: "https://10.0.0.1:2379"}, schedule: [{cron: ["@hourly"]}]}'
 
-    [cluster] = config.clusters
-    assert (cluster.name, cluster.store, config.stores[0].name) == (name, "here", "here")
-    assert cluster.schedule is not None
+    config = parse(f"clusters:\n  {name}: {fields}\nstores: {{here: {{directory: {{path: /var/backups}}}}}}")
+
+    [found] = config.clusters
+    assert (found.name, found.store, config.store("here").name) == (name, "here", "here")
+    assert found.schedule is not None
 
 
-@pytest.mark.parametrize(
-    ("said", "right"),
-    [
-        ("retention: {ttl: 30d}", "retention.ttl: is not a known key (is keep_within meant?)"),
-        ("retention: {keepDaily: 7}", "(is keep_daily meant?)"),
-        ("objectives: {RPO: 1h}", "(is rpo meant?)"),
-        ("drill: {schedule: weekly}", "(is cron meant?)"),
-        ("schedule: {cron: daily, retention: {keep_last: 3}}", "(it belongs beside schedule)"),
-        ("keep_last: 7", "(is retention.keep_last meant?)"),
-        ("verify: {cron: }", "verify.cron: is empty, and must be text"),
-    ],
-)
-def test_key_that_is_another_tools_or_stands_elsewhere_is_answered_with_ours(said: str, right: str) -> None:
-    text = "\n".join(line for line in WHOLE.splitlines() if not line.startswith(("    schedule", "    retention")))
-
-    assert right in refused(text.replace("    store: here", f"    store: here\n    {said}")).message
-
-
-def test_fence_around_what_was_copied_is_no_part_of_the_file() -> None:
-    assert parse(f"```yaml\n{WHOLE.strip()}\n```\n") == parse(WHOLE)
+SAVED = {
+    "by PowerShell": WHOLE.encode("utf-16"),
+    "by Notepad": b"\xef\xbb\xbf" + put("\n", "\r\n").encode(),
+    "with no-break spaces": put("  ", "\u00a0 ").encode(),
+    "with tabs": put("\n", "\t\n").replace("store: ", "store:\t\t").encode(),
+    "with spaces of no width": put("here", "here\u200b").encode(),
+    "between empty documents": f"---\n{WHOLE}---\n\x1a".encode(),
+    "with the fence of a page": f"```yaml\n{WHOLE.strip()}\n```\n".encode(),
+}
+UNREADABLE: dict[str, Callable[[Path], object]] = {
+    "missing": lambda path: None,
+    "directory": Path.mkdir,
+    "no text": lambda path: path.write_bytes(b"\xff\xfe\x00"),
+    "too large": lambda path: path.write_bytes(b"#" * (5 << 20)),
+}
 
 
-@pytest.mark.parametrize(
-    "said",
-    [
-        "clusters: [{name: a, store: s, health: {http_urls: {'https://a:1': 'http://fd00::5:2381'}}}]",
-        "notifications: [{name: a, format: generic, url: 'http://fd00::5:2381'}]",
-        "stores: [{name: a, s3: {bucket: backups, endpoint: 'http://fd00::5:2381'}}]",
-    ],
-)
-def test_ipv6_address_of_any_url_needs_brackets(said: str) -> None:
-    assert "an IPv6 address needs brackets: http://[fd00::5]:2381" in refused(said).message
+@rows("saved", SAVED)
+def test_file_is_read_however_it_was_saved(tmp_path: Path, saved: bytes) -> None:
+    (tmp_path / "etcd-dr.yaml").write_bytes(saved)
+
+    assert load_config(tmp_path / "etcd-dr.yaml", {}) == parse(WHOLE)
+
+
+@rows("make", UNREADABLE)
+def test_file_that_cannot_be_read_is_named(tmp_path: Path, make: Callable[[Path], object]) -> None:
+    make(tmp_path / "etcd-dr.yaml")
+
+    with pytest.raises(ConfigError) as raised:
+        load_config(tmp_path / "etcd-dr.yaml", {})
+
+    assert raised.value.subject == str(tmp_path / "etcd-dr.yaml")
+
+
+def test_relative_paths_belong_to_the_file_that_names_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As in a kubeconfig; what lies in the working directory alone is found there, as the environment's always is."""
+    for file in ("kit/pki/ca.crt", "kit/both", "work/both", "work/here"):
+        (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / file).touch()
+    kit = tmp_path / "work" / ".." / "kit"
+    text = "encryption: {identity_files: [pki/ca.crt, both, here, nowhere, /abs]}\nscratch_dir: both\n"
+    (kit / "etcd-dr.yaml").write_text(text)
+    monkeypatch.chdir(tmp_path / "work")
+
+    config = load_config(Path("../kit/etcd-dr.yaml"), {"ETCD_DR_STATE_DIR": "both"})
+
+    found = (kit / "pki/ca.crt", kit / "both", Path("here"), kit / "nowhere", Path("/abs"))
+    assert config.encryption.identity_files == found
+    assert (config.scratch_dir, config.state_dir) == (kit / "both", Path("both"))
+
+
+VARIABLES = {
+    "LOG__LEVEL": ("debug", "log.level", "debug"),
+    "SCRATCH_DIR": ("/scratch", "scratch_dir", Path("/scratch")),
+    "ENCRYPTION__ENABLED": ("false", "encryption.enabled", False),
+    "ENCRYPTION__RECIPIENTS__0": ("age1new", RECIPIENTS, ("age1new",)),
+    "ENCRYPTION__RECIPIENTS__1": ("age1more", RECIPIENTS, ("age1abc", "age1more")),
+    "ENCRYPTION__IDENTITY_FILES__0": ("/key", "encryption.identity_files", (Path("/key"),)),
+    "TOOLS__DIRECTORIES": ("/opt/a,/opt/b", "tools.directories", (Path("/opt/a"), Path("/opt/b"))),
+    "STORES__HERE__PREFIX": ("prod # as systemd hands it on", "stores.0.prefix", "prod"),
+    "CLUSTERS__0__RETENTION__KEEP_LAST": ("9 # nights", "clusters.0.retention.keep_last", 9),
+    "CLUSTERS__PROD__ETCD__CACERT": ("/other/ca.crt", "clusters.0.etcd.cacert", Path("/other/ca.crt")),
+    "CLUSTERS__PROD__NAME": ("123", "clusters.0.name", "123"),
+    "CLUSTERS__PROD__SCHEDULE__CRON": ("*/30 * * * *", "clusters.0.schedule.cron", "*/30 * * * *"),
+}
+OF_OTHERS = "SERVICE_HOST SERVICE_PORT_HTTP PORT PORT_9379_TCP_ADDR METRICS_SERVICE_HOST METRICS_PORT_80_TCP"
+
+
+@pytest.mark.parametrize("name", VARIABLES)
+def test_variable_lies_over_the_file_as_a_shell_gives_it(name: str) -> None:
+    text, path, value = VARIABLES[name]
+
+    assert field(parse(WHOLE, **{f"ETCD_DR_{name}": text}), path) == value
+
+
+def test_entries_of_a_list_may_each_have_a_variable() -> None:
+    said = {f"ETCD_DR_ENCRYPTION__RECIPIENTS__{number}": f"age1{number}" for number in (0, 1)}
+
+    assert parse(WHOLE, **said).encryption.recipients == ("age10", "age11")
+
+
+def test_mistake_may_lie_in_the_environment_and_is_counted_once() -> None:
+    """Nobody finds in the file what a variable of the pod has written over it."""
+    error = refused(WHOLE, ETCD_DR_PAGE__ENABLED="true", ETCD_DR_PAGE__PROXY="{trusted_addresses: [nonsense]}")
+
+    assert error.message.count("page.proxy.trusted_addresses.0") == 1
+    assert "ETCD_DR_PAGE__ENABLED, ETCD_DR_PAGE__PROXY" in error.next_step
+
+
+@pytest.mark.parametrize("name", ["LOGG__LEVEL", "CLUSTERS__STAGING__STORE", "CLUSTERS__7__STORE", "X"])
+def test_variable_that_leads_nowhere_is_an_error(name: str) -> None:
+    assert refused(WHOLE, **{f"ETCD_DR_{name}": "x"}).subject == f"ETCD_DR_{name}"
+
+
+def test_variables_of_others_are_left_alone() -> None:
+    """Kubernetes sets some for a Service called etcd-dr; they are no typos of ours."""
+    names = [f"ETCD_DR_{name}" for name in (*OF_OTHERS.split(), "CONFIG", "STORE", "TOOLS_DIR")]
+
+    assert parse(WHOLE, **dict.fromkeys([*names, "ETCDCTL_ENDPOINTS"], "tcp://10.1.2.3:9379")) == parse(WHOLE)
+
+
+@pytest.mark.parametrize("said", ["[::]:9379", '"[::]:9379"', '":9379"', '"*:9379"', '":::9379"'])
+def test_every_address_is_written_in_many_ways(said: str) -> None:
+    """As Go, netstat and ss do. The brackets of an IPv6 address are a list to YAML, and a variable has no quotes."""
+    written = (f"operator: {{listen: {said}}}", f"operator:\n  listen: {said}\nlog: {{level: info}}")
+
+    configs = [*map(parse, written), parse("", ETCD_DR_OPERATOR__LISTEN=said.strip('"'))]
+
+    assert {config.operator.listen for config in configs} == {"[::]:9379"}
+
+
+@pytest.mark.parametrize("form", ["[{}, {}]", "{},{}", '["{}", {}]'])
+def test_ipv6_endpoints_need_no_quotes(form: str) -> None:
+    endpoints = ("https://[fd00::a]:2379", "https://[fd00::b]:2379")
+    said = form.format(*endpoints)
+
+    in_file = parse(put(f"[https://10.0.0.1:2379, {SECOND}]", said))
+    in_variable = parse(WHOLE, ETCD_DR_CLUSTERS__PROD__ETCD__ENDPOINTS=said)
+
+    assert field(in_file, "clusters.0.etcd.endpoints") == field(in_variable, "clusters.0.etcd.endpoints") == endpoints

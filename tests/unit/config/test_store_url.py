@@ -11,82 +11,79 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from etcd_dr.config.stores import S3Section, StoreSection, parse_store_url, read_store
+from etcd_dr.config.stores import DirectorySection, S3Section, StoreSection, parse_store_url, read_store
+from rows import rows
+
+OFFSITE = StoreSection.model_validate({"name": "offsite", "s3": {"bucket": "backups", "endpoint": "https://minio"}})
+SETTINGS = {"endpoint": "https://s3.example:9000", "region": "eu-1", "path_style": True, "ca_file": "/pki/ca.crt"}
+KMS = {"sse": "aws:kms", "sse_kms_key_id": "arn:aws:kms:eu-1:1:key/2", "part_size_bytes": 5 << 20}
+NONSENSE = [
+    *("", "http://example.com/bucket", "gs://backups", "/back\0ups", "~nobody-of-this-name/backups"),
+    *("s3://", "s3:///prefix", "s3://AB", "s3://[", "s3://backups#fragment", "s3://backups/a/../b"),
+    *("s3://key:hunter2@backups", "s3://backups?part_size_bytes=8M", "s3://backups?endpoint"),
+    *("s3://backups?endpoint=nonsense", "file://host/backups", "file:backups?x=1://", "file:///backups?x=1"),
+]
+REFUSED = {
+    "s3://backups?sse_kms_keyid=1": "is sse_kms_key_id meant",
+    "s3://backups?part-size-bytes=1": "is part_size_bytes meant",
+    "s3://backups?secret_key=hunter2": "is secret_key_file meant",
+    "s3://backups?xyz=1": "known are region, endpoint",
+    "s3://backups?tags=1": re.escape("stores[].s3.tags"),
+    "backups": "two ways",
+    **dict.fromkeys(["sftp:me@host:/backups", "b2:backups", "nas:/export", "rest:https://host/"], "no stores of kind"),
+    **dict.fromkeys(NONSENSE, r"\w+"),
+}
+AS_OTHERS_WRITE = {
+    "s3:s3.amazonaws.com/backups/etcd": "s3://backups/etcd",
+    "s3:s3.eu-central-1.amazonaws.com/backups": "s3://backups?region=eu-central-1",
+    "s3:minio:9000/backups": "s3://backups?endpoint=https://minio:9000",
+    "s3:http://minio:9000/backups/etcd": "s3://backups/etcd?endpoint=http://minio:9000",
+    "s3:backups/etcd": "s3://backups/etcd",
+    "s3:/backups": "s3://backups",
+    "https://minio.example/backups": "s3://backups?endpoint=https://minio.example",
+}
+COPIED = {
+    "R2": ("backups", "https://0a1b.r2.cloudflarestorage.com/backups/", "https://0a1b.r2.cloudflarestorage.com"),
+    "AWS": ("backups", "https://backups.s3.eu-central-1.amazonaws.com", "https://s3.eu-central-1.amazonaws.com"),
+    "Spaces": ("backups", "https://backups.fra1.digitaloceanspaces.com", "https://fra1.digitaloceanspaces.com"),
+    "this machine": ("backups", "http://backups.localhost:9000", "http://localhost:9000"),
+    "server called like its bucket": ("minio", "https://minio.example.com", "https://minio.example.com"),
+    "behind a path": ("backups", "https://x.supabase.co/storage/v1/s3", "https://x.supabase.co/storage/v1/s3"),
+}
+NO_BUCKETS = {
+    "URL": ({"bucket": "s3://backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
+    "path": ({"bucket": "backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
+    "ARN": ({"bucket": "arn:aws:s3:::backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
+    "blank": ({"bucket": "my backups"}, "write the name alone"),
+    "no scheme": ({"bucket": "backups", "endpoint": "s3.example.com/backups"}, "write https://s3.example.com, or http"),
+}
 
 
-@pytest.mark.parametrize(
-    ("text", "path"),
-    [("/backups", "/backups"), ("file:///backups/etcd", "/backups/etcd"), ("file:///with%20space", "/with space")],
-)
-def test_directories_are_named_by_path_or_url(text: str, path: str) -> None:
-    """Both spellings mean the same."""
-    section = parse_store_url(text)
-
-    assert section.directory is not None
-    assert section.directory.path == Path(path)
+@pytest.fixture
+def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.chdir(tmp_path)
+    return tmp_path
 
 
-def test_relative_directory_is_taken_from_here() -> None:
+def test_directories_are_named_by_path_or_url(here: Path) -> None:
     """What is written relative stays right when the process changes its directory."""
-    section = parse_store_url("./backups")
+    paths = {"/b": "/b", "file:///b/etcd": "/b/etcd", "file:///with%20space": "/with space", "./b": f"{here}/b"}
 
-    assert section.directory is not None
-    assert section.directory.path == Path.cwd() / "backups"
-
-
-def test_bucket_url_carries_prefix_and_public_settings() -> None:
-    """The query takes the configuration's own field names."""
-    section = parse_store_url(
-        "s3://backups/etcd/prod/?endpoint=https://s3.example:9000&region=eu-1&path_style=true&ca_file=/pki/ca.crt"
-    )
-
-    assert section.prefix == "etcd/prod"
-    assert section.s3 is not None
-    assert (section.s3.bucket, section.s3.endpoint, section.s3.region) == ("backups", "https://s3.example:9000", "eu-1")
-    assert section.s3.path_style is True
-    assert section.s3.ca_file == Path("/pki/ca.crt")
+    for text, path in paths.items():
+        assert parse_store_url(text).directory == DirectorySection(path=Path(path))
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
-        "",
-        "http://example.com/bucket",
-        "s3://",
-        "s3:///prefix",
-        "s3://AB",
-        "s3://backups#fragment",
-        "s3://key:secret@backups",
-        "s3://backups?secret_key=hunter2",
-        "s3://backups?part_size_bytes=8M",
-        "s3://backups?endpoint",
-        "s3://backups?endpoint=nonsense",
-        "s3://backups/a/../b",
-        "s3://[",
-        "file://host/backups",
-        "file:backups?x=1://",
-        "file:///backups?x=1",
-        "gs://backups",
-        "/back\0ups",
-        "~nobody-of-this-name/backups",
-    ],
-)
-def test_nonsense_is_refused_with_a_reason(text: str) -> None:
-    """Every refusal is a ValueError with a sentence, and repeats no secret."""
-    with pytest.raises(ValueError, match=r"\w+") as raised:
-        parse_store_url(text)
+@pytest.mark.parametrize("settings", [SETTINGS, KMS])
+def test_bucket_url_carries_prefix_and_the_configurations_own_fields(settings: dict[str, object]) -> None:
+    query = "&".join(f"{name}={str(value).lower()}" for name, value in settings.items())
 
-    assert "hunter2" not in str(raised.value)
-    assert "secret@" not in str(raised.value)
+    section = parse_store_url(f"s3://backups/etcd/prod/?{query}")
+
+    assert (section.prefix, section.s3) == ("etcd/prod", S3Section.model_validate({"bucket": "backups", **settings}))
 
 
 def test_every_setting_of_a_bucket_can_be_said_but_its_tags() -> None:
     """Messages recommend settings, and whoever has a URL alone must be able to follow them."""
-    said = parse_store_url("s3://backups?sse=aws:kms&sse_kms_key_id=arn:aws:kms:eu-1:1:key/2&part_size_bytes=5242880")
-
-    assert said.s3 is not None
-    assert (said.s3.sse, said.s3.sse_kms_key_id) == ("aws:kms", "arn:aws:kms:eu-1:1:key/2")
-    assert said.s3.part_size_bytes == 5 << 20
     for name in S3Section.model_fields.keys() - {"bucket", "tags"}:
         try:
             parse_store_url(f"s3://backups?{name}=1")
@@ -94,37 +91,54 @@ def test_every_setting_of_a_bucket_can_be_said_but_its_tags() -> None:
             assert "unknown" not in str(error)  # noqa: PT017 - most take more than this value
 
 
-@pytest.mark.parametrize(
-    ("said", "told"),
-    [
-        ("sse_kms_keyid", "is sse_kms_key_id meant"),
-        ("part-size-bytes", "is part_size_bytes meant"),
-        ("secret_key", "is secret_key_file meant"),
-        ("xyz", "known are region, endpoint"),
-        ("tags", "stores[].s3.tags"),
-    ],
-)
-def test_setting_that_is_not_known_is_refused_with_the_nearest(said: str, told: str) -> None:
-    """All are named where none is near."""
-    with pytest.raises(ValueError, match=re.escape(told)):
-        parse_store_url(f"s3://backups?{said}=1")
+@pytest.mark.usefixtures("here")
+@pytest.mark.parametrize(("text", "pattern"), REFUSED.items())
+def test_what_is_no_store_is_refused_with_a_reason_and_no_secret(text: str, pattern: str) -> None:
+    with pytest.raises(ValueError, match=pattern) as raised:
+        parse_store_url(text)
+
+    assert "hunter2" not in str(raised.value)
 
 
-@pytest.mark.parametrize(
-    "text",
-    [
+@pytest.mark.parametrize(("text", "right"), AS_OTHERS_WRITE.items())
+def test_bucket_as_others_write_it_is_refused_with_our_spelling(text: str, right: str) -> None:
+    """restic's spelling once became a local directory; what is named is a store that we take."""
+    with pytest.raises(ValueError, match=f"is not how a bucket is written here.*write {re.escape(right)}"):
+        parse_store_url(text)
+
+    assert parse_store_url(right).s3 is not None
+
+
+@rows("bucket, said, server", COPIED)
+def test_endpoint_that_was_copied_with_its_bucket_is_that_of_the_server(bucket: str, said: str, server: str) -> None:
+    assert S3Section(bucket=bucket, endpoint=said).endpoint == server
+
+
+@rows("said, right", NO_BUCKETS)
+def test_bucket_of_the_configuration_is_answered_with_the_line_to_write(said: dict[str, str], right: str) -> None:
+    with pytest.raises(ValidationError, match=right):
+        S3Section.model_validate(said)
+
+
+def test_url_that_is_printed_leads_back_with_all_that_was_said() -> None:
+    for text in (
         "s3://backups/prod",
         "s3://backups/prod%20a?endpoint=http://minio:9000&region=eu-1&path_style=false&ca_file=/pki/ca.crt",
         "s3://backups?sse=customer&sse_customer_key_file=/k&call_timeout=2m&credentials_file=/c%26d&profile=a",
-    ],
-)
-def test_url_that_is_printed_leads_back(text: str) -> None:
-    """With all that was said in the first one."""
-    section = parse_store_url(text)
+    ):
+        section = parse_store_url(text)
+        assert parse_store_url(section.pasteable(f"s3://backups/{section.prefix}")) == section
 
-    printed = section.pasteable(f"s3://backups/{section.prefix}")
 
-    assert parse_store_url(printed) == section
+@pytest.mark.usefixtures("here")
+def test_what_may_mean_something_else_is_told() -> None:
+    """Files of variables name variables where no shell fills them in; earlier versions stored below a blank."""
+    assert all(reading in read_store("backups").doubt for reading in ("./backups", "s3://backups"))
+    assert "$HOME" in read_store("$HOME/backups").doubt
+    assert "$(CLUSTER)" in read_store("s3://backups/$(CLUSTER)").note
+    assert "%20" in read_store("s3://backups/prod ").note
+    assert parse_store_url("s3://backups/prod%20").prefix == "prod "
+    assert not read_store("s3://backups/prod\r\n").note, "it never was a part"
 
 
 def test_printed_url_of_a_configured_store_has_what_leads_there() -> None:
@@ -138,93 +152,11 @@ def test_printed_url_of_a_configured_store_has_what_leads_there() -> None:
     assert read_store(printed, known=(store,)).section.s3 == store.s3
 
 
-@pytest.mark.parametrize(
-    "around", ["{} ", "{}\r", "{}\r\n", '"{}"', "'{}'", '{}"', " {}", "\ufeff{}", "\u201c{}\u201d"]
-)
 @pytest.mark.parametrize("text", ["s3://backups/prod", "/mnt/backups", "file:///mnt/backups"])
-def test_what_stands_around_a_store_is_no_part_of_it(around: str, text: str) -> None:
+def test_what_stands_around_a_store_is_no_part_of_it(text: str) -> None:
     """Files of variables come with Windows line ends, and with quotes that no shell takes away."""
-    assert parse_store_url(around.format(text)) == parse_store_url(text)
-
-
-def test_blank_that_was_part_of_a_prefix_is_told_with_the_way_to_its_snapshots() -> None:
-    """Earlier versions stored there; the escaped form still leads to it."""
-    note = read_store("s3://backups/prod ").note
-
-    assert "%20" in note
-    assert parse_store_url("s3://backups/prod%20").prefix == "prod "
-    assert not read_store("s3://backups/prod\r\n").note, "it never was a part"
-
-
-@pytest.mark.parametrize(
-    ("text", "right"),
-    [
-        ("s3:s3.amazonaws.com/backups/etcd", "s3://backups/etcd"),
-        ("s3:s3.eu-central-1.amazonaws.com/backups", "s3://backups?region=eu-central-1"),
-        ("s3:minio:9000/backups", "s3://backups?endpoint=https://minio:9000"),
-        ("s3:http://minio:9000/backups/etcd", "s3://backups/etcd?endpoint=http://minio:9000"),
-        ("s3:backups/etcd", "s3://backups/etcd"),
-        ("s3:/backups", "s3://backups"),
-        ("https://minio.example/backups", "s3://backups?endpoint=https://minio.example"),
-    ],
-)
-def test_bucket_as_others_write_it_is_refused_with_our_spelling(text: str, right: str) -> None:
-    """restic's spelling once became a local directory; what is named is a store that we take."""
-    with pytest.raises(ValueError, match="is not how a bucket is written here") as raised:
-        parse_store_url(text)
-
-    assert f"write {right}" in str(raised.value)
-    assert parse_store_url(right).s3 is not None
-
-
-@pytest.mark.parametrize(
-    ("bucket", "said", "server"),
-    [
-        ("backups", "https://0a1b.r2.cloudflarestorage.com/backups/", "https://0a1b.r2.cloudflarestorage.com"),
-        ("backups", "https://backups.s3.eu-central-1.amazonaws.com", "https://s3.eu-central-1.amazonaws.com"),
-        ("backups", "https://backups.fra1.digitaloceanspaces.com", "https://fra1.digitaloceanspaces.com"),
-        ("backups", "http://backups.localhost:9000", "http://localhost:9000"),
-        ("minio", "https://minio.example.com", "https://minio.example.com"),
-        ("backups", "https://x.supabase.co/storage/v1/s3", "https://x.supabase.co/storage/v1/s3"),
-    ],
-)
-def test_endpoint_that_was_copied_with_its_bucket_is_that_of_the_server(bucket: str, said: str, server: str) -> None:
-    """Consoles show the address of a bucket. A server may be called like its bucket, or be behind a path."""
-    assert S3Section(bucket=bucket, endpoint=said).endpoint == server
-
-
-@pytest.mark.parametrize(
-    ("said", "right"),
-    [
-        ({"bucket": "s3://backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
-        ({"bucket": "backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
-        ({"bucket": "my backups"}, "write the name alone"),
-        ({"bucket": "arn:aws:s3:::backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
-        (
-            {"bucket": "backups", "endpoint": "s3.eu-1.example.com/backups"},
-            "write https://s3.eu-1.example.com, or http",
-        ),
-    ],
-)
-def test_bucket_of_the_configuration_is_answered_with_the_line_to_write(said: dict[str, str], right: str) -> None:
-    with pytest.raises(ValidationError, match=right):
-        S3Section.model_validate(said)
-
-
-@pytest.mark.parametrize("text", ["sftp:me@host:/backups", "b2:backups", "nas:/export", "rest:https://host/"])
-def test_other_tools_places_are_no_local_directories(text: str) -> None:
-    """A word with a scheme names no directory, unless there is one."""
-    with pytest.raises(ValueError, match="knows no stores of kind"):
-        parse_store_url(text)
-
-
-@pytest.fixture
-def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    monkeypatch.chdir(tmp_path)
-    return tmp_path
-
-
-OFFSITE = StoreSection.model_validate({"name": "offsite", "s3": {"bucket": "backups", "endpoint": "https://minio"}})
+    for around in ("{} ", "{}\r", "{}\r\n", '"{}"', "'{}'", '{}"', " {}", "\ufeff{}", "\u201c{}\u201d"):
+        assert parse_store_url(around.format(text)) == parse_store_url(text)
 
 
 def test_bare_word_is_a_directory_that_is_there(here: Path) -> None:
@@ -234,17 +166,6 @@ def test_bare_word_is_a_directory_that_is_there(here: Path) -> None:
     assert read_store("backups").section.directory == parse_store_url("./backups").directory
     assert not read_store("backups").doubt
     assert not read_store("backups/etcd", known=(OFFSITE,)).doubt
-
-
-@pytest.mark.usefixtures("here")
-def test_bare_word_without_a_directory_may_be_a_bucket() -> None:
-    """Both readings are named, and none is taken."""
-    said = read_store("backups")
-
-    assert "./backups" in said.doubt
-    assert "s3://backups" in said.doubt
-    with pytest.raises(ValueError, match="two ways"):
-        parse_store_url("backups")
 
 
 def test_store_of_the_configuration_is_not_mixed_up_with_a_directory(here: Path) -> None:
@@ -258,27 +179,17 @@ def test_store_of_the_configuration_is_not_mixed_up_with_a_directory(here: Path)
     (here / "offsite" / "v1").mkdir()
     in_use = read_store("offsite", known=(OFFSITE,))
 
-    assert "./offsite" in refused.doubt
-    assert "of the configuration" in refused.doubt
+    assert all(reading in refused.doubt for reading in ("./offsite", "of the configuration"))
     assert not in_use.doubt
     assert in_use.section.directory is not None
     assert "of the configuration" in in_use.note
     assert read_store("./offsite", known=(OFFSITE,)).note == ""
 
 
-@pytest.mark.usefixtures("here")
-def test_variable_that_nothing_filled_in_is_told() -> None:
-    """Files of variables and manifests name them where no shell reads them."""
-    assert "$HOME" in read_store("$HOME/backups").doubt
-    assert "$(CLUSTER)" in read_store("s3://backups/$(CLUSTER)").note
-
-
 def test_directory_with_a_blank_in_its_name_stays_in_use(here: Path) -> None:
     """And where there are two, the user says which."""
     (here / "old ").mkdir()
-    found = parse_store_url(f"{here}/old ").directory
-    assert found is not None
-    assert found.path == here / "old "
+    assert parse_store_url(f"{here}/old ").directory == DirectorySection(path=here / "old ")
 
     (here / "old").mkdir()
     assert "two ways" in read_store(f"{here}/old ").doubt
@@ -292,8 +203,7 @@ def test_url_of_a_clusters_folder_leads_to_its_store(here: Path) -> None:
     for text in (f"file://{folder}/", f"file://{folder}/snapshots/x/data", str(folder)):
         found = read_store(text).folder_of
         assert found is not None
-        assert found[0].directory is not None
-        assert (found[0].directory.path, found[1]) == (here / "a%20b", "prod")
+        assert (found[0].directory, found[1]) == (DirectorySection(path=here / "a%20b"), "prod")
 
     (folder / "v1").mkdir()
 
@@ -323,6 +233,5 @@ def test_names_in_the_configuration_end_without_what_a_template_left(ending: str
 
 @given(st.text(max_size=60))
 def test_any_text_is_a_store_or_a_value_error(text: str) -> None:
-    """Nothing that somebody types ends in another exception."""
     with contextlib.suppress(ValueError):
         parse_store_url(text)
