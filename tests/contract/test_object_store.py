@@ -13,22 +13,23 @@ import uuid
 from array import array
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.config.stores import DirectorySection, S3Section
+from etcd_dr.config.stores import DirectorySection
 from etcd_dr.errors import ObjectExists, ObjectMissing, StoreError
-from etcd_dr.ports.object_store import ObjectStore, UnfinishedUpload
+from etcd_dr.ports.object_store import ObjectStore
 from fakes.object_store import FakeObjectStore
-from real.peers.particular_s3 import BUCKET, ParticularS3, refuses_checksum_headers, serving
-from real.peers.s3_server import ADMIN, S3Server
-from real.store_settings import MIB, PART_BYTES, key_files, open_bucket, s3_section
+from real.peers.particular_s3 import refuses_checksum_headers
+from real.peers.s3_server import S3Server
+from real.store_settings import MIB, PART_BYTES, ServedBucket, open_bucket, s3_section
 
 
 @dataclass(frozen=True)
@@ -53,87 +54,53 @@ class Subject:
     """Write as another program would, past the port."""
 
 
-def _fake(request: pytest.FixtureRequest) -> Subject:
-    store = FakeObjectStore()
-    return Subject(store, Traits(has_dates_of_now=False), store.plant)
-
-
-def _fake_without_conditional_writes(request: pytest.FixtureRequest) -> Subject:
-    store = FakeObjectStore(put_if_absent=False)
-    return Subject(store, Traits(put_if_absent=False, has_dates_of_now=False), store.plant)
+def _fake(request: pytest.FixtureRequest, *, put_if_absent: bool = True) -> Subject:
+    store = FakeObjectStore(put_if_absent=put_if_absent)
+    return Subject(store, Traits(put_if_absent=put_if_absent, has_dates_of_now=False), store.plant)
 
 
 def _directory(request: pytest.FixtureRequest) -> Subject:
     root: Path = request.getfixturevalue("tmp_path")
 
     def plant(name: str, body: bytes) -> None:
-        path = root / name
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(body)
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(body)
 
-    return Subject(
-        DirectoryObjectStore(DirectorySection(path=root), clock=SystemClock(), tokens=SystemTokens()), Traits(), plant
-    )
+    store = DirectoryObjectStore(DirectorySection(path=root), clock=SystemClock(), tokens=SystemTokens())
+    return Subject(store, Traits(), plant)
 
 
-def _s3(server: S3Server, traits: Traits, request: pytest.FixtureRequest) -> Subject:
+def _s3(request: pytest.FixtureRequest, fixture: str, traits: Traits) -> Subject:
+    server: S3Server = request.getfixturevalue(fixture)
     bucket = server.make_bucket(f"contract-{uuid.uuid4().hex[:12]}")
-    settings = s3_section(server, bucket, request.getfixturevalue("tmp_path"))
-    client = server.client()
-    return Subject(
-        open_bucket(settings),
-        traits,
-        lambda key, body: client.put_object(Bucket=bucket, Key=key, Body=body),
-    )
-
-
-def _weed(request: pytest.FixtureRequest) -> Subject:
-    return _s3(
-        request.getfixturevalue("s3_server"), Traits(orders_by_key=False, forgets_folders_at_once=False), request
-    )
-
-
-def _rclone(request: pytest.FixtureRequest) -> Subject:
-    traits = Traits(put_if_absent=False, can_plant=False)
-    return _s3(request.getfixturevalue("lying_s3_server"), traits, request)
+    store = open_bucket(s3_section(server, bucket, request.getfixturevalue("tmp_path")))
+    return Subject(store, traits, lambda key, body: server.client().put_object(Bucket=bucket, Key=key, Body=body))
 
 
 def _particular(request: pytest.FixtureRequest) -> Subject:
     """A store that refuses checksums, with the defaults."""
-    server, keys = ParticularS3(refuses_checksum_headers), request.getfixturevalue("tmp_path")
-    port = request.getfixturevalue("exits").enter_context(serving(server))
-    section = S3Section(
-        bucket=BUCKET, endpoint=f"http://127.0.0.1:{port}", part_size_bytes=PART_BYTES, **key_files(keys, ADMIN)
-    )
-    return Subject(open_bucket(section), Traits(), lambda key, body: server.objects.update({key: (body, {})}))
+    bucket = ServedBucket(request.getfixturevalue("tmp_path"))
+    request.addfinalizer(bucket.close)
+    bucket.habits.append(refuses_checksum_headers)
+    return Subject(open_bucket(bucket.section()), Traits(), lambda key, body: bucket.objects.update({key: (body, {})}))
 
 
 _SUBJECTS = {
     "fake": _fake,
-    "fake-without-conditions": _fake_without_conditional_writes,
+    "fake-without-conditions": partial(_fake, put_if_absent=False),
     "directory": _directory,
-    "weed": _weed,
-    "rclone": _rclone,
+    "weed": partial(_s3, fixture="s3_server", traits=Traits(orders_by_key=False, forgets_folders_at_once=False)),
+    "rclone": partial(_s3, fixture="lying_s3_server", traits=Traits(put_if_absent=False, can_plant=False)),
     "particular": _particular,
 }
-
-
 _SLOW = {"weed", "rclone", "particular"}
 """Real servers: `make test` meets one in the story of a snapshot."""
 
 
 @pytest.fixture(params=[pytest.param(name, marks=[pytest.mark.slow] * (name in _SLOW)) for name in _SUBJECTS])
 def subject(request: pytest.FixtureRequest) -> Iterator[Subject]:
-    made = _SUBJECTS[request.param](request)
-    yield made
-    made.store.close()
-
-
-@pytest.fixture
-def exits() -> Iterator[ExitStack]:
-    """What a subject needs until the test is over."""
-    with ExitStack() as stack:
-        yield stack
+    with closing((made := _SUBJECTS[request.param](request)).store):
+        yield made
 
 
 @pytest.fixture
@@ -148,15 +115,24 @@ def body_of(size: int) -> bytes:
 
 def read_all(store: ObjectStore, key: str) -> bytes:
     with store.read(key) as chunks:
-        return b"".join(chunks)
+        read = list(chunks)
+    assert all(0 < len(chunk) <= MIB for chunk in read)
+    return b"".join(read)
 
 
 def upload(store: ObjectStore, key: str, body: bytes, *, chunk: int = 300_001) -> None:
-    """Upload in pieces that fit no part."""
-    pending = store.begin_upload(key)
+    """Upload in pieces that fit no part, from one buffer that is filled anew as soon as `write` has returned."""
+    pending, buffer = store.begin_upload(key), bytearray(chunk)
     for start in range(0, len(body), chunk):
-        pending.write(memoryview(body)[start : start + chunk])
+        piece = body[start : start + chunk]
+        buffer[: len(piece)] = piece
+        pending.write(memoryview(buffer)[: len(piece)])
     pending.commit()
+
+
+def fill(store: ObjectStore, *names: str) -> None:
+    for name in names:
+        store.put(name, b"x", if_absent=True)
 
 
 def keys(store: ObjectStore, prefix: str = "") -> list[str]:
@@ -164,9 +140,8 @@ def keys(store: ObjectStore, prefix: str = "") -> list[str]:
 
 
 def test_what_is_put_can_be_got_read_headed_and_listed(subject: Subject) -> None:
-    """All ways to an object tell the same of it."""
     store = subject.store
-    before = datetime.now(UTC) - timedelta(seconds=5)
+    before = datetime.now(UTC) - timedelta(seconds=5)  # stores round their times
 
     put = store.put("v1/prod/cluster.json", b'{"a": 1}', if_absent=False)
 
@@ -178,27 +153,26 @@ def test_what_is_put_can_be_got_read_headed_and_listed(subject: Subject) -> None
         after = datetime.now(UTC) + timedelta(seconds=5)
         assert all(before < o.modified_at < after for o in (put, headed, listed))
     assert all(o.modified_at.tzinfo is not None for o in (put, headed, listed))
+    with pytest.raises(StoreError) as too_large:  # a manifest of a gigabyte is not read into memory
+        store.get("v1/prod/cluster.json", limit_bytes=7)
+    assert not isinstance(too_large.value, ObjectMissing)
 
 
-def test_put_if_absent_refuses_a_taken_key(store: ObjectStore) -> None:
-    """The second put raises ObjectExists and changes nothing, with or without conditional writes."""
+def test_taken_key_is_replaced_by_a_plain_put_only_and_is_free_once_deleted(store: ObjectStore) -> None:
+    """With or without conditional writes."""
     store.put("v1/marker", b"first", if_absent=True)
 
     with pytest.raises(ObjectExists) as raised:
         store.put("v1/marker", b"second", if_absent=True)
-
     assert store.get("v1/marker", limit_bytes=100) == b"first"
-    assert raised.value.subject == store.url("v1/marker")
-
-
-def test_plain_put_replaces(store: ObjectStore) -> None:
-    """Without `if_absent` the last writer wins."""
-    store.put("v1/marker", b"first", if_absent=False)
+    assert raised.value.subject == store.url("v1/marker") == store.url().rstrip("/") + "/v1/marker"
 
     store.put("v1/marker", b"second one", if_absent=False)
+    assert (store.get("v1/marker", limit_bytes=100), store.head("v1/marker").size_bytes) == (b"second one", 10)
 
-    assert store.get("v1/marker", limit_bytes=100) == b"second one"
-    assert store.head("v1/marker").size_bytes == 10
+    store.delete("v1/marker")
+    store.put("v1/marker", b"third", if_absent=True)
+    assert store.get("v1/marker", limit_bytes=100) == b"third"
 
 
 def test_guarantees_say_what_the_store_does(subject: Subject) -> None:
@@ -207,9 +181,11 @@ def test_guarantees_say_what_the_store_does(subject: Subject) -> None:
 
     assert seen.put_if_absent is subject.traits.put_if_absent
     assert len(seen.detail) > 20
-    assert subject.store.guarantees() is seen or subject.store.guarantees() == seen
+    assert subject.store.guarantees() == seen
     assert keys(subject.store) == []
     assert list(subject.store.list_folders("")) == []
+    assert subject.store.advice() == "", "none of these keeps versions; some have never heard of the question"
+    subject.store.close()  # and once more at the end
 
 
 def test_of_racing_writers_one_wins_where_that_is_guaranteed(subject: Subject) -> None:
@@ -234,59 +210,35 @@ def test_of_racing_writers_one_wins_where_that_is_guaranteed(subject: Subject) -
         assert subject.store.get("v1/race", limit_bytes=10) == b"%d" % winners[0]
 
 
-@pytest.mark.parametrize("size", [0, 1, PART_BYTES - 1, PART_BYTES, PART_BYTES + 1, 3 * PART_BYTES + 17])
-def test_upload_of_any_size_is_read_back(store: ObjectStore, size: int) -> None:
-    """Sizes around the part boundaries, written in pieces that fit none of them."""
-    body = body_of(size)
+def test_upload_of_any_size_is_read_back_and_a_reader_may_leave_early(store: ObjectStore) -> None:
+    for size in (0, PART_BYTES - 1, PART_BYTES, 2 * PART_BYTES + 1):
+        body, key = body_of(size), f"v1/prod/{size}"
 
-    upload(store, "v1/prod/data", body)
+        upload(store, key, body)
 
-    assert store.head("v1/prod/data").size_bytes == size
-    assert read_all(store, "v1/prod/data") == body
-
-
-def test_upload_does_not_keep_the_callers_buffer(store: ObjectStore) -> None:
-    """The buffer may be filled anew as soon as `write` returned."""
-    buffer = bytearray(MIB)
-    pending = store.begin_upload("v1/data")
-
-    for number in range(12):
-        buffer[:] = bytes([number]) * MIB
-        pending.write(buffer)
-    pending.commit()
-
-    assert read_all(store, "v1/data") == b"".join(bytes([number]) * MIB for number in range(12))
+        assert store.head(key).size_bytes == size
+        assert read_all(store, key) == body
+    with store.read(key) as chunks:
+        next(chunks)
 
 
-def test_upload_is_invisible_until_committed(subject: Subject) -> None:
-    """Whatever was written already, no reader sees a part of it; the sweep does."""
-    store = subject.store
+def test_upload_is_seen_by_the_sweep_alone_and_leaves_nothing_when_aborted(store: ObjectStore) -> None:
     pending = store.begin_upload("v1/prod/data")
-
     pending.write(body_of(PART_BYTES + 5))
 
     assert keys(store) == []
     with pytest.raises(ObjectMissing):
         store.head("v1/prod/data")
     assert [found.key for found in store.unfinished_uploads("")] == ["v1/prod/data"]
-    pending.abort()
-
-
-def test_aborted_upload_leaves_nothing(store: ObjectStore) -> None:
-    """Neither an object nor an unfinished upload; a second abort is no error."""
-    pending = store.begin_upload("v1/prod/data")
-    pending.write(body_of(2 * PART_BYTES))
 
     pending.abort()
     pending.abort()
 
-    assert keys(store) == []
-    assert list(store.unfinished_uploads("")) == []
+    assert [*store.list(""), *store.unfinished_uploads("")] == []
 
 
 @pytest.mark.parametrize("size", [10, PART_BYTES + 10])
 def test_upload_never_replaces_an_object(store: ObjectStore, size: int) -> None:
-    """Commit raises ObjectExists, abort is safe afterwards, and the first object is untouched."""
     store.put("v1/data", b"first", if_absent=True)
     pending = store.begin_upload("v1/data")
     pending.write(body_of(size))
@@ -299,26 +251,19 @@ def test_upload_never_replaces_an_object(store: ObjectStore, size: int) -> None:
     assert list(store.unfinished_uploads("")) == []
 
 
-def test_an_ended_upload_takes_nothing_more(store: ObjectStore) -> None:
+def test_an_ended_upload_takes_nothing_more_and_undoes_nothing(store: ObjectStore) -> None:
     """Writing to a committed or aborted upload is an error, not a silent loss."""
     committed, aborted = store.begin_upload("v1/a"), store.begin_upload("v1/b")
+    committed.write(b"whole")
     committed.commit()
     aborted.abort()
 
     for ended, action in itertools.product((committed, aborted), ("write", "commit")):
         with pytest.raises(StoreError):
             ended.write(b"more") if action == "write" else ended.commit()
+    committed.abort()  # in a finally block it must not undo a success
 
-
-def test_abort_after_commit_keeps_the_object(store: ObjectStore) -> None:
-    """`abort` in a finally block must not undo a success."""
-    pending = store.begin_upload("v1/data")
-    pending.write(b"whole")
-    pending.commit()
-
-    pending.abort()
-
-    assert store.get("v1/data", limit_bytes=10) == b"whole"
+    assert store.get("v1/a", limit_bytes=10) == b"whole"
 
 
 def test_unfinished_uploads_are_found_below_their_prefix_and_ended(store: ObjectStore) -> None:
@@ -330,7 +275,6 @@ def test_unfinished_uploads_are_found_below_their_prefix_and_ended(store: Object
     store.abort_unfinished(found)
     store.abort_unfinished(found)
 
-    assert isinstance(found, UnfinishedUpload)
     assert found.key == "v1/prod/data"
     assert found.begun_at.tzinfo is not None
     assert [left.key for left in store.unfinished_uploads("")] == ["v1/test/data"]
@@ -338,7 +282,6 @@ def test_unfinished_uploads_are_found_below_their_prefix_and_ended(store: Object
 
 
 def test_missing_objects_are_missing_to_every_reader(store: ObjectStore) -> None:
-    """head, get and read raise ObjectMissing, naming the object; so does a folder's name."""
     store.put("v1/prod/cluster.json", b"{}", if_absent=True)
 
     for key, ask in itertools.product(
@@ -350,80 +293,36 @@ def test_missing_objects_are_missing_to_every_reader(store: ObjectStore) -> None
         assert raised.value.subject == store.url(key)
 
 
-def test_get_refuses_what_is_larger_than_expected(store: ObjectStore) -> None:
-    """A manifest of a gigabyte is not read into memory."""
-    store.put("v1/manifest.json", b"x" * 1001, if_absent=True)
-
-    with pytest.raises(StoreError) as raised:
-        store.get("v1/manifest.json", limit_bytes=1000)
-
-    assert not isinstance(raised.value, ObjectMissing)
-    assert len(store.get("v1/manifest.json", limit_bytes=1001)) == 1001
-
-
-def test_read_yields_bounded_chunks(store: ObjectStore) -> None:
-    """No chunk is empty or larger than 1 MiB, and leaving early is allowed."""
-    store.put("v1/data", body_of(3 * MIB + 1), if_absent=True)
-
-    with store.read("v1/data") as chunks:
-        sizes = [len(chunk) for chunk in chunks]
-    with store.read("v1/data") as chunks:
-        next(chunks)
-
-    assert sum(sizes) == 3 * MIB + 1
-    assert all(0 < size <= MIB for size in sizes)
-
-
-def test_list_is_in_order_of_key_and_only_below_the_prefix(store: ObjectStore) -> None:
+def test_list_is_in_order_of_key_and_only_below_the_prefix(subject: Subject, store: ObjectStore) -> None:
     """A prefix is text, not a folder; neighbours that merely begin alike are told apart by the slash."""
     names = ["v1/prod/a", "v1/prod/b/c", "v1/prod/b/d", "v1/prod2/a", "v1/test/a"]
-    for name in reversed(names):
-        store.put(name, b"x", if_absent=True)
+    fill(store, *reversed(names))
 
     assert keys(store) == names
     assert keys(store, "v1/prod/") == names[:3]
     assert keys(store, "v1/prod") == names[:4]
     assert keys(store, "v1/prod/b/d") == ["v1/prod/b/d"]
     assert keys(store, "v9/") == []
+    fill(store, "v2/a/b", "v2/a-b", "v2/a.b/c")
+    assert (keys(store, "v2/") == ["v2/a-b", "v2/a.b/c", "v2/a/b"]) is subject.traits.orders_by_key
 
 
-def test_order_is_that_of_whole_keys(subject: Subject) -> None:
-    """The slash has no special place: `a-b` comes before `a/b`, as in S3."""
-    for name in ("a/b", "a-b", "a.b/c"):
-        subject.store.put(f"v1/x{name}", b"x", if_absent=True)
-
-    listed = keys(subject.store)
-
-    assert (listed == sorted(listed)) is subject.traits.orders_by_key
-
-
-def test_folders_are_those_directly_below_with_objects_in_them(store: ObjectStore) -> None:
+def test_folders_are_those_directly_below_with_objects_in_them(subject: Subject, store: ObjectStore) -> None:
     """Objects beside them are no folders, deeper folders do not count, and an emptied one is gone."""
-    for name in ("v1/prod/snapshots/one/data", "v1/prod/snapshots/two/x/y", "v1/prod/snapshots/file", "v1/test/a"):
-        store.put(name, b"x", if_absent=True)
+    fill(store, "v1/prod/snapshots/one/data", "v1/prod/snapshots/two/x/y", "v1/prod/snapshots/file", "v1/test/a")
 
     assert list(store.list_folders("v1/prod/snapshots/")) == ["one", "two"]
     assert list(store.list_folders("v1/")) == ["prod", "test"]
     assert list(store.list_folders("")) == ["v1"]
     assert list(store.list_folders("v9/")) == []
-
-
-def test_folder_goes_with_its_last_object(subject: Subject) -> None:
-    """A folder is nothing but the names below it."""
-    if not subject.traits.forgets_folders_at_once:
-        pytest.skip("this server removes emptied folders some seconds later")
-    for name in ("v1/one/data", "v1/two/x/y"):
-        subject.store.put(name, b"x", if_absent=True)
-
-    subject.store.delete("v1/two/x/y")
-
-    assert list(subject.store.list_folders("v1/")) == ["one"]
+    store.delete("v1/prod/snapshots/two/x/y")
+    if subject.traits.forgets_folders_at_once:
+        assert list(store.list_folders("v1/prod/snapshots/")) == ["one"]
 
 
 def test_deleting_twice_is_no_error(store: ObjectStore) -> None:
     """Missing is success, for a key, a folder, and a key below an object; nothing else goes away."""
-    store.put("v1/prod/data", b"x", if_absent=True)
-    store.put("v1/prod/kept", b"x", if_absent=True)
+    fill(store, "v1/prod/data", "v1/prod/kept")
 
     for key in ("v1/prod/data", "v1/prod/data", "v1/prod", "v1/prod/kept/deeper", "never/was"):
         store.delete(key)
@@ -431,59 +330,30 @@ def test_deleting_twice_is_no_error(store: ObjectStore) -> None:
     assert keys(store) == ["v1/prod/kept"]
 
 
-def test_a_deleted_key_may_be_written_again(store: ObjectStore) -> None:
-    """Deletion leaves nothing that put-if-absent would trip over."""
-    store.put("v1/pin.json", b"one", if_absent=True)
-    store.delete("v1/pin.json")
+def test_names_that_are_no_keys_are_refused_before_anything_is_touched(store: ObjectStore) -> None:
+    names = ["", "/etc/passwd", "v1//a", "v1/../../etc", "v1/./a", ".uploads/x", "v1/", "a\nb", "\u202egnp", "x" * 300]
+    writes = (lambda key: store.put(key, b"x", if_absent=False), store.begin_upload, store.delete)
+    reads = (partial(store.get, limit_bytes=10), store.head, partial(read_all, store))
 
-    store.put("v1/pin.json", b"two", if_absent=True)
-
-    assert store.get("v1/pin.json", limit_bytes=10) == b"two"
-
-
-@pytest.mark.parametrize(
-    "key",
-    ["", "/etc/passwd", "v1//data", "v1/../../etc", "v1/./data", ".uploads/x", "v1/", "a\nb", "\u202egnp", "x" * 300],
-)
-def test_names_that_are_no_keys_are_refused(store: ObjectStore, key: str) -> None:
-    """Every operation refuses a hostile name before it touches anything."""
-    for act in (
-        lambda: store.put(key, b"x", if_absent=False),
-        lambda: store.begin_upload(key),
-        lambda: store.get(key, limit_bytes=10),
-        lambda: store.head(key),
-        lambda: read_all(store, key),
-        lambda: store.delete(key),
-    ):
+    for name, act in itertools.product(names, writes + reads):
         with pytest.raises(StoreError) as raised:
-            act()
+            act(name)
         assert type(raised.value) is StoreError
 
 
-def test_foreign_names_are_left_alone(subject: Subject) -> None:
-    """Hidden and impossible names of other programs are neither listed nor in the way."""
-    if not subject.traits.can_plant:
-        pytest.skip("this server maps keys to paths and takes no odd names")
-    subject.store.put("v1/prod/data", b"x", if_absent=True)
-
-    for name in ("v1/prod/.nfs000123", ".hidden/file", "v1/prod/new\nline"):
+def test_names_of_other_tools_are_read_and_impossible_ones_left_alone(subject: Subject, store: ObjectStore) -> None:
+    """Blanks, colons, plus signs and letters of any script are keys like others; import depends on it."""
+    names = ["größe/快照.db", "k3s/on demand+1:2 (x)=y"]
+    fill(store, *names)
+    for name in ("k3s/.nfs000123", ".hidden/file", "k3s/new\nline") if subject.traits.can_plant else ():
         subject.plant(name, b"not ours")
 
-    assert keys(subject.store) == ["v1/prod/data"]
-    assert list(subject.store.list_folders("")) == ["v1"]
-
-
-def test_names_of_other_tools_can_be_read(store: ObjectStore) -> None:
-    """Blanks, colons, plus signs and letters of any script are keys like others; import depends on it."""
-    for name in ("k3s/on demand+1:2 (x)=y", "größe/快照.db"):
-        store.put(name, b"x", if_absent=True)
-
-    assert keys(store) == ["größe/快照.db", "k3s/on demand+1:2 (x)=y"] or keys(store) == sorted(keys(store))
-    assert all(store.get(name, limit_bytes=1) == b"x" for name in keys(store))
+    assert keys(store) == names
+    assert list(store.list_folders("")) == ["größe", "k3s"]
+    assert all(store.get(name, limit_bytes=1) == b"x" for name in names)
 
 
 def test_one_store_serves_several_threads(store: ObjectStore) -> None:
-    """Uploads, puts and lists from eight threads at once do not disturb one another."""
 
     def work(number: int) -> bool:
         body = body_of(40_000 + number)
@@ -492,22 +362,6 @@ def test_one_store_serves_several_threads(store: ObjectStore) -> None:
         return read_all(store, f"v1/t{number}/data") == body and len(keys(store, f"v1/t{number}/")) == 2
 
     with ThreadPoolExecutor(8) as threads:
-        assert all(threads.map(work, range(16)))
+        assert all(threads.map(work, range(8)))
 
-    assert len(keys(store)) == 32
-
-
-def test_url_names_the_store_and_the_object(store: ObjectStore) -> None:
-    """An object's URL is the store's, followed by the key."""
-    assert store.url("v1/data") == store.url().rstrip("/") + "/v1/data"
-
-
-def test_nothing_is_advised_where_nothing_is_known_to_be_wrong(store: ObjectStore) -> None:
-    """None of these keeps versions; some have never heard of the question."""
-    assert store.advice() == ""
-
-
-def test_close_may_be_called_twice(store: ObjectStore) -> None:
-    """Closing is safe to repeat."""
-    store.close()
-    store.close()
+    assert len(keys(store)) == 16

@@ -47,3 +47,10 @@ def once(look: Callable[[], Done], is_settled: Callable[[Done], bool]) -> Done:
 def healthy(cli: CommandLine, *words: str) -> Done:
     """Return the first look of `health` that is all right, or the last one in time."""
     return once(lambda: cli("health", *words), lambda done: done.status == 0)
+
+
+def assert_is_clear(done: Done, *, status: int, code: str) -> None:
+    """Assert that a command ended with this error of ours, and said what to do."""
+    assert (done.status, done.error["code"]) == (status, code), done.err
+    assert done.error["next_step"]
+    assert "Traceback" not in done.err

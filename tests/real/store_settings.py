@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Callable
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
 from etcd_dr.adapters.context import SystemClock, SystemTokens
 from etcd_dr.adapters.stores.s3 import S3ObjectStore
 from etcd_dr.config.stores import S3Section
-from etcd_dr.ports.context import Cancellation, Clock, EventSink, Pause
+from etcd_dr.ports.context import Clock
+from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from fakes.clock import CountingTokens, FakeClock
-from real.peers.particular_s3 import BUCKET, ParticularS3, serving
+from fakes.events import RecordingEvents
+from real.peers.particular_s3 import BUCKET, Habit, ParticularS3, serving
 from real.peers.s3_server import ADMIN, S3Credentials, S3Server
 
 MIB = 1024 * 1024
@@ -35,56 +37,60 @@ def s3_section(
     return S3Section(bucket=bucket, **(fields | key_files(directory, identity) | more))
 
 
-def changed(section: S3Section, **fields: Any) -> S3Section:
-    """Return the same with other fields; None takes one away."""
-    return S3Section.model_validate(section.model_dump(exclude_unset=True) | fields)
-
-
 def open_bucket(section: S3Section, *, clock: Clock | None = None) -> S3ObjectStore:
     """Open a store with the machine's clock, or another one; the caller closes it."""
     return S3ObjectStore(section, clock=clock or SystemClock(), tokens=SystemTokens())
 
 
-@contextmanager
-def open_particular(
-    server: ParticularS3,
-    keys: Path,
-    *,
-    clock: FakeClock | None = None,
-    events: EventSink | None = None,
-    pause: Pause | None = None,
-    cancellation: Cancellation | None = None,
-    is_awaited: bool = False,
-    **fields: Any,
-) -> Iterator[S3ObjectStore]:
-    """Serve, and lend a store there that sends one part after the other and whose pauses pass on `clock`."""
-    clock = clock or FakeClock()
-    with serving(server) as port:
-        settings = {
-            "bucket": BUCKET,
-            "endpoint": f"http://127.0.0.1:{port}",
-            "part_size_bytes": PART_BYTES,
-            "upload_threads": 1,
-        }
-        section = S3Section(**(settings | key_files(keys, ADMIN) | fields))
-        store = S3ObjectStore(
-            section,
-            clock=clock,
-            tokens=CountingTokens(),
-            events=events,
-            cancellation=cancellation,
-            is_awaited=is_awaited,
-            pause=pause or clock.advance,
-        )
-        with closing(store):
-            yield store
+class ServedBucket(ParticularS3, ExitStack):
+    """A bucket that is served until it is left, with stores whose pauses pass on `clock`."""
+
+    def __init__(self, keys: Path) -> None:
+        ParticularS3.__init__(self)
+        ExitStack.__init__(self)
+        self.clock, self.events, self._keys = FakeClock(), RecordingEvents(), key_files(keys, ADMIN)
+        server = self.enter_context(ExitStack())
+        self.port, self.stop = server.enter_context(serving(self)), server.close
+        self.endpoint = f"http://127.0.0.1:{self.port}"
+
+    def section(self, **fields: Any) -> S3Section:
+        """Return the settings of a store that sends one part after the other."""
+        usual = {"bucket": BUCKET, "endpoint": self.endpoint, "part_size_bytes": PART_BYTES, "upload_threads": 1}
+        return S3Section(**(usual | self._keys | fields))
+
+    def open(self, *habits: Habit, **more: Any) -> S3ObjectStore:
+        """Take on these habits, and open a store; `more` are fields of its section or arguments of its own."""
+        self.habits += habits
+        fields = {name: more.pop(name) for name in S3Section.model_fields if name in more}
+        parts = {"clock": self.clock, "tokens": CountingTokens(), "events": self.events, "pause": self.clock.advance}
+        return self.enter_context(closing(S3ObjectStore(self.section(**fields), **(parts | more))))
+
+
+def upload(store: ObjectStore, key: str, body: bytes) -> StoreEntry:
+    pending = store.begin_upload(key)
+    pending.write(body)
+    return pending.commit()
 
 
 def save_snapshot(store: S3ObjectStore) -> None:
     """Ask of a store what saving a snapshot asks: an upload, its proof by reading, and the manifest."""
-    upload = store.begin_upload("v1/data")
-    upload.write(bytes(PART_BYTES + 1))
-    upload.commit()
+    upload(store, "v1/data", bytes(PART_BYTES + 1))
     with store.read("v1/data") as chunks:
         assert sum(map(len, chunks)) == PART_BYTES + 1
     store.put("v1/manifest.json", b"{}", if_absent=True)
+
+
+def every_operation(store: ObjectStore) -> dict[str, Callable[[], object]]:
+    """Return one way to meet the store through each method of the port."""
+    return {
+        "put": lambda: store.put("v1/a", b"x", if_absent=False),
+        "put if absent": lambda: store.put("v1/a", b"x", if_absent=True),
+        "upload": lambda: store.begin_upload("v1/a").write(bytes(PART_BYTES)),
+        "get": lambda: store.get("v1/a", limit_bytes=1),
+        "head": lambda: store.head("v1/a"),
+        "list": lambda: list(store.list("")),
+        "folders": lambda: list(store.list_folders("")),
+        "delete": lambda: store.delete("v1/a"),
+        "unfinished": lambda: list(store.unfinished_uploads("")),
+        "guarantees": store.guarantees,
+    }

@@ -1,51 +1,61 @@
-"""The command over a directory store: what people do with snapshots, without any etcd at hand."""
+"""The command over a directory and over a bucket: what people do with snapshots, without any etcd at hand."""
 
 from __future__ import annotations
 
 import hashlib
 import re
 import shlex
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pyrage
 import pytest
 
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.raised_revisions import LEAST_BUMP
+from etcd_dr.errors import StoreDenied
 from fakes.etcd_database import EtcdDatabase
+from fakes.loopback import closed_port
+from real.peers.particular_s3 import refuses
+from real.store_settings import ServedBucket
+from rows import rows
 from scenarios.command_line import CommandLine, Done
 
 
 class Shelf:
-    """A command line with a store and files to import; `keys` decides how large, and so how new, a snapshot is."""
+    """A command line with a store, and snapshots to import: the later the hour, the more keys."""
 
     def __init__(self, directory: Path) -> None:
         self.cli = CommandLine(directory, {"ETCD_DR_STORE": str(directory / "store")})
-        self.directory = directory
+        self.directory, self.target = directory, directory / "x.db"
 
     def __call__(self, *words: object, stdin: str | None = None) -> Done:
         return self.cli("snapshot", *words, "--log-level", "error", stdin=stdin)
 
-    def file(self, name: str = "etcd.db", *, keys: int = 300) -> Path:
+    def json(self, *words: object) -> dict[str, Any]:
+        return self(*words, "-o", "json").document
+
+    def file(self, database: EtcdDatabase | None = None, name: str = "etcd.db") -> Path:
         """Write a snapshot as etcdctl does."""
-        database = EtcdDatabase.of_keys(keys).to_bytes()
-        path = self.directory / name
-        path.write_bytes(database + hashlib.sha256(database).digest())
-        return path
+        body = (database or EtcdDatabase.of_keys(30)).to_bytes()
+        (self.directory / name).write_bytes(body + hashlib.sha256(body).digest())
+        return self.directory / name
 
-    def take_in(self, *, keys: int = 300, taken_at: str = "2026-08-20T03:00:00Z", words: tuple[str, ...] = ()) -> str:
+    def take_in(self, *words: str, hour: int = 0, database: EtcdDatabase | None = None) -> str:
         """Import a snapshot and return its id."""
-        clear = () if words else ("--no-encryption",)
-        done = self("import", self.file(keys=keys), "--taken-at", taken_at, *clear, *words, "-o", "json")
-        assert done.status == 0, done.err
-        found: str = done.document["imported"][0]["snapshot"]["id"]
-        return found
+        file, at = self.file(database or EtcdDatabase.of_keys(30 + 5 * hour)), f"2026-08-20T0{hour}:00:00Z"
+        clear = () if "--recipient" in words else ("--no-encryption",)
+        return str(self.json("import", file, "--taken-at", at, *clear, *words)["imported"][0]["snapshot"]["id"])
 
-    def data(self, snapshot_id: str) -> Path:
-        return self.directory / "store" / "v1" / "default" / "snapshots" / snapshot_id / "data"
+    def take_in_two(self) -> tuple[str, str]:
+        return self.take_in(), self.take_in(hour=1)
+
+    def stored(self, snapshot_id: str, name: str = "data") -> Path:
+        return self.directory / "store" / "v1" / "default" / "snapshots" / snapshot_id / name
 
     def listed(self) -> list[str]:
-        return [each["id"] for each in self("list", "-o", "json").document["snapshots"]]
+        return [each["id"] for each in self.json("list")["snapshots"]]
 
 
 @pytest.fixture
@@ -53,51 +63,31 @@ def shelf(tmp_path: Path) -> Shelf:
     return Shelf(tmp_path)
 
 
-@pytest.fixture
-def identity(tmp_path: Path) -> tuple[str, Path]:
-    """A recipient, and the file with its identity."""
-    made = pyrage.x25519.Identity.generate()
-    path = tmp_path / "age.key"
-    path.write_text(f"{made}\n")
-    return str(made.to_public()), path
+def test_list_is_empty_at_first_and_then_newest_first_with_what_is_proven(shelf: Shelf) -> None:
+    empty = shelf("list")
+    assert (empty.status, shelf.listed()) == (0, [])
+    assert f"file://{shelf.directory}/store/v1/default/" in empty.out
+
+    older, newer = shelf.take_in_two()
+
+    lines = shelf("list").out.splitlines()
+    assert [line.split()[0] for line in lines] == ["ID", newer, older]
+    assert lines[1].split()[-1] == "intact"
+    assert shelf.json("list", "--limit", "1")["snapshots"][0]["id"] == newer
 
 
-def test_empty_store_is_an_empty_list(shelf: Shelf) -> None:
-    """Not an error: a new store has nothing yet, and says so."""
-    done = shelf("list")
+def test_import_show_fetch_and_status_tell_the_same_story(shelf: Shelf) -> None:
+    shelf.take_in("--label", "change=4711", "--label", "a=b=c")
 
-    assert done.status == 0
-    assert f"file://{shelf.directory}/store/v1/default/" in done.out
-    assert shelf("list", "-o", "json").document["snapshots"] == []
+    done, shown = shelf("fetch", "--to", shelf.target), shelf.json("show")
+    status, manifest = shelf.json("status", shelf.target), shown["manifest"]
 
-
-def test_list_is_newest_first_with_what_is_proven(shelf: Shelf) -> None:
-    """The first row is the one that somebody in trouble looks for."""
-    older = shelf.take_in(keys=300, taken_at="2026-08-20T03:00:00Z")
-    newer = shelf.take_in(keys=301, taken_at="2026-08-20T04:00:00Z")
-
-    rows = shelf("list").out.splitlines()
-
-    assert [row.split()[0] for row in rows] == ["ID", newer, older]
-    assert rows[1].split()[-1] == "intact"
-    assert shelf("list", "--limit", "1", "-o", "json").document["snapshots"][0]["id"] == newer
-
-
-def test_import_fetch_and_status_tell_the_same_story(shelf: Shelf) -> None:
-    """What comes back is, byte for byte, what went in."""
-    file = shelf.file()
-    shelf.take_in()
-    fetched = shelf.directory / "fetched.db"
-
-    done = shelf("fetch", "--to", fetched)
-    status = shelf("status", fetched, "-o", "json").document
-
-    assert done.status == 0
-    assert "etcdutl snapshot restore" in done.out
-    assert fetched.read_bytes() == file.read_bytes()
-    assert fetched.stat().st_mode & 0o777 == 0o600
-    assert status["is_restorable"]
-    assert status["status"]["live_keys"] == 300
+    assert (done.status, shelf.target.stat().st_mode & 0o777) == (0, 0o600)
+    assert shelf.target.read_bytes() == (shelf.directory / "etcd.db").read_bytes()
+    assert (status["is_restorable"], status["status"]["live_keys"]) == (True, 30)
+    assert "revision       31" in shelf("show").out
+    assert (manifest["plain_digest"][:7], shown["data_url"][:7]) == ("sha256:", "file://")
+    assert (manifest["labels"]["change"], manifest["labels"]["a"]) == ("4711", "b=c")
 
 
 def test_fetched_file_comes_with_the_command_that_restores_it(shelf: Shelf) -> None:
@@ -107,7 +97,7 @@ def test_fetched_file_comes_with_the_command_that_restores_it(shelf: Shelf) -> N
     target.parent.mkdir()
 
     done = shelf("fetch", "--to", target)
-    document = shelf("fetch", "--to", target, "--overwrite", "-o", "json").document
+    document = shelf.json("fetch", "--to", target, "--overwrite")
 
     words = shlex.split(document["restore_command"])
     command, bump, _ = document["restore_command"].rpartition(" --bump-revision ")
@@ -120,17 +110,16 @@ def test_fetched_file_comes_with_the_command_that_restores_it(shelf: Shelf) -> N
 def test_command_that_restores_suits_the_etcd_that_wrote_the_file(shelf: Shelf) -> None:
     """An option that a release does not know ends its tool with an error, at the worst moment."""
     snapshot_id = shelf.take_in()
-    manifest = shelf.data(snapshot_id).with_name("manifest.json")
+    manifest = shelf.stored(snapshot_id, "manifest.json")
     stored = manifest.read_text()
-    manifest.chmod(0o600)
 
     def fetched(version: str) -> Done:
         manifest.write_text(stored.replace('"etcd_version":null', f'"etcd_version":"{version}"'))
-        return shelf("fetch", "--to", shelf.directory / "x.db", "--overwrite")
+        return shelf("fetch", "--to", shelf.target, "--overwrite")
 
     newer, old, oldest = fetched("3.4.27"), fetched("3.5.9"), fetched("3.4.26")
 
-    file = shelf.directory / "x.db"
+    file = shelf.target
     command = re.escape(f"ETCDCTL_API=3 etcdctl snapshot restore {file} --data-dir NEW-DIRECTORY")
     assert re.search(rf"{command} --bump-revision \d{{7,}} --mark-compacted\n", newer.out)
     assert f"etcdutl snapshot restore {file} --data-dir NEW-DIRECTORY\n" in old.out
@@ -141,40 +130,33 @@ def test_command_that_restores_suits_the_etcd_that_wrote_the_file(shelf: Shelf) 
 def test_command_restores_one_cluster_of_all_members(shelf: Shelf) -> None:
     """Restored without names and URLs, each of them would begin a cluster of its own."""
     voters = tuple(Member(n, f"m{n}", (f"https://10.0.0.{n}:2380",), ()) for n in (1, 2, 3))
-    body = EtcdDatabase(members=voters).to_bytes()
-    (shelf.directory / "etcd.db").write_bytes(body + hashlib.sha256(body).digest())
-    words = ("--taken-at", "2026-08-20T03:00:00Z", "--no-encryption")
-    assert shelf("import", shelf.directory / "etcd.db", *words).status == 0
+    shelf.take_in(database=EtcdDatabase(members=voters))
 
-    document = shelf("fetch", "--to", shelf.directory / "x.db", "-o", "json").document
+    document = shelf.json("fetch", "--to", shelf.target)
 
     initial, commands = ",".join(f"{each.name}={each.peer_urls[0]}" for each in voters), document["member_commands"]
     assert document["restore_command"].endswith("--mark-compacted"), "one member alone, to look into it"
     assert list(commands) == ["m1", "m2", "m3"]
-    assert (
-        f"--name m2 --initial-advertise-peer-urls https://10.0.0.2:2380 --initial-cluster {initial} " in commands["m2"]
-    )
+    own = "--name m2 --initial-advertise-peer-urls https://10.0.0.2:2380"
+    assert f"{own} --initial-cluster {initial} " in commands["m2"]
     assert len({command.rpartition(" --initial-cluster-token ")[2] for command in commands.values()}) == 1
 
 
-@pytest.mark.parametrize(
-    ("name", "command"),
-    [
-        (
-            "etcd-snapshot-node-1-1787194800",
-            "k3s server --cluster-reset --etcd-s3=false --cluster-reset-restore-path={}",
-        ),
-        ("k0s_backup_2026-08-20T03_00_00_000Z.db", "cp {} k0s/etcd-snapshot.db && "),
-        ("prod-2026-08-20T03:00:00Z.snap", "talosctl -e NODE -n NODE bootstrap --recover-from={}"),
-    ],
-)
+TOOLS = {
+    "k3s": ("etcd-snapshot-n-1787194800", "k3s server --cluster-reset --etcd-s3=false --cluster-reset-restore-path={}"),
+    "k0s": ("k0s_backup_2026-08-20T03_00_00_000Z.db", "cp {} k0s/etcd-snapshot.db && "),
+    "Talos": ("prod-2026-08-20T03:00:00Z.snap", "talosctl -e NODE -n NODE bootstrap --recover-from={}"),
+}
+
+
+@rows("name, command", TOOLS)
 def test_file_of_a_tool_that_restores_by_itself_comes_with_its_command(shelf: Shelf, name: str, command: str) -> None:
     """And with the warning that this raises no revisions."""
-    assert shelf("import", shelf.file(name), "--no-encryption").status == 0
+    assert shelf("import", shelf.file(name=name), "--no-encryption").status == 0
 
-    done = shelf("fetch", "--to", shelf.directory / "x.db")
+    done = shelf("fetch", "--to", shelf.target)
 
-    assert command.format(shelf.directory / "x.db") in done.out
+    assert command.format(shelf.target) in done.out
     assert "--raised" in done.out
 
 
@@ -182,53 +164,46 @@ def test_snapshot_that_we_took_of_rke2_comes_with_its_command_too(shelf: Shelf) 
     """Its file has no name of theirs; its members have, and the passwords of its nodes."""
     database = EtcdDatabase(members=(Member(1, "server-1-0a1b2c3d", ("https://10.0.0.1:2380",), ()),))
     database.put(b"/registry/secrets/kube-system/server-1.node-password.rke2", b"hash")
-    body = database.to_bytes()
-    (shelf.directory / "etcd.db").write_bytes(body + hashlib.sha256(body).digest())
-    words = ("--taken-at", "2026-08-20T03:00:00Z", "--no-encryption")
-    assert shelf("import", shelf.directory / "etcd.db", *words).status == 0
+    shelf.take_in(database=database)
 
-    done = shelf("fetch", "--to", shelf.directory / "x.db", "-o", "json")
+    command = shelf.json("fetch", "--to", shelf.target)["restore_command"]
 
-    assert done.document["restore_command"].startswith("rke2 server --cluster-reset --etcd-s3=false ")
+    assert command.startswith("rke2 server --cluster-reset --etcd-s3=false ")
 
 
 def test_raised_file_is_refused_where_no_tool_can_raise(shelf: Shelf) -> None:
-    """It says which one is missing, and where to get it."""
     shelf.take_in()
 
-    done = shelf("fetch", "--raised", "--to", shelf.directory / "x.db", "-o", "json")
+    done = shelf("fetch", "--raised", "--to", shelf.target, "-o", "json")
 
     assert done.error["code"] == "tool.missing"
     assert "github.com/etcd-io/etcd/releases" in done.error["next_step"]
-    assert not (shelf.directory / "x.db").exists()
+    assert not shelf.target.exists()
 
 
-def test_encrypted_snapshot_opens_with_its_identity_only(shelf: Shelf, identity: tuple[str, Path]) -> None:
+def test_encrypted_snapshot_opens_with_its_identity_only(shelf: Shelf) -> None:
     """Without the key a verification still reads what is stored, and says what it could not do."""
-    recipient, key = identity
-    snapshot_id = shelf.take_in(words=("--recipient", recipient))
+    made, key = pyrage.x25519.Identity.generate(), shelf.directory / "age.key"
+    key.write_text(f"{made}\n")
+    snapshot_id = shelf.take_in("--recipient", str(made.to_public()))
 
     without = shelf("verify", snapshot_id, "-o", "json")
     insisting = shelf("verify", snapshot_id, "--level", "intact")
     with_key = shelf("verify", snapshot_id, "--identity", key, "-o", "json")
-    fetched = shelf("fetch", snapshot_id, "--to", shelf.directory / "x.db")
+    fetched = shelf("fetch", snapshot_id, "--to", shelf.target)
 
-    assert without.status == 0
+    assert (without.status, insisting.status, fetched.status) == (0, 77, 77)
     assert [each["code"] for each in without.document["verified"][0]["not_made"]] == ["codec.identity_missing"]
-    assert insisting.status == 77
     assert [proof["level"] for proof in with_key.document["verified"][0]["proofs"]] == ["stored", "intact"]
-    assert fetched.status == 77
-    assert not (shelf.directory / "x.db").exists()
+    assert not shelf.target.exists()
 
 
 def test_flipped_bit_is_found_and_remembered(shelf: Shelf) -> None:
     """Verification ends with 1, the list shows it, and nothing is recovered from it by default any more."""
-    older = shelf.take_in(keys=300, taken_at="2026-08-20T03:00:00Z")
-    newer = shelf.take_in(keys=301, taken_at="2026-08-20T04:00:00Z")
-    body = bytearray(shelf.data(newer).read_bytes())
+    older, newer = shelf.take_in_two()
+    body = bytearray(shelf.stored(newer).read_bytes())
     body[len(body) // 2] ^= 1
-    shelf.data(newer).chmod(0o600)
-    shelf.data(newer).write_bytes(body)
+    shelf.stored(newer).write_bytes(body)
 
     verified = shelf("verify")
     everything = shelf("verify", "--all")
@@ -240,66 +215,36 @@ def test_flipped_bit_is_found_and_remembered(shelf: Shelf) -> None:
     assert fetched.document["snapshot"]["id"] == older
 
 
-def test_snapshot_is_named_in_every_way(shelf: Shelf) -> None:
-    """By id, by its beginning, by its token, by time and by revision."""
-    first = shelf.take_in(keys=300, taken_at="2026-08-20T03:00:00Z")
-    second = shelf.take_in(keys=305, taken_at="2026-08-20T04:00:00Z")
+def test_snapshot_is_named_by_id_beginning_token_time_and_revision(shelf: Shelf) -> None:
+    first, second = shelf.take_in_two()
 
-    def shown(*words: str) -> str:
-        found: str = shelf("show", *words, "-o", "json").document["id"]
-        return found
-
-    assert shown() == second
-    assert shown("latest-verified") == second
-    assert shown(first) == first
-    assert shown("20260820t03") == first
-    assert shown(first.partition("-")[2]) == first
-    assert shown("--at", "2026-08-20T03:30:00Z") == first
-    assert shown("--revision", "304") == first
-    assert "30 min" in shelf("show", "--at", "2026-08-20T03:30:00Z").err
-
-
-def test_show_is_readable_at_80_columns_and_whole_in_json(shelf: Shelf) -> None:
-    """The manifest as it is stored is part of the document."""
-    shelf.take_in()
-
-    done, document = shelf("show"), shelf("show", "-o", "json").document
-
-    assert "revision       301" in done.out
-    assert document["manifest"]["plain_digest"].startswith("sha256:")
-    assert document["data_url"].startswith("file://")
+    for words in (first, "20260820t00", first.partition("-")[2], "--at 2026-08-20T00:30:00Z", "--revision 34"):
+        assert shelf.json("show", *words.split())["id"] == first, words
+    assert shelf.json("show")["id"] == shelf.json("show", "latest-verified")["id"] == second
+    assert "30 min" in shelf("show", "--at", "2026-08-20T00:30:00Z").err
 
 
 def test_prune_shows_first_and_removes_then(shelf: Shelf) -> None:
-    """The dry run and the run agree; the newest proven one stays whatever is asked."""
-    for hour in range(4):
-        shelf.take_in(keys=300 + hour, taken_at=f"2026-08-20T0{hour}:00:00Z")
+    """The dry run and the run agree; nothing goes because somebody forgot to say what stays."""
+    for hour in range(3):
+        shelf.take_in(hour=hour)
     before = shelf.listed()
 
-    dry = shelf("prune", "--keep-last", "1", "--dry-run", "-o", "json").document
+    without_policy = shelf.json("prune", "--yes")
+    dry = shelf.json("prune", "--keep-last", "1", "--dry-run")
     untouched = shelf.listed()
-    done = shelf("prune", "--keep-last", "1", "--yes", "-o", "json").document
+    done = shelf.json("prune", "--keep-last", "1", "--yes")
 
     assert untouched == before
+    assert [each["is_kept"] for each in without_policy["decisions"]] == [True] * 3
     assert [each["snapshot"]["id"] for each in dry["decisions"] if not each["is_kept"]] == before[1:]
     assert [each["snapshot"]["id"] for each in done["decisions"] if each["is_removed"]] == before[1:]
     assert shelf.listed() == before[:1]
 
 
-def test_prune_without_a_policy_keeps_everything(shelf: Shelf) -> None:
-    """Nothing goes because somebody forgot to say what stays."""
-    shelf.take_in()
-
-    done = shelf("prune", "--yes", "-o", "json").document
-
-    assert [each["is_kept"] for each in done["decisions"]] == [True]
-    assert len(shelf.listed()) == 1
-
-
 def test_removal_asks_for_the_name_of_the_cluster(shelf: Shelf) -> None:
     """Typed wrong, or nobody there to type: nothing is removed."""
-    first = shelf.take_in(keys=300, taken_at="2026-08-20T03:00:00Z")
-    shelf.take_in(keys=301, taken_at="2026-08-20T04:00:00Z")
+    first, _ = shelf.take_in_two()
 
     wrong = shelf("delete", first, stdin="prod\n")
     nobody = shelf("prune", "--keep-last", "1")
@@ -315,8 +260,7 @@ def test_removal_asks_for_the_name_of_the_cluster(shelf: Shelf) -> None:
 
 def test_pinned_and_newest_proven_snapshots_are_not_deleted_by_accident(shelf: Shelf) -> None:
     """Both are said before anybody is asked, and both give way to --force or unpin."""
-    first = shelf.take_in(keys=300, taken_at="2026-08-20T03:00:00Z")
-    second = shelf.take_in(keys=301, taken_at="2026-08-20T04:00:00Z")
+    first, second = shelf.take_in_two()
     assert shelf("pin", first, "--reason", "before the upgrade").status == 0, "it only protects, so nothing is asked"
 
     pinned, newest = shelf("delete", first, "--yes"), shelf("delete", second, "--yes")
@@ -332,7 +276,6 @@ def test_pinned_and_newest_proven_snapshots_are_not_deleted_by_accident(shelf: S
 
 
 def test_dry_runs_change_nothing(shelf: Shelf) -> None:
-    """They need no confirmation, because there is nothing to confirm."""
     first = shelf.take_in()
 
     for words in (("pin", first), ("unpin", first), ("prune", "--keep-last", "1"), ("delete", first, "--force")):
@@ -345,14 +288,14 @@ def test_dry_runs_change_nothing(shelf: Shelf) -> None:
 def test_interrupted_upload_is_listed_and_swept_when_old(shelf: Shelf) -> None:
     """What never got a manifest is no snapshot; it goes after the grace period."""
     shelf.take_in()
-    leftover = shelf.data("20260101T000000Z-0123456789ab")
+    leftover = shelf.stored("20260101T000000Z-0123456789ab")
     leftover.parent.mkdir(parents=True)
     leftover.write_bytes(b"half")
 
     upload = leftover.parent.name
     assert upload in shelf("list").out
-    assert [each["name"] for each in shelf("list", "-o", "json").document["uncommitted"]] == [upload]
-    kept = shelf("prune", "--yes", "-o", "json").document["uploads"]
+    assert [each["name"] for each in shelf.json("list")["uncommitted"]] == [upload]
+    kept = shelf.json("prune", "--yes")["uploads"]
 
     environment = {"ETCD_DR_OPERATOR__UPLOAD_GRACE": "1ms"}
     swept = shelf.cli("snapshot", "prune", "--yes", "-o", "json", environment=environment).document["uploads"]
@@ -366,25 +309,22 @@ def test_interrupted_upload_is_listed_and_swept_when_old(shelf: Shelf) -> None:
 )
 def test_list_shows_what_has_lost_its_data(shelf: Shelf, loss: int | None, word: str, state: str) -> None:
     """In the table, in JSON, and in what `latest-verified` means."""
-    older = shelf.take_in()
-    newer = shelf.take_in(keys=400, taken_at="2026-08-20T04:00:00Z")
-    data = shelf.data(newer)
-    data.chmod(0o600)
+    older, newer = shelf.take_in_two()
+    data = shelf.stored(newer)
     data.write_bytes(data.read_bytes()[:loss]) if loss else data.unlink()
 
-    document = shelf("list", "-o", "json").document
+    document = shelf.json("list")
 
     assert word in shelf("list").out
     assert [each["data"] for each in document["snapshots"]] == [state, "present"]
     assert [each["is_proven"] for each in document["snapshots"]] == [False, True]
-    assert shelf("show", "latest-verified", "-o", "json").document["id"] == older
+    assert shelf.json("show", "latest-verified")["id"] == older
 
 
 def test_what_is_left_of_a_broken_snapshot_is_deleted_by_its_whole_id_only(shelf: Shelf) -> None:
     """Confirmed by name, never by a guess, and never a snapshot that can be read."""
-    broken, whole = shelf.take_in(), shelf.take_in(keys=400, taken_at="2026-08-20T04:00:00Z")
-    manifest = shelf.data(broken).parent / "manifest.json"
-    manifest.chmod(0o600)
+    broken, whole = shelf.take_in_two()
+    manifest = shelf.stored(broken, "manifest.json")
     manifest.write_text("{")
 
     named = shelf("show", broken)
@@ -398,39 +338,36 @@ def test_what_is_left_of_a_broken_snapshot_is_deleted_by_its_whole_id_only(shelf
     assert named.status == 65
     assert f"etcd-dr snapshot delete --broken --cluster default {broken}" in named.err
     assert (by_guess, unnamed.status, readable.status, unconfirmed.status) == ([64, 64], 64, 64, 130)
-    assert dry.status == 0
-    assert was_there
-    assert deleted.status == 0, deleted.err
-    assert not shelf.data(broken).parent.exists()
+    assert (dry.status, was_there, deleted.status) == (0, True, 0), deleted.err
+    assert not shelf.stored(broken).parent.exists()
     assert shelf.listed() == [whole]
 
 
 def test_manifest_of_another_version_and_a_pinned_one_are_not_broken_enough_to_be_deleted(shelf: Shelf) -> None:
     """What a newer etcd-dr wrote may be the best snapshot of all; what somebody pinned needs --force as well."""
-    newer, pinned = shelf.take_in(), shelf.take_in(keys=400, taken_at="2026-08-20T04:00:00Z")
+    newer, pinned = shelf.take_in_two()
     assert shelf("pin", "--yes", pinned).status == 0
     for snapshot_id, body in ((newer, '{"version": 2}'), (pinned, "{")):
-        manifest = shelf.data(snapshot_id).parent / "manifest.json"
-        manifest.chmod(0o600)
-        manifest.write_text(body)
+        shelf.stored(snapshot_id, "manifest.json").write_text(body)
 
     of_another = shelf("delete", "--broken", "--yes", "--force", newer, "-o", "json")
     of_somebody = shelf("delete", "--broken", "--yes", pinned)
     forced = shelf("delete", "--broken", "--yes", "--force", pinned)
 
     assert (of_another.status, of_somebody.status, forced.status) == (65, 64, 0)
-    assert shelf.data(newer).exists()
+    assert shelf.stored(newer).exists()
     assert of_another.error["code"] == "manifest.version_unknown"
 
 
 @pytest.mark.parametrize("body", ["{", '{"version": 2}', '{"version": 1, "cluster": "lab", "etcd_cluster_ids": []}'])
 def test_marker_that_cannot_be_read_is_a_finding_of_its_own(shelf: Shelf, body: str) -> None:
-    """Nothing will be saved until it is repaired: that is critical, it is no unreachable store, and it can be repaired."""
+    """Nothing will be saved until it is repaired: that is critical, and it is no unreachable store."""
     shelf.take_in()
     marker = shelf.directory / "store" / "v1" / "default" / "cluster.json"
     marker.write_text(body)
 
-    health = shelf.cli("health", "--endpoints", "http://127.0.0.1:1", "-o", "json")
+    with closed_port() as port:
+        health = shelf.cli("health", "--endpoints", f"http://127.0.0.1:{port}", "-o", "json")
 
     [finding] = [each for each in health.document["findings"] if each["code"].startswith("store.")]
     assert (finding["code"], finding["severity"]) == ("store.marker_damaged", "critical")
@@ -440,10 +377,10 @@ def test_marker_that_cannot_be_read_is_a_finding_of_its_own(shelf: Shelf, body: 
 
 def test_store_with_several_clusters_asks_which(shelf: Shelf) -> None:
     """And with one, it is that one, whatever it is called."""
-    shelf.take_in(words=("--no-encryption", "--cluster", "prod"))
-    assert shelf("list", "-o", "json").document["cluster"] == "prod"
+    shelf.take_in("--cluster", "prod")
+    assert shelf.json("list")["cluster"] == "prod"
 
-    shelf.take_in(words=("--no-encryption", "--cluster", "lab"))
+    shelf.take_in("--cluster", "lab")
     done = shelf("list")
 
     assert done.status == 64
@@ -465,10 +402,44 @@ def test_damaged_file_is_examined_and_refused(shelf: Shelf) -> None:
     assert shelf.listed() == []
 
 
-def test_labels_are_kept(shelf: Shelf) -> None:
-    """What a change ticket needs to find its snapshot again."""
-    snapshot_id = shelf.take_in(words=("--no-encryption", "--label", "change=4711", "--label", "a=b=c"))
+@pytest.fixture
+def bucket(shelf: Shelf) -> Iterator[ServedBucket]:
+    """Make the shelf's store a bucket behind an endpoint of its own, with keys of its own."""
+    with ServedBucket(shelf.directory) as served:
+        keys = "&".join(f"{name}_key_file={shelf.directory}/{name}-key" for name in ("access", "secret"))
+        shelf.cli.environment["ETCD_DR_STORE"] = f"s3://backups/etcd?endpoint={served.endpoint}&{keys}"
+        yield served
 
-    labels = shelf("show", snapshot_id, "-o", "json").document["manifest"]["labels"]
 
-    assert (labels["change"], labels["a"]) == ("4711", "b=c")
+@pytest.mark.usefixtures("bucket")
+def test_urls_in_answers_can_be_pasted_back(shelf: Shelf) -> None:
+    """Without the endpoint they would lead to AWS."""
+    url, empty = shelf.cli.environment["ETCD_DR_STORE"], shelf("list")
+    shelf.take_in()
+    shown, beside = shelf("show"), shelf("list", "--store", url.replace("/etcd?", "/ectd?"))
+
+    for said in (empty.out.partition(" in ")[2], re.split(r"\n *data ", shown.out)[1], beside.out.split("--store ")[1]):
+        printed = shlex.split(said.splitlines()[0])[0]
+        assert "endpoint=http://127.0.0.1:" in printed
+        assert len(shelf.json("list", "--store", printed)["snapshots"]) == 1, printed
+
+
+def test_somebody_who_waits_sees_that_it_tries_again(shelf: Shelf, bucket: ServedBucket) -> None:
+    bucket.stop()
+
+    listed = shelf.cli("snapshot", "list", is_watched=True, environment={"TERM": "dumb"})
+
+    waits, error, *_ = listed.err.splitlines()
+    assert re.fullmatch(r"waiting for s3://backups/: .*trying again in 2\.0 s", waits)
+    assert error.startswith("error: ")
+
+
+def test_pruning_tells_what_was_refused_and_removes_the_rest(shelf: Shelf, bucket: ServedBucket) -> None:
+    """The status is that of the refusal, so that a script notices."""
+    oldest, _, newest = (shelf.take_in(hour=hour) for hour in range(3))
+    bucket.habits.append(refuses(lambda asked: asked.method == "DELETE" and oldest in asked.key))
+
+    pruned = shelf("prune", "--keep-last", "1", "--yes")
+
+    assert (pruned.status, shelf.listed()) == (StoreDenied.exit_status, [newest, oldest])
+    assert all(words in pruned.out for words in ("refused: s3://backups/", "1 snapshot removed"))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from datetime import timedelta
 from pathlib import Path
 
@@ -41,15 +40,11 @@ def needed(store: FakeObjectStore) -> set[str]:
 def documented(row: str) -> set[str]:
     """Return the rights in a row of the table, by the beginning of the row."""
     [found] = [line for line in PAGE.read_text().splitlines() if line.startswith(f"| {row}")]
-    return rights_in([found])
+    return set(re.findall(r"s3:\w+", found))
 
 
-def rights_in(lines: Iterable[str]) -> set[str]:
-    return set(re.findall(r"s3:\w+", " ".join(lines)))
-
-
-def test_recovery_needs_the_documented_rights(tmp_path: Path) -> None:
-    """Lock, journal, marker and first snapshot are written: with keys that only read it would stop on the night itself."""
+def test_recovery_needs_the_documented_rights_in_its_own_folder(tmp_path: Path) -> None:
+    """Lock, journal, marker and first snapshot are written: keys that only read would stop it on the night itself."""
     world = RecoveryWorld(tmp_path)
     plan = world.restore_plan()
     world.store.calls.clear()
@@ -57,19 +52,8 @@ def test_recovery_needs_the_documented_rights(tmp_path: Path) -> None:
     world.run(plan)
 
     assert needed(world.store) == documented("recovering")
-
-
-def test_recovery_writes_only_where_the_page_says(tmp_path: Path) -> None:
-    """Below the cluster's own folder."""
-    world = RecoveryWorld(tmp_path)
-    plan = world.restore_plan()
-    world.store.calls.clear()
-
-    world.run(plan)
-
     written = [key for call, key in world.store.calls if call in ("put", "begin_upload", "commit", "delete")]
-    assert written
-    assert all(key.startswith(world.layout.root) for key in written)
+    assert {key.startswith(world.layout.root) for key in written} == {True}
 
 
 def test_verifying_needs_the_documented_rights(tmp_path: Path) -> None:
@@ -94,4 +78,4 @@ def test_taking_snapshots_needs_the_published_policy(tmp_path: Path) -> None:
     policy = re.search(r"```json\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert policy is not None
     optional = {"s3:GetBucketObjectLockConfiguration", "s3:DeleteObjectVersion"}
-    assert needed(world.store) == rights_in([policy[1]]) - optional
+    assert needed(world.store) == set(re.findall(r"s3:\w+", policy[1])) - optional

@@ -7,21 +7,19 @@ answer it; each says whose habit it is. What it was asked is kept in `requests`.
 from __future__ import annotations
 
 import hashlib
-import socket
 import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
 from email.utils import formatdate
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl, quote, unquote, urlsplit
 from xml.sax.saxutils import escape
 
-from etcd_dr.adapters.local_cluster import LocalAuthority
+from fakes.etcd_section import authority_in
 
 BUCKET = "backups"
 _TIME = "%Y-%m-%dT%H:%M:%S.000Z"
@@ -61,6 +59,11 @@ def refusal(status: int, code: str, message: str) -> Answer:
 
 
 Habit = Callable[[Asked], Answer | None]
+
+
+def refuses(is_meant: Callable[[Asked], bool], status: int = 403, code: str = "AccessDenied", text: str = "") -> Habit:
+    """Return the habit of refusing some requests."""
+    return lambda asked: refusal(status, code, text or "Access Denied") if is_meant(asked) else None
 
 
 def refuses_checksum_headers(asked: Asked) -> Answer | None:
@@ -128,16 +131,15 @@ def knows_no_region_of_aws(asked: Asked) -> Answer | None:
 
 
 def keeps_versions(*rules: str, status: str = "Enabled") -> Habit:
-    """Return the habit of a bucket with versions, which every bucket of Backblaze B2 is. `rules`: of its lifecycle, as XML."""
+    """Return the habit of a bucket with versions, as all of Backblaze B2 are. `rules`: of its lifecycle, as XML."""
 
     def habit(asked: Asked) -> Answer | None:
         if asked.method == "GET" and "versioning" in asked.query:
             return _document("VersioningConfiguration", f"<Status>{status}</Status>")
         if asked.method == "GET" and "lifecycle" in asked.query:
             missing = refusal(404, "NoSuchLifecycleConfiguration", "The lifecycle configuration does not exist")
-            return (
-                _document("LifecycleConfiguration", *(f"<Rule>{rule}</Rule>" for rule in rules)) if rules else missing
-            )
+            found = _document("LifecycleConfiguration", *(f"<Rule>{rule}</Rule>" for rule in rules))
+            return found if rules else missing
         return None
 
     return habit
@@ -150,16 +152,13 @@ def deletes_no_versions(asked: Asked) -> Answer | None:
 
 
 def locks_by_rule(server: ParticularS3, *, prefix: str = "") -> Habit:
-    """Return the habit of Cloudflare R2 with a bucket lock: what is there is neither deleted nor replaced, and that is
-    said before any condition is looked at."""
+    """Return the habit of Cloudflare R2 with a bucket lock: what is there stays, whatever the request's condition."""
 
-    def habit(asked: Asked) -> Answer | None:
+    def is_locked(asked: Asked) -> bool:
         changes = asked.method in {"PUT", "DELETE"} and "uploadId" not in asked.query
-        is_locked = changes and asked.key in server.objects and asked.key.startswith(prefix)
-        text = "The object is locked by the bucket policy."
-        return refusal(403, "ObjectLockedByBucketPolicy", text) if is_locked else None
+        return changes and asked.key in server.objects and asked.key.startswith(prefix)
 
-    return habit
+    return refuses(is_locked, 403, "ObjectLockedByBucketPolicy", "The object is locked by the bucket policy.")
 
 
 class ParticularS3:
@@ -174,8 +173,6 @@ class ParticularS3:
         """Whether completing an upload in parts heeds `If-None-Match`; putting a whole object always does."""
         self.names_versions = False
         """Whether a put is answered with the version that it made."""
-        self.bytes_per_second: float | None = None
-        """How fast the bodies of requests are read."""
         self._mutex = threading.Lock()
 
     def answer(self, asked: Asked) -> Answer:
@@ -266,16 +263,10 @@ def _document(name: str, *elements: str) -> Answer:
 
 def server_tls(directory: Path) -> tuple[ssl.SSLContext, Path]:
     """Return what `serving` needs to speak TLS, and the CA that signed it."""
-    now = datetime.now(UTC)
-    authority = LocalAuthority(directory, valid_from=now - timedelta(days=1), valid_until=now + timedelta(days=1))
-    tls = authority.issue("store")
+    tls = authority_in(directory).issue("store")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(tls.certificate, tls.key)
     return context, tls.ca
-
-
-_PIECE_BYTES = 16 * 1024
-_RECEIVE_BUFFER_BYTES = 64 * 1024
 
 
 @contextmanager
@@ -294,7 +285,7 @@ def serving(store: ParticularS3, *, tls: ssl.SSLContext | None = None) -> Iterat
             headers = {name.lower(): value for name, value in self.headers.items()}
             host = url.netloc or headers["host"]
             query = dict(parse_qsl(url.query, keep_blank_values=True))
-            body = self._body(int(headers.get("content-length", 0)))
+            body = self.rfile.read(int(headers.get("content-length", 0)))
             answer = store.answer(Asked(self.command, host, url.path, query, headers, body))
             self.send_response_only(answer.status)
             for name, value in {"Date": formatdate(usegmt=True), **answer.headers}.items():
@@ -303,21 +294,8 @@ def serving(store: ParticularS3, *, tls: ssl.SSLContext | None = None) -> Iterat
             self.end_headers()
             self.wfile.write(b"" if self.command == "HEAD" else answer.body)
 
-        def _body(self, size: int) -> bytes:
-            if store.bytes_per_second is None:
-                return self.rfile.read(size)
-            read = bytearray()
-            while piece := self.rfile.read(min(_PIECE_BYTES, size - len(read))):
-                read += piece
-                time.sleep(len(piece) / store.bytes_per_second)
-            return bytes(read)
-
     class Server(ThreadingHTTPServer):
         daemon_threads = True
-
-        def server_bind(self) -> None:
-            self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER_BYTES)
-            super().server_bind()
 
         def handle_error(self, request: object, client_address: object) -> None:
             """A client that goes away is what some tests are about."""

@@ -1,47 +1,23 @@
-"""What NO_PROXY means, for stores and webhooks alike."""
+"""What NO_PROXY means, for stores and webhooks alike. A row: host, port, entries that mean it, entries that do not."""
 
 from __future__ import annotations
 
 import pytest
 
 from etcd_dr.adapters.connections import is_named, proxy_for
+from rows import rows
+
+HOSTS = {
+    "address": ("10.1.2.3", 9000, "10.0.0.0/8 10.1.2.3/8 10.1.2.3 10.1.2.3:9000 10.1.*", "11.0.0.0/8 10.1.2.3:443"),
+    "IPv6": ("fd00::5", 9000, "fd00::/8 [fd00::5]:9000", "10.0.0.0/8"),
+    "name": ("backups.s3.example", None, "*.example *.S3.Example *", "*.backups.s3.example"),
+    "name and port": ("s3.example", 9000, "*.example:9000", "*.example:443 10.0.0.0/8"),
+}
 
 
-@pytest.mark.parametrize(
-    ("host", "port", "entry"),
-    [
-        ("10.1.2.3", 9000, "10.0.0.0/8"),
-        ("10.1.2.3", 9000, "10.1.2.3/8"),
-        ("10.1.2.3", 9000, "10.1.2.3"),
-        ("10.1.2.3", 9000, "10.1.2.3:9000"),
-        ("10.1.2.3", 9000, "10.1.*"),
-        ("fd00::5", 9000, "fd00::/8"),
-        ("fd00::5", 9000, "[fd00::5]:9000"),
-        ("backups.s3.example", None, "*.example"),
-        ("backups.s3.example", None, "*.S3.Example"),
-        ("s3.example", 9000, "*.example:9000"),
-        ("s3.example", None, "*"),
-    ],
-)
-def test_entry_of_no_proxy_means_the_host(host: str, port: int | None, entry: str) -> None:
-    """Networks, addresses and wildcards, as curl and Go programs read them."""
-    assert is_named(host, port, by=entry)
-
-
-@pytest.mark.parametrize(
-    ("host", "port", "entry"),
-    [
-        ("11.1.2.3", 9000, "10.0.0.0/8"),
-        ("fd00::5", 9000, "10.0.0.0/8"),
-        ("10.1.2.3", 9000, "10.1.2.3:443"),
-        ("s3.example", 9000, "10.0.0.0/8"),
-        ("example", None, "*.example"),
-        ("s3.example", 443, "*.example:9000"),
-    ],
-)
-def test_entry_of_no_proxy_means_another_host(host: str, port: int | None, entry: str) -> None:
-    """The request goes through the proxy."""
-    assert not is_named(host, port, by=entry)
+@rows("host, port, its, others", HOSTS)
+def test_entries_are_read_as_curl_and_go_read_them(host: str, port: int | None, its: str, others: str) -> None:
+    assert [entry for entry in f"{its} {others}".split() if is_named(host, port, by=entry)] == its.split()
 
 
 def test_proxy_of_the_scheme_is_taken_and_may_lack_its_own(monkeypatch: pytest.MonkeyPatch) -> None:

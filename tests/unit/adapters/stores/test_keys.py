@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from pathlib import PurePosixPath
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,6 +16,7 @@ _NASTY = st.text(alphabet="./\\~ a\0\n\u202e\udc80é", max_size=12)
 @given(st.one_of(st.text(max_size=40), _NASTY))
 def test_no_key_can_leave_its_root_or_disturb_a_terminal(text: str) -> None:
     """Whatever passes is a plain relative path of visible, printable segments that encodes as UTF-8."""
+    assert is_key(text) is (all(map(is_segment, text.split("/"))) and len(text.encode(errors="replace")) <= 1024)
     if is_key(text):
         path = PurePosixPath(text)
         assert not path.is_absolute()
@@ -24,12 +24,6 @@ def test_no_key_can_leave_its_root_or_disturb_a_terminal(text: str) -> None:
         assert not any(part.startswith(".") for part in path.parts)
         assert text.isprintable()
         assert len(text.encode()) <= MAX_KEY_BYTES
-
-
-@given(st.one_of(st.text(max_size=40), _NASTY))
-def test_every_segment_of_a_key_is_a_segment(text: str) -> None:
-    """A key is its segments and slashes, and nothing else is."""
-    assert is_key(text) is (all(map(is_segment, text.split("/"))) and len(text.encode(errors="replace")) <= 1024)
 
 
 def test_limits_count_bytes() -> None:
@@ -49,10 +43,7 @@ def test_all_names_of_a_cluster_are_keys() -> None:
         assert is_key(key)
 
 
-@pytest.mark.parametrize(
-    ("key", "is_read"), [("prod//x.db", True), ("/x.db", True), ("prod/", False), ("prod//.x", False)]
-)
-def test_keys_of_other_tools_may_have_empty_segments(key: str, is_read: bool) -> None:
+def test_keys_of_other_tools_may_have_empty_segments() -> None:
     """A folder that a console made ends with a slash, and is no file."""
-    assert not is_key(key)
-    assert is_key(key, has_gaps=True) is is_read
+    for key, is_read in {"prod//x.db": True, "/x.db": True, "prod/": False, "prod//.x": False}.items():
+        assert (is_key(key), is_key(key, has_gaps=True)) == (False, is_read)

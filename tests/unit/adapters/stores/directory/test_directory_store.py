@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import errno
 import os
+import resource
 import stat
 import threading
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -26,14 +25,14 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.ports.object_store import UnfinishedUpload
+from real.store_settings import every_operation
 
-ODD_FILES = (
-    ".hidden",
-    "new\nline",
-    "lost+found/thing",
-    ".uploads/not-an-upload",
-    ".uploads/a~20269999T999999Z-0123456789ab",
-)
+ODD_FILES = (".hidden", "new\nline", "lost+found/x", ".uploads/no-upload", ".uploads/a~20269999T999999Z-0123456789ab")
+TOKEN = "20260820T030000Z-9f2c41d07b6a"
+
+
+def store_in(path: Path) -> DirectoryObjectStore:
+    return DirectoryObjectStore(DirectorySection(path=path), clock=SystemClock(), tokens=SystemTokens())
 
 
 @pytest.fixture
@@ -45,7 +44,7 @@ def root(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def store(root: Path) -> DirectoryObjectStore:
-    return DirectoryObjectStore(DirectorySection(path=root), clock=SystemClock(), tokens=SystemTokens())
+    return store_in(root)
 
 
 def everything_below(root: Path) -> list[str]:
@@ -55,18 +54,9 @@ def everything_below(root: Path) -> list[str]:
 def test_missing_root_is_never_made(tmp_path: Path) -> None:
     """A mount that did not come up must not be mistaken for an empty store by any operation."""
     absent = tmp_path / "mnt"
-    store = DirectoryObjectStore(DirectorySection(path=absent), clock=SystemClock(), tokens=SystemTokens())
+    store = store_in(absent)
 
-    for act in (
-        lambda: store.put("v1/a", b"x", if_absent=True),
-        lambda: store.begin_upload("v1/a"),
-        lambda: store.head("v1/a"),
-        lambda: list(store.list("")),
-        lambda: list(store.list_folders("")),
-        lambda: store.delete("v1/a"),
-        lambda: list(store.unfinished_uploads("")),
-        store.guarantees,
-    ):
+    for act in every_operation(store).values():
         with pytest.raises(StoreMisconfigured) as raised:
             act()
         assert f"mkdir -p -m 0700 {absent}" in raised.value.next_step
@@ -86,7 +76,6 @@ def test_files_are_private_and_nothing_else_is_left(store: DirectoryObjectStore,
 
 
 def test_empty_folders_go_with_their_last_object(store: DirectoryObjectStore, root: Path) -> None:
-    """Up to the root, and not beyond what is empty."""
     store.put("v1/prod/one/data", b"x", if_absent=True)
     store.put("v1/prod/two/data", b"x", if_absent=True)
 
@@ -114,6 +103,8 @@ def test_links_lead_nowhere(store: DirectoryObjectStore, root: Path, tmp_path: P
             store.get(key, limit_bytes=100)
     with pytest.raises(StoreMisconfigured):
         store.put("v1/folder/new", b"x", if_absent=False)
+    with pytest.raises(ObjectExists):
+        store.put("v1/file", b"x", if_absent=True)
     store.delete("v1/folder/secret")
     store.put("v1/file", b"ours", if_absent=False)
 
@@ -122,20 +113,9 @@ def test_links_lead_nowhere(store: DirectoryObjectStore, root: Path, tmp_path: P
     assert store.get("v1/file", limit_bytes=100) == b"ours"
 
 
-def test_link_counts_as_taken(store: DirectoryObjectStore, root: Path, tmp_path: Path) -> None:
-    """Put-if-absent neither follows a link nor replaces it."""
-    (root / "a").symlink_to(tmp_path / "elsewhere")
-
-    with pytest.raises(ObjectExists):
-        store.put("a", b"x", if_absent=True)
-
-    assert not (tmp_path / "elsewhere").exists()
-
-
 def test_link_as_root_is_the_choice_of_whoever_configured_it(root: Path, tmp_path: Path) -> None:
-    """Only what lies inside is distrusted."""
     (tmp_path / "link").symlink_to(root)
-    store = DirectoryObjectStore(DirectorySection(path=tmp_path / "link"), clock=SystemClock(), tokens=SystemTokens())
+    store = store_in(tmp_path / "link")
 
     store.put("v1/a", b"x", if_absent=True)
 
@@ -154,7 +134,6 @@ def test_pipes_and_folders_are_no_objects(store: DirectoryObjectStore, root: Pat
 
 
 def test_other_peoples_files_are_left_alone(store: DirectoryObjectStore, root: Path) -> None:
-    """Neither objects, nor folders, nor uploads, and still there afterwards."""
     for name in ODD_FILES:
         (root / name).parent.mkdir(exist_ok=True)
         (root / name).write_text("theirs")
@@ -164,15 +143,13 @@ def test_other_peoples_files_are_left_alone(store: DirectoryObjectStore, root: P
     folders, uploads = list(store.list_folders("")), list(store.unfinished_uploads(""))
     store.delete("v1/a")
 
-    assert listed == ["v1/a"]
-    assert folders == ["v1"]
-    assert uploads == []
+    assert (listed, folders, uploads) == (["v1/a"], ["v1"], [])
     assert all((root / name).exists() for name in ODD_FILES)
 
 
 def test_upload_of_a_dead_process_says_when_it_began(store: DirectoryObjectStore, root: Path) -> None:
     """The hidden file's name carries key and beginning; ending it leaves an empty directory."""
-    hidden = root / ".uploads" / "v1" / "prod" / "data~20260820T030000Z-9f2c41d07b6a"
+    hidden = root / ".uploads" / "v1" / "prod" / f"data~{TOKEN}"
     hidden.parent.mkdir(parents=True)
     hidden.write_bytes(b"half")
 
@@ -183,9 +160,8 @@ def test_upload_of_a_dead_process_says_when_it_began(store: DirectoryObjectStore
     assert everything_below(root) == []
 
 
-@pytest.mark.parametrize("token", ["../../etc/passwd", "", "20260820T030000Z-9f2c41d07b6a/../x", "x"])
+@pytest.mark.parametrize("token", ["../../etc/passwd", "", f"{TOKEN}/../x", "x"])
 def test_only_uploads_of_ours_can_be_ended(store: DirectoryObjectStore, root: Path, token: str) -> None:
-    """A token that we would not make removes nothing."""
     (root / "kept").write_text("kept")
 
     with pytest.raises(StoreError):
@@ -196,7 +172,7 @@ def test_only_uploads_of_ours_can_be_ended(store: DirectoryObjectStore, root: Pa
 
 def test_lost_answer_of_a_link_is_no_failure(root: Path) -> None:
     """An NFS client whose answer was lost asks again and is told EEXIST: the name is ours all the same."""
-    upload = DirectoryUpload(FileTree(root), "v1/a", token="20260820T030000Z-9f2c41d07b6a", has_links=True)
+    upload = DirectoryUpload(FileTree(root), "v1/a", token=TOKEN, has_links=True)
     upload.write(b"x")
     (root / "v1").mkdir()
     os.link(root.joinpath(*upload.hidden_path), root / "v1" / "a")
@@ -227,7 +203,6 @@ def test_file_system_without_links_is_served_by_renaming(root: Path) -> None:
 
 
 def test_file_that_shrinks_while_it_is_read_is_an_error(store: DirectoryObjectStore, root: Path) -> None:
-    """A short object is never passed off as whole."""
     store.put("v1/a", bytes(3 * 1024 * 1024), if_absent=True)
 
     with store.read("v1/a") as chunks:
@@ -281,26 +256,34 @@ def test_what_the_system_says_becomes_the_right_kind(number: int, kind: type[Sto
         assert "'/my store" in error.next_step
 
 
-def test_directory_that_refuses_is_denied_and_not_empty(root: Path) -> None:
-    """A folder without rights inside the store is an error, because a short list would look like a whole one."""
-    store = DirectoryObjectStore(DirectorySection(path=root), clock=SystemClock(), tokens=SystemTokens())
+def test_directory_that_refuses_is_denied_and_not_empty(store: DirectoryObjectStore, root: Path) -> None:
+    """A short list would look like a whole one."""
     store.put("v1/a", b"x", if_absent=True)
     (root / "v1").chmod(0)
 
-    with without_roots_rights(), pytest.raises(StoreDenied) as raised:
-        list(store.list(""))
+    was = os.geteuid()
+    os.seteuid(was or 65534)  # root may read everything
+    try:
+        with pytest.raises(StoreDenied) as raised:
+            list(store.list(""))
+    finally:
+        os.seteuid(was)
+        (root / "v1").chmod(0o700)
 
-    (root / "v1").chmod(0o700)
     assert raised.value.context["errno"] == "EACCES"
 
 
-@contextmanager
-def without_roots_rights() -> Iterator[None]:
-    """Be nobody for a while where this process is root, who may read everything."""
-    was = os.geteuid()
-    if was == 0:
-        os.seteuid(65534)
+def test_full_disk_is_named_and_leaves_nothing(store: DirectoryObjectStore, root: Path) -> None:
+    """Seen here through a limit on the size of files."""
+    upload, limits = store.begin_upload("v1/data"), resource.getrlimit(resource.RLIMIT_FSIZE)
+
+    resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, limits[1]))
     try:
-        yield
+        with pytest.raises(StoreFull) as raised:
+            upload.write(bytes(4 << 20))
     finally:
-        os.seteuid(was)
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
+    upload.abort()
+
+    assert raised.value.context["errno"] == "EFBIG"
+    assert everything_below(root) == []

@@ -1,255 +1,166 @@
-"""What a real server cannot be made to answer on demand: told by botocore's own stub, below our code.
-
-Everything that a server for tests does by itself is shown on that server (tests/real/test_store_*).
-"""
+"""What a real server cannot be made to answer on demand: told by botocore's own stub, below our code."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
+from contextlib import contextmanager
+from datetime import timedelta
 from io import BytesIO
-from pathlib import Path
 from typing import Any
 
 import pytest
 from botocore.response import StreamingBody
 from botocore.stub import ANY, Stubber
+from botocore.utils import parse_timestamp
+from urllib3.exceptions import ReadTimeoutError
 
 from etcd_dr.adapters.stores.s3 import S3ObjectStore
-from etcd_dr.config.stores import S3Section
-from etcd_dr.errors import (
-    ConfigError,
-    ObjectExists,
-    ObjectLocked,
-    ObjectMissing,
-    StoreDenied,
-    StoreError,
-    StoreMisconfigured,
-)
-from real.store_settings import changed
+from etcd_dr.adapters.stores.s3.client import parse_time
+from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, StoreDenied, StoreError, StoreMisconfigured
+from fakes.clock import MORNING
+from real.store_settings import ServedBucket
 
-NOW = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
-HEAD = {"ContentLength": 1, "LastModified": NOW, "ETag": '"e"'}
-
-
-class StoppedClock:
-    def now(self) -> datetime:
-        return NOW
-
-    def monotonic(self) -> float:
-        return 0.0
+Step = tuple[Any, ...]
+OK = {"ResponseMetadata": {"HTTPStatusCode": 200, "HTTPHeaders": {}}}
+HEAD = {"ContentLength": 1, "LastModified": MORNING, "ETag": '"e"'}
+A, BELOW = {"Bucket": "backups", "Key": "v1/a"}, {"Bucket": "backups", "Prefix": "v1/"}
+PROBE = [("put_object", OK), ("put_object", "412 PreconditionFailed"), ("delete_object", OK)]
+ABSENT = [("head_object", "404 404"), ("head_bucket", OK)]
+WITH_LOCK = [
+    ("head_object", HEAD | {"VersionId": "v1"}),
+    ("get_object_lock_configuration", {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}}),
+]
 
 
-class OneToken:
-    def token(self) -> str:
-        return "0123456789ab"
-
-
-@pytest.fixture
-def settings(tmp_path: Path) -> S3Section:
-    (tmp_path / "a").write_text("access")
-    (tmp_path / "s").write_text("secret")
-    return S3Section(
-        bucket="bucket",
-        endpoint="http://127.0.0.1:9",
-        access_key_file=tmp_path / "a",
-        secret_key_file=tmp_path / "s",
-        checksums="crc32c",  # said, so that a refusal is not taken for one of the checksum
-    )
-
-
-@pytest.fixture
-def store(settings: S3Section) -> Iterator[S3ObjectStore]:
-    opened = S3ObjectStore(settings, clock=StoppedClock(), tokens=OneToken(), pause=lambda _: None)
-    yield opened
-    opened.close()
-
-
-@pytest.fixture
-def server(store: S3ObjectStore) -> Iterator[Stubber]:
-    """Answers in order; a request that was not foretold fails the test."""
+@contextmanager
+def talking(bucket: ServedBucket, *steps: Step, **fields: object) -> Iterator[S3ObjectStore]:
+    """Lend a store that makes exactly these requests: (operation, answer or "status code message", [parameters])."""
+    store = bucket.open(checksums="crc32c", **fields)  # said, so that a refusal is not taken for one of the checksum
     with Stubber(store._client) as stub:
-        yield stub
+        for operation, answer, *expected in steps:
+            if isinstance(answer, str):
+                status, code, *message = answer.split()
+                stub.add_client_error(operation, code, " ".join(message), int(status))
+            else:
+                stub.add_response(operation, dict(answer), *expected)
+        yield store
         stub.assert_no_pending_responses()
 
 
-def ok(**headers: str) -> dict[str, Any]:
-    return {"ResponseMetadata": {"HTTPStatusCode": 200, "HTTPHeaders": headers}}
+def test_store_that_does_not_know_the_header_is_looked_into_and_asked_without_it(bucket: ServedBucket) -> None:
+    probe = [("put_object", "501 NotImplemented"), ("put_object", OK), ("delete_object", OK)]
+    plain = A | {"Body": b"x", "Metadata": ANY, "ChecksumCRC32C": ANY}
 
-
-def probe(server: Stubber, *second: Any) -> None:
-    """Foretell the probe: one accepted put, then what the store makes of the second, then the removal."""
-    server.add_response("put_object", ok())
-    if second:
-        server.add_client_error("put_object", *second)
-    else:
-        server.add_response("put_object", ok())
-        server.add_response("delete_object", ok())
-    server.add_response("delete_object", ok())
-
-
-def test_store_that_does_not_know_the_header_is_asked_without_it(store: S3ObjectStore, server: Stubber) -> None:
-    """501 to the header: put-if-absent looks first and sends a plain put."""
-    server.add_client_error("put_object", "NotImplemented", http_status_code=501)
-    server.add_response("put_object", ok())
-    server.add_response("delete_object", ok())
-    server.add_client_error("head_object", "404", http_status_code=404)
-    server.add_response("head_bucket", ok())
-    plain = {"Bucket": "bucket", "Key": "v1/a", "Body": b"x", "Metadata": ANY, "ChecksumCRC32C": ANY}
-    server.add_response("put_object", ok(), expected_params=plain)
-
-    store.put("v1/a", b"x", if_absent=True)
-
-
-def test_request_that_is_refused_with_and_without_the_header_is_no_verdict(
-    store: S3ObjectStore, server: Stubber
-) -> None:
-    """Then something else is wrong, and it is raised instead of being taken for a missing feature."""
-    server.add_client_error("put_object", "InvalidRequest", http_status_code=400)
-    server.add_client_error("put_object", "InvalidRequest", http_status_code=400)
-
-    with pytest.raises(StoreMisconfigured):
-        store.guarantees()
-
-
-def test_probe_that_fails_by_accident_is_repeated(store: S3ObjectStore, server: Stubber) -> None:
-    """A store that is down for a while is not remembered as one without guarantees."""
-    for _ in range(store.section.attempts):
-        server.add_client_error("put_object", "SlowDown", http_status_code=503)
-    with pytest.raises(StoreError):
-        store.guarantees()
-
-    probe(server, "PreconditionFailed", "", 412)
-    server.add_client_error("get_object_lock_configuration", "ObjectLockConfigurationNotFoundError", "", 404)
-
-    assert store.guarantees().put_if_absent
-
-
-def test_conflicting_conditional_write_is_tried_again(store: S3ObjectStore, server: Stubber) -> None:
-    """409 asks for another try, whose 412 is the answer."""
-    probe(server, "PreconditionFailed", "", 412)
-    server.add_client_error("put_object", "ConditionalRequestConflict", http_status_code=409)
-    server.add_client_error("put_object", "PreconditionFailed", http_status_code=412)
-    server.add_response("head_object", HEAD | {"Metadata": {"etcd-dr-write": "another's"}})
-
-    with pytest.raises(ObjectExists):
+    with talking(bucket, *probe, *ABSENT, ("put_object", OK, plain)) as store:
         store.put("v1/a", b"x", if_absent=True)
 
 
-def test_lock_that_may_not_be_seen_is_still_a_lock(store: S3ObjectStore, server: Stubber) -> None:
-    """Without s3:GetObjectRetention HEAD shows nothing; the refusal to delete the version tells."""
-    server.add_response("head_object", HEAD | {"VersionId": "v1"})
-    server.add_response("get_object_lock_configuration", {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}})
-    server.add_client_error(
-        "delete_object", "AccessDenied", "Access Denied because object protected by object lock.", 403
-    )
+def test_probe_that_fails_for_another_reason_is_no_verdict_and_is_repeated(bucket: ServedBucket) -> None:
+    """A store that refuses everything, or is down for a while, is not remembered as one without guarantees."""
+    failing = [("put_object", "400 InvalidRequest")] * 2 + [("put_object", "503 SlowDown")] * 5
+    no_lock = ("get_object_lock_configuration", "404 ObjectLockConfigurationNotFoundError")
 
-    with pytest.raises(ObjectLocked) as raised:
-        store.delete("v1/a")
+    with talking(bucket, *failing, *PROBE, no_lock) as store:
+        for kind in (StoreMisconfigured, StoreError):
+            with pytest.raises(kind):
+                store.guarantees()
+        assert store.guarantees().put_if_absent
+
+
+def test_conflicting_conditional_write_is_tried_again(bucket: ServedBucket) -> None:
+    tries = [("put_object", "409 ConditionalRequestConflict"), ("put_object", "412 PreconditionFailed")]
+    anothers = ("head_object", HEAD | {"Metadata": {"etcd-dr-write": "another's"}})
+
+    with talking(bucket, *PROBE, *tries, anothers) as store, pytest.raises(ObjectExists):
+        store.put("v1/a", b"x", if_absent=True)
+
+
+def test_lock_that_may_not_be_seen_is_still_told_from_a_missing_right(bucket: ServedBucket) -> None:
+    """Without s3:GetObjectRetention HEAD shows nothing; the refusal to delete the version tells."""
+    denied = "403 AccessDenied Access Denied"
+    locked = f"{denied} because object protected by object lock."
+
+    with talking(bucket, *WITH_LOCK, ("delete_object", locked), *WITH_LOCK[:1], ("delete_object", denied)) as store:
+        with pytest.raises(ObjectLocked) as raised:
+            store.delete("v1/a")
+        with pytest.raises(StoreDenied):
+            store.delete("v1/a")
 
     assert "s3:GetObjectRetention" in raised.value.next_step
 
 
-def test_missing_right_to_delete_is_not_taken_for_a_lock(store: S3ObjectStore, server: Stubber) -> None:
-    """A plain AccessDenied on an object without retention is a matter of rights."""
-    server.add_response("head_object", HEAD | {"VersionId": "v1"})
-    server.add_response("get_object_lock_configuration", {"ObjectLockConfiguration": {"ObjectLockEnabled": "Enabled"}})
-    server.add_client_error("delete_object", "AccessDenied", "Access Denied", 403)
+def test_bucket_that_may_not_be_asked_for_its_lock_is_believed_to_have_what_settings_say(bucket: ServedBucket) -> None:
+    """Its versions are deleted once retention is over, so that the store can refuse."""
+    past = ("head_object", HEAD | {"VersionId": "v1", "ObjectLockRetainUntilDate": MORNING - timedelta(days=1)})
+    steps = [
+        past,
+        ("get_object_lock_configuration", "403 AccessDenied"),
+        ("delete_object", OK, A | {"VersionId": "v1"}),
+    ]
 
-    with pytest.raises(StoreDenied):
+    with talking(bucket, *steps, *ABSENT, object_lock_mode="GOVERNANCE", object_lock_for="1d") as store:
         store.delete("v1/a")
 
 
-def test_bucket_that_may_not_be_asked_for_its_lock_is_believed_to_have_what_settings_say(
-    settings: S3Section,
-) -> None:
-    """Settings with Object Lock delete versions, so that the store can refuse."""
-    locked = changed(settings, object_lock_mode="GOVERNANCE", object_lock_for="1d")
-    store = S3ObjectStore(locked, clock=StoppedClock(), tokens=OneToken())
-    with Stubber(store._client) as server:
-        past = HEAD | {"VersionId": "v1", "ObjectLockRetainUntilDate": NOW - timedelta(days=1)}
-        server.add_response("head_object", past)
-        server.add_client_error("get_object_lock_configuration", "AccessDenied", "", 403)
-        server.add_response("delete_object", ok(), {"Bucket": "bucket", "Key": "v1/a", "VersionId": "v1"})
-        server.add_client_error("head_object", "404", "", 404)
-        server.add_response("head_bucket", ok())
-
-        store.delete("v1/a")
-
-        server.assert_no_pending_responses()
-
-
-def test_missing_object_is_missing_where_the_bucket_may_not_be_asked(store: S3ObjectStore, server: Stubber) -> None:
+def test_missing_object_is_missing_where_the_bucket_may_not_be_asked(bucket: ServedBucket) -> None:
     """HEAD says 404 for a missing bucket too; 403 from the bucket itself proves that it is there. It is asked once."""
-    server.add_client_error("head_object", "404", http_status_code=404)
-    server.add_client_error("head_bucket", "403", http_status_code=403)
-    server.add_client_error("head_object", "404", http_status_code=404)
-
-    for _ in range(2):
-        with pytest.raises(ObjectMissing):
-            store.head("v1/a")
+    with talking(bucket, ABSENT[0], ("head_bucket", "403 403"), ABSENT[0]) as store:
+        for _ in range(2):
+            with pytest.raises(ObjectMissing):
+                store.head("v1/a")
 
 
-def test_list_goes_on_from_page_to_page(store: S3ObjectStore, server: Stubber) -> None:
-    """Every page is asked for with the token of the one before."""
-    entry = {"Size": 1, "LastModified": NOW}
-    first = {"Contents": [{"Key": "v1/a", **entry}], "IsTruncated": True, "NextContinuationToken": "t"}
-    server.add_response("list_objects_v2", first, {"Bucket": "bucket", "Prefix": "v1/"})
-    server.add_response(
-        "list_objects_v2",
-        {"Contents": [{"Key": "v1/b", **entry}], "IsTruncated": False},
-        {"Bucket": "bucket", "Prefix": "v1/", "ContinuationToken": "t"},
-    )
-
-    assert [found.key for found in store.list("v1/")] == ["v1/a", "v1/b"]
-
-
-def test_list_that_goes_round_in_circles_ends_with_an_error(store: S3ObjectStore, server: Stubber) -> None:
+def test_list_goes_on_from_page_to_page_but_not_in_circles(bucket: ServedBucket) -> None:
     """A broken store must not keep a sweep busy for ever, and half a list is not a list."""
-    again = {"IsTruncated": True, "NextContinuationToken": "same"}
-    server.add_response("list_objects_v2", again)
-    server.add_response("list_objects_v2", again)
+    a, b = ({"Contents": [{"Key": key, "Size": 1, "LastModified": MORNING}]} for key in ("v1/a", "v1/b"))
+    more = {"IsTruncated": True, "NextContinuationToken": "t"}
+    pages = [(a | more, BELOW), (b | {"IsTruncated": False}, BELOW | {"ContinuationToken": "t"}), (more,), (more,)]
 
-    with pytest.raises(StoreError):
-        list(store.list("v1/"))
-
-
-def test_unfinished_uploads_go_on_from_page_to_page(store: S3ObjectStore, server: Stubber) -> None:
-    """Both markers are handed on."""
-    first = {
-        "Uploads": [{"Key": "v1/a", "UploadId": "1", "Initiated": NOW}],
-        "IsTruncated": True,
-        "NextKeyMarker": "v1/a",
-        "NextUploadIdMarker": "1",
-    }
-    server.add_response("list_multipart_uploads", first, {"Bucket": "bucket", "Prefix": "v1/"})
-    server.add_response(
-        "list_multipart_uploads",
-        {"Uploads": [{"Key": "v1/b", "UploadId": "2", "Initiated": NOW}], "IsTruncated": False},
-        {"Bucket": "bucket", "Prefix": "v1/", "KeyMarker": "v1/a", "UploadIdMarker": "1"},
-    )
-
-    assert [(found.key, found.token) for found in store.unfinished_uploads("v1/")] == [("v1/a", "1"), ("v1/b", "2")]
+    with talking(bucket, *(("list_objects_v2", *page) for page in pages)) as store:
+        assert [found.key for found in store.list("v1/")] == ["v1/a", "v1/b"]
+        with pytest.raises(StoreError):
+            list(store.list("v1/"))
 
 
-def test_store_that_ignores_a_range_is_not_resumed(store: S3ObjectStore, server: Stubber) -> None:
+def test_unfinished_uploads_go_on_from_page_to_page(bucket: ServedBucket) -> None:
+    a, b = ({"Uploads": [{"Key": f"v1/{name}", "UploadId": name, "Initiated": MORNING}]} for name in "ab")
+    first = (a | {"IsTruncated": True, "NextKeyMarker": "v1/a", "NextUploadIdMarker": "a"}, BELOW)
+    second = (b | {"IsTruncated": False}, BELOW | {"KeyMarker": "v1/a", "UploadIdMarker": "a"})
+
+    with talking(bucket, ("list_multipart_uploads", *first), ("list_multipart_uploads", *second)) as store:
+        assert [(found.key, found.token) for found in store.unfinished_uploads("v1/")] == [("v1/a", "a"), ("v1/b", "b")]
+
+
+class FallsSilent(BytesIO):
+    def read(self, size: int | None = -1) -> bytes:
+        if chunk := super().read(size):
+            return chunk
+        raise ReadTimeoutError(None, "", "Read timed out.")
+
+
+@pytest.mark.parametrize("half", [FallsSilent, BytesIO])
+def test_download_that_stalls_or_ends_early_is_resumed_where_ranges_count(bucket: ServedBucket, half: type) -> None:
     """The whole object again, from its beginning, would be joined to the half that was read."""
 
-    def body(raw: bytes, announced: int) -> StreamingBody:
-        return StreamingBody(BytesIO(raw), announced)
+    def got(body: BytesIO, size: int = 6, **more: str) -> dict[str, object]:
+        return {"ContentLength": size, "ETag": '"e"', "Body": StreamingBody(body, size), **more}
 
-    size = 3_000_000
-    head = {"ContentLength": size, "ETag": '"e"'}
-    server.add_response("get_object", head | {"Body": body(bytes(1_500_000), size)})
-    server.add_response("get_object", head | {"Body": body(bytes(size), size)})
+    rest = (got(BytesIO(b"def"), 3, ContentRange="bytes 3-5/6"), A | {"Range": "bytes=3-5", "IfMatch": '"e"'})
+    answers = [(got(half(b"abc")),), rest, (got(half(b"abc")),), (got(BytesIO(b"abcdef")),)]
 
-    with pytest.raises(StoreError, match="cannot resume"), store.read("v1/a") as chunks:
-        list(chunks)
+    with talking(bucket, *(("get_object", *answer) for answer in answers)) as store:
+        with store.read("v1/a") as chunks:
+            assert b"".join(chunks) == b"abcdef"
+        with pytest.raises(StoreError, match="cannot resume"), store.read("v1/a") as chunks:
+            list(chunks)
 
 
-def test_lock_without_any_checksum_is_a_setting_to_correct(settings: S3Section) -> None:
-    """S3 refuses such requests; better said when the store is opened than in the night."""
-    wrong = changed(settings, object_lock_legal_hold=True, checksums="none")
+def test_times_are_read_as_botocore_reads_them() -> None:
+    """Lists have ISO 8601, headers the form of mail; whatever else a store may write is left to botocore."""
+    usual = ("2026-08-20T03:00:00.000Z", "2026-08-20T03:00:00Z", "Thu, 20 Aug 2026 03:00:00 GMT")
 
-    with pytest.raises(ConfigError):
-        S3ObjectStore(wrong, clock=StoppedClock(), tokens=OneToken())
+    for text in (*usual, "2026-08-20T05:00:00+02:00", "20 August 2026 03:00:00 GMT", 1787194800, "1787194800"):
+        assert parse_time(text) == parse_timestamp(text) == MORNING
+    for text in ("Z", "no time GMT", "2026-13-20T03:00:00Z"):
+        with pytest.raises(ValueError, match="Invalid timestamp"):
+            parse_time(text)

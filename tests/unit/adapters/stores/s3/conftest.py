@@ -1,0 +1,16 @@
+"""A bucket that is served in this process."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from real.store_settings import ServedBucket
+
+
+@pytest.fixture
+def bucket(tmp_path: Path) -> Iterator[ServedBucket]:
+    with ServedBucket(tmp_path) as served:
+        yield served

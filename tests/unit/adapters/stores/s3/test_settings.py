@@ -1,0 +1,216 @@
+"""What the configuration says of a bucket is what clients and requests have; keys are read as people write them."""
+
+from __future__ import annotations
+
+import subprocess
+from datetime import timedelta
+from pathlib import Path
+
+import certifi
+import pytest
+
+from etcd_dr.adapters.stores.s3 import S3ObjectStore
+from etcd_dr.adapters.stores.s3.bucket import S3Bucket
+from etcd_dr.adapters.stores.s3.client import FileCredentials, open_session, uses_files
+from etcd_dr.config.stores import S3Section
+from etcd_dr.errors import ConfigError, StoreMisconfigured
+from fakes.clock import MORNING, CountingTokens, FakeClock
+from real.store_settings import ServedBucket
+from rows import rows
+
+PAIR = {"access_key_file": "a", "secret_key_file": "s"}
+ONE_FILE = {"credentials_file": "c"}
+KEYS = "aws_access_key_id=A\naws_secret_access_key=s\n"
+
+
+@pytest.fixture(autouse=True)
+def environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> pytest.MonkeyPatch:
+    """Files lie in the working directory, and nothing of AWS is set."""
+    monkeypatch.chdir(tmp_path)
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE", "AWS_REGION", "AWS_DEFAULT_REGION"):
+        monkeypatch.delenv(name, raising=False)
+    for name in ("AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"):
+        monkeypatch.setenv(name, str(tmp_path / name))
+    return monkeypatch
+
+
+def section(**fields: object) -> S3Section:
+    return S3Section.model_validate({"bucket": "backups", "endpoint": "https://s3.example:9000", **fields})
+
+
+def opened(**fields: object) -> S3Bucket:
+    return S3Bucket(section(**fields), clock=FakeClock())
+
+
+def write(files: dict[str, str], encoding: str = "utf-8") -> None:
+    for name, text in files.items():
+        Path(name).write_bytes(text.encode(encoding))
+
+
+def keys(credentials: FileCredentials) -> str:
+    return " ".join(map(str, credentials.get_frozen_credentials()[:3]))
+
+
+def test_settings_arrive_at_the_client_and_on_objects() -> None:
+    """A setting that is parsed and lost is worse than one that is refused."""
+    way = {"region": "eu-1", "path_style": False, "ca_file": certifi.where(), "upload_threads": 5}
+    patience = {"connect_timeout": "2s", "read_timeout": "1m", "attempts": 7}
+    bucket = opened(**way, **patience, storage_class="STANDARD_IA", tags={"team": "a", "cost": "b"}, checksums="md5")
+
+    client, created = bucket._client, bucket.for_creation(mark="m")
+
+    assert bucket.url() == "s3://backups/"
+    assert (client.meta.endpoint_url, client.meta.region_name) == ("https://s3.example:9000", "eu-1")
+    assert client.meta.config.s3["addressing_style"] == "virtual"
+    assert client._endpoint.http_session._verify == certifi.where()
+    assert (created["StorageClass"], created["Tagging"]) == ("STANDARD_IA", "cost=b&team=a")
+    assert bucket.checksums.sending(lambda kind: kind) == "md5"
+    assert client.meta.config.max_pool_connections > 5
+    assert (bucket.for_calls.attempts, bucket.for_objects.attempts) == (7, 7)
+    assert (client.meta.config.connect_timeout, bucket.for_objects.silence_seconds) == (2.0, 60.0)
+
+
+@pytest.mark.parametrize("endpoint", [None, "https://s3.example:9000"])
+def test_region_is_ours_then_that_of_the_environment(endpoint: str | None, environment: pytest.MonkeyPatch) -> None:
+    """botocore alone overlooks AWS_REGION, which is what pods have."""
+    environment.setenv("AWS_DEFAULT_REGION", "b")
+    for said, variable, region in (("eu-1", "a", "eu-1"), (None, "a", "a"), (None, "", "b")):
+        environment.setenv("AWS_REGION", variable)
+        assert opened(endpoint=endpoint, region=said)._client.meta.region_name == region
+
+
+KMS = {"ServerSideEncryption": "aws:kms"}
+OWN_KEY = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": b"k" * 32}
+LOCK, HOLD = {"object_lock_mode": "COMPLIANCE", "object_lock_for": "30d"}, {"object_lock_legal_hold": True}
+LOCKED = {"ObjectLockMode": "COMPLIANCE", "ObjectLockRetainUntilDate": MORNING + timedelta(days=30)}
+HELD = {"ObjectLockLegalHoldStatus": "ON"}
+PROTECTION = {
+    "none": ({}, {}),
+    "the store's key": ({"sse": "AES256"}, {"ServerSideEncryption": "AES256"}),
+    "KMS": ({"sse": "aws:kms"}, KMS),
+    "a key of KMS": ({"sse": "aws:kms", "sse_kms_key_id": "k"}, KMS | {"SSEKMSKeyId": "k"}),
+    "our key goes with every access": ({"sse": "customer", "sse_customer_key_file": "key"}, OWN_KEY),
+    "retention": (LOCK, LOCKED),
+    "legal hold": (HOLD, HELD),
+    "both": (LOCK | HOLD | {"object_lock_mode": "GOVERNANCE"}, LOCKED | HELD | {"ObjectLockMode": "GOVERNANCE"}),
+}
+
+
+@rows("fields, sent", PROTECTION)
+def test_objects_are_encrypted_and_locked_as_configured(fields: dict[str, object], sent: dict[str, object]) -> None:
+    write({"key": "k" * 32})
+
+    bucket = opened(**fields)
+
+    assert bucket.for_creation(mark="m") == {"Metadata": {"etcd-dr-write": "m"}, **sent}
+    assert bucket.encryption() == (sent if "sse" in fields else {})
+    assert bucket.access == (sent if sent == OWN_KEY else {})
+    assert section(**fields).locks_objects is bool(sent and "sse" not in fields)
+
+
+def test_lock_without_any_checksum_is_a_setting_to_correct() -> None:
+    """S3 refuses such requests; better said when the store is opened than in the night."""
+    with pytest.raises(ConfigError):
+        S3ObjectStore(section(**HOLD, checksums="none"), clock=FakeClock(), tokens=CountingTokens())
+
+
+def test_probe_object_is_put_below_the_prefix(bucket: ServedBucket) -> None:
+    """A policy may allow these credentials one prefix only."""
+    bucket.open(prefix="etcd/prod").guarantees()
+
+    assert bucket.requests[0].key.startswith("etcd/prod/.etcd-dr-probe/")
+
+
+PROD = "[prod]\naws_access_key_id = P\naws_secret_access_key = p=/+%(x)s\naws_session_token = t\n"
+EXPORTED = "# from the vault\nexport AWS_ACCESS_KEY_ID='A'\nexport AWS_SECRET_ACCESS_KEY=\"s\"\r\n"
+READ = {
+    "a file for each value": (PAIR, {"a": "A\r\n", "s": "s"}, "A s None"),
+    "and the token": (PAIR | {"session_token_file": "t"}, {"a": "A\n", "s": "s\n", "t": "t\n"}, "A s t"),
+    "default profile": (ONE_FILE, {"c": f"{PROD}[default]\r\n{KEYS}"}, "A s None"),
+    "profile with its token": (ONE_FILE | {"profile": "prod"}, {"c": f"[default]\n{KEYS}\n{PROD}"}, "P p=/+%(x)s t"),
+    "variables": (ONE_FILE, {"c": "AWS_ACCESS_KEY_ID=A\nAWS_SECRET_ACCESS_KEY=s\n"}, "A s None"),
+    "exported variables": (ONE_FILE, {"c": EXPORTED}, "A s None"),
+}
+
+
+@rows("fields, files, read", READ)
+def test_keys_are_read_from_their_files(fields: dict[str, str], files: dict[str, str], read: str) -> None:
+    """PowerShell's `>` writes UTF-16, and Notepad a mark."""
+    assert section(**fields).credential_paths == tuple(map(Path, files))
+    for encoding in ("utf-8", "utf-16", "utf-8-sig"):
+        write(files, encoding)
+        assert keys(open_session(section(**fields)).get_credentials()) == read
+
+
+UNUSABLE = {
+    "empty value": (PAIR, "a", ""),
+    "two words": (PAIR, "a", "hunter2 words"),
+    "two lines": (PAIR, "a", "hunter2\nlines\n"),
+    "half right": (ONE_FILE, "c", "aws_secret_access_key=hunter2\nthis is no assignment\n"),
+    "no keys": (ONE_FILE, "c", "[default]\nnothing = here\n"),
+    "no such profile": (ONE_FILE | {"profile": "none"}, "c", f"[default]\n{KEYS}"),
+    "missing keys": (ONE_FILE, "c", None),
+    "no CA": ({"ca_file": "ca"}, "ca", "junk"),
+    "missing CA": ({"ca_file": "ca"}, "ca", None),
+    "no key": ({"sse": "customer", "sse_customer_key_file": "k"}, "k", "[default]\nnothing = here\n"),
+    "missing key": ({"sse": "customer", "sse_customer_key_file": "k"}, "k", None),
+}
+
+
+@rows("fields, name, text", UNUSABLE)
+def test_file_that_cannot_be_used_is_named_and_never_shown(fields: dict[str, str], name: str, text: str | None) -> None:
+    write({"s": "secret"} | ({} if text is None else {name: text}))
+
+    with pytest.raises(ConfigError) as raised:
+        opened(**fields)
+
+    assert raised.value.subject == name
+    assert raised.value.next_step
+    assert "hunter2" not in f"{raised.value} {raised.value.next_step} {dict(raised.value.context)}"
+
+
+def test_change_of_the_file_is_followed_and_half_a_file_or_none_keeps_the_keys() -> None:
+    """Kubernetes replaces a Secret by turning a link."""
+    write({"old": KEYS, "new": KEYS.replace("A", "B")})
+    link = Path("c")
+    link.symlink_to("old")
+    credentials = FileCredentials(section(**ONE_FILE))
+
+    write({"old": "aws_access_key_id=two\n"})
+    assert keys(credentials) == "A s None"
+    write({"old": "aws_access_key_id=two\naws_secret_access_key=22\n"})
+    assert keys(credentials) == "two 22 None"
+    link.unlink()
+    assert keys(credentials) == "two 22 None"
+    link.symlink_to("new")
+    assert keys(credentials) == "B s None"
+
+
+def test_keys_of_the_environment_count_where_no_named_file_is_there(environment: pytest.MonkeyPatch) -> None:
+    """The configuration of a pod names its mounts, and somebody uses it on their own machine."""
+    assert uses_files(section(**PAIR))
+    environment.setenv("AWS_ACCESS_KEY_ID", "x")
+    assert not uses_files(section(**PAIR))
+    write({"s": "secret"})
+    assert uses_files(section(**PAIR))
+
+
+def test_chain_is_asked_for_the_configured_profile() -> None:
+    write({"AWS_SHARED_CREDENTIALS_FILE": PROD})
+
+    assert section(profile="prod").credential_paths == section().credential_paths == ()
+    assert open_session(section(profile="prod")).get_credentials().access_key == "P"
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-8-sig"])
+@pytest.mark.parametrize("variable", ["AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"])
+def test_aws_file_from_windows_is_mended(environment: pytest.MonkeyPatch, variable: str, encoding: str) -> None:
+    """boto3 reads these itself, and every other program of AWS would fail as well."""
+    write({"its file": f"[default]\n{KEYS}".replace("\n", "\r\n")}, encoding)
+    environment.setenv(variable, file := str(Path("its file").absolute()))
+
+    with pytest.raises(StoreMisconfigured, match=file) as raised:
+        opened(region="eu-1")
+    subprocess.run(["sh", "-c", raised.value.next_step.partition(": ")[2]], check=True)
+
+    assert opened(region="eu-1")._client._get_credentials().access_key == "A"
