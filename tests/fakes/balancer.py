@@ -6,15 +6,13 @@ import contextlib
 import itertools
 import socket
 import threading
-from types import TracebackType
 from typing import Literal, Self
 
 DOWN: Literal["down"] = "down"
-SILENT: Literal["silent"] = "silent"
 
 
 class Balancer:
-    """Leads each connection to the next of its ways: a port, `DOWN` (closed at once) or `SILENT` (held and never answered)."""
+    """Leads each connection to the next of its ways: a port, or `DOWN` (closed at once)."""
 
     def __init__(self, *ways: int | str) -> None:
         self.connections = 0
@@ -27,7 +25,7 @@ class Balancer:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+    def __exit__(self, *_: object) -> None:
         with contextlib.suppress(OSError):
             self._listener.shutdown(socket.SHUT_RDWR)  # wakes accept, which close alone does not
         self._listener.close()
@@ -48,9 +46,6 @@ class Balancer:
                 self._lead(near, next(self._ways))
 
     def _lead(self, near: socket.socket, way: int | str) -> None:
-        if way == SILENT:
-            self._open.append(near)
-            return
         try:
             far = socket.create_connection(("127.0.0.1", int(way)))
         except (OSError, ValueError):  # nothing listens there, or it is down

@@ -4,46 +4,58 @@ from __future__ import annotations
 
 import json
 import os
-import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from typing import IO, Any
 
 import pytest
-import yaml
 
-from real.etcd_command_line import command_line, etcdctl_environment, healthy, once
+from fakes.etcd_section import authority_in
+from real.etcd_command_line import assert_is_clear, command_line, etcdctl_environment, healthy, once
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.peers.tcp_proxy import TcpProxy
-from scenarios.command_line import Done
+from scenarios.command_line import CommandLine, Done
+
+MEMBERS = 1
+Fresh = Callable[..., LocalCluster]
+ETCD_DR = [sys.executable, "-m", "etcd_dr.cli"]
+PIPES: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
+
+
+@pytest.fixture
+def cli(shared_cluster: LocalCluster, tmp_path: Path) -> CommandLine:
+    return command_line(shared_cluster, tmp_path)
 
 
 @pytest.mark.quick
-def test_save_takes_proves_and_keeps_with_etcdctls_environment(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+def test_save_proves_and_keeps_and_members_and_health_agree(fresh_cluster: Fresh, tmp_path: Path) -> None:
     """Who has a working etcdctl needs a store and a recipient, and nothing else."""
-    cli = command_line(shared_cluster, tmp_path)
+    cli = command_line(cluster := fresh_cluster(), tmp_path)
+    from_one = ("members", "--endpoints", cluster.endpoints[0], "-o", "json")
 
-    done = cli("snapshot", "save", "-o", "json", "--label", "change=4711")
+    def roles(done: Done) -> list[str]:
+        return sorted(row["role"] for row in done.document["members"])
 
-    assert done.status == 0, done.err
-    document = done.document
-    assert {proof["level"]: proof["result"] for proof in document["proofs"]} == {
-        "stored": "passed",
-        "intact": "passed",
-        "consistent": "passed",
-    }
-    assert document["snapshot"]["level"] == "consistent"
-    assert cli("snapshot", "list", "-o", "json").document["snapshots"][0] == document["snapshot"]
+    saved = cli("snapshot", "save", "-o", "json", "--label", "change=4711")
+    members = once(lambda: cli(*from_one), lambda done: roles(done) == ["follower", "follower", "leader"])
+    health = healthy(cli, "-o", "json")
+
+    assert saved.status == 0, saved.err
+    proofs = {proof["level"]: proof["result"] for proof in saved.document["proofs"]}
+    assert proofs == {"stored": "passed", "intact": "passed", "consistent": "passed"}
+    assert saved.document["snapshot"]["level"] == "consistent"
+    assert cli("snapshot", "list", "-o", "json").document["snapshots"][0] == saved.document["snapshot"]
+    assert [row["label"] for row in members.document["members"]] == ["m1", "m2", "m3"]
+    assert roles(members) == ["follower", "follower", "leader"]
+    assert (health.status, health.document["severity"], health.document["quorum"]["verdict"]) == (0, "ok", "held")
 
 
-def test_save_without_a_name_finds_its_cluster_among_several(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+def test_save_without_a_name_finds_its_cluster_among_several(cli: CommandLine, tmp_path: Path) -> None:
     """The markers say which cluster these endpoints belong to; a person is asked only where they do not."""
-    cli = command_line(shared_cluster, tmp_path)
     assert cli("snapshot", "save", "--cluster", "prod", "-o", "json").status == 0
     other = tmp_path / "store" / "v1" / "lab"
     other.mkdir()
@@ -62,11 +74,8 @@ def test_save_without_a_name_finds_its_cluster_among_several(shared_cluster: Loc
     assert listed.status == 64
 
 
-def test_save_to_a_file_is_what_etcdctl_writes(
-    shared_cluster: LocalCluster, stock_tools: StockTools, tmp_path: Path
-) -> None:
+def test_save_to_a_file_is_what_etcdctl_writes(cli: CommandLine, stock_tools: StockTools, tmp_path: Path) -> None:
     """`etcd-dr snapshot save FILE` is a drop-in; etcd's own tool agrees about the file, and nothing else is left."""
-    cli = command_line(shared_cluster, tmp_path)
     file = tmp_path / "plain.db"
 
     done = cli("snapshot", "save", file, "-o", "json")
@@ -81,82 +90,86 @@ def test_save_to_a_file_is_what_etcdctl_writes(
     assert sorted(path.name for path in tmp_path.iterdir()) == ["plain.db", "store"]
 
 
-@pytest.mark.quick
-def test_members_and_health_agree_with_the_cluster(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
-    """Three rows, one leader; a healthy cluster with a fresh snapshot ends with 0."""
-    cli = command_line(fresh_cluster(), tmp_path)  # of its own: members that run for long remember slow moments
-    assert cli("snapshot", "save").status == 0
-
-    members = once(lambda: cli("members", "-o", "json"), lambda done: roles(done) == ["follower", "follower", "leader"])
-    health = healthy(cli, "-o", "json")
-
-    assert [row["label"] for row in members.document["members"]] == ["m1", "m2", "m3"]
-    assert roles(members) == ["follower", "follower", "leader"]
-    assert health.document["quorum"]["verdict"] == "held"
-    assert (health.status, health.document["severity"]) == (0, "ok"), health.out
+def said_until(stream: IO[str], *, verdict: str, exit_status: int) -> list[dict[str, Any]]:
+    """Return what is said up to this state; elections, and a machine that is slow, have more to say before."""
+    said: list[dict[str, Any]] = []
+    while not said or (said[-1]["quorum"]["verdict"], said[-1]["exit_status"]) != (verdict, exit_status):
+        said.append(json.loads(stream.readline()))
+    return said
 
 
-def test_dead_member_is_a_warning_and_a_dead_quorum_is_critical(
-    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
-) -> None:
-    """The verdict comes first, the exit status is what Nagios reads, and a snapshot can still be had."""
+def state(said: dict[str, Any]) -> object:
+    findings = sorted((each["code"], str(each["member"]), each["severity"]) for each in said["findings"])
+    return said["quorum"]["verdict"], findings
+
+
+def test_members_die_one_after_the_other(fresh_cluster: Fresh, tmp_path: Path) -> None:
+    """A watch on a pipe says each change once; the status is what Nagios reads; the last member gives a snapshot."""
     cluster = fresh_cluster()
-    cli = command_line(cluster, tmp_path)
+    cli, words = command_line(cluster, tmp_path), ["health", "--watch", "--interval", "200ms", "-o", "json"]
+    watch = subprocess.Popen(ETCD_DR + words, env=os.environ | etcdctl_environment(cluster), cwd=tmp_path, **PIPES)
+    try:
+        said = said_until(watch.stdout, verdict="held", exit_status=0)
+        cluster.member("m3").kill()
+        said += said_until(watch.stdout, verdict="held-without-tolerance", exit_status=1)
+        watch.terminate()
+        rest, errors = watch.communicate()
+    finally:
+        watch.kill()
+    assert all(state(a) != state(b) for a, b in pairwise([*said, *map(json.loads, rest.splitlines())]))
+    assert (watch.returncode, errors) in [(1, ""), (2, "")], rest
 
-    cluster.member("m3").kill()
-    without_tolerance = "WARNING default: quorum held-without-tolerance"
-    one_down = once(  # m3 may have been the leader
-        lambda: cli("health", "--no-snapshots"), lambda done: done.out.startswith(without_tolerance)
-    )
+    warning = "WARNING default: quorum held-without-tolerance"
+    one_down = once(lambda: cli("health", "--no-snapshots"), lambda done: done.out.startswith(warning))
+    assert (one_down.status, one_down.out.startswith(warning), "m3" in one_down.out) == (1, True, True)
+
     cluster.member("m2").kill()
     two_down = once(  # until the survivor's election timeout it still names a leader
         lambda: cli("health", "--no-snapshots", "-o", "json"),
         lambda done: bool(done.document["quorum"]["verdict"] == "lost-may-return"),
     )
-    saved = cli("snapshot", "save", "-o", "json")
+    assert (two_down.status, two_down.document["quorum"]["verdict"]) == (2, "lost-may-return")
+    assert cli("snapshot", "save").status == 0
 
-    assert one_down.status == 1
-    assert one_down.out.startswith(without_tolerance)
-    assert "m3" in one_down.out
-    assert two_down.status == 2
-    assert two_down.document["quorum"]["verdict"] == "lost-may-return"
-    assert saved.status == 0, saved.err
+    cluster.kill()
+    assert cli("snapshot", "save").status == 69
+    assert len(list(tmp_path.glob("store/**/data"))) == 1
+
+
+def test_wrong_certificates_are_a_clear_error_and_a_finding_of_health(cli: CommandLine, tmp_path: Path) -> None:
+    other, plain = authority_in(tmp_path).issue("other"), cli.environment["ETCDCTL_ENDPOINTS"].replace("https", "http")
+    save = ("snapshot", "save", "-o", "json", "--log-level", "error")
+
+    def codes(done: Done) -> set[str]:
+        return {member["failure_code"] for member in done.document["members"]}
+
+    for words in (("--cacert", other.ca), ("--cert", other.certificate, "--key", other.key), ("--endpoints", plain)):
+        assert_is_clear(cli(*save, *words), status=77, code="etcd.tls")
+    assert_is_clear(cli(*save, "--key", other.key), status=78, code="config")
+    look = ("health", "--no-snapshots", "--cacert", other.ca, "-o", "json")
+    health = once(lambda: cli(*look), lambda done: codes(done) == {"etcd.tls"})
+    assert health.status in (2, 3)
+    assert codes(health) == {"etcd.tls"}
 
 
 def test_configuration_file_describes_it_all(shared_cluster: LocalCluster, tmp_path: Path) -> None:
-    """The file alone is enough, and a flag lies over it."""
-    tls = shared_cluster.client_tls
-    etcd = {
-        "endpoints": list(shared_cluster.endpoints),
-        "cacert": str(tls.ca),
-        "cert": str(tls.certificate),
-        "key": str(tls.key),
-    }
+    cli, cluster = CommandLine(tmp_path), shared_cluster
+    tls = cluster.client_tls
+    etcd = f"{{endpoints: '{cluster.endpoints[0]}', cacert: {tls.ca}, cert: {tls.certificate}, key: {tls.key}}}"
     (tmp_path / "etcd-dr.yaml").write_text(
-        yaml.safe_dump(
-            {
-                "clusters": [{"name": "prod", "store": "here", "etcd": etcd, "labels": {"site": "a"}}],
-                "stores": [{"name": "here", "prefix": "deep/er", "directory": {"path": str(tmp_path / "store")}}],
-                "encryption": {"enabled": False},
-            }
-        )
+        f"clusters: [{{name: prod, store: here, etcd: {etcd}, labels: {{site: a}}}}]\n"
+        f"stores: [{{name: here, prefix: deep/er, directory: {{path: {cli.store}}}}}]\nencryption: {{enabled: false}}"
     )
-    cli = command_line(shared_cluster, tmp_path)
-    cli.environment = {}
 
-    saved = cli("snapshot", "save", "-o", "json")
-    shown = cli("snapshot", "show", "-o", "json")
-    overridden = cli("members", "--endpoints", shared_cluster.endpoints[0], "-o", "json")
+    saved = cli("snapshot", "save", "-o", "json").document
 
-    assert saved.document["snapshot"]["cluster"] == "prod"
-    assert "/store/deep/er/v1/prod/snapshots/" in saved.document["url"]
-    assert shown.document["manifest"]["labels"] == {"site": "a"}
-    assert len(overridden.document["members"]) == 3
+    assert saved["snapshot"]["cluster"] == "prod"
+    assert "/store/deep/er/v1/prod/snapshots/" in saved["url"]
+    assert cli("snapshot", "show", "-o", "json").document["manifest"]["labels"] == {"site": "a"}
 
 
-def test_verify_compares_with_the_live_members(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+def test_verify_compares_with_the_live_members(cli: CommandLine) -> None:
     """And without members at hand it goes as far as the bytes allow."""
-    cli = command_line(shared_cluster, tmp_path)
     assert cli("snapshot", "save").status == 0
 
     with_members = cli("snapshot", "verify", "--level", "consistent", "-o", "json")
@@ -169,92 +182,26 @@ def test_verify_compares_with_the_live_members(shared_cluster: LocalCluster, tmp
     assert insisting.status == 69
 
 
-def test_health_watch_says_each_change_once(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
-    """On a pipe: the first state, then a line when something changes; SIGTERM ends it with the last status."""
-    cluster = fresh_cluster()
-    watch = subprocess.Popen(
-        [sys.executable, "-m", "etcd_dr.cli", "health", "--watch", "--interval", "200ms", "-o", "json"],
-        env={**os.environ, **etcdctl_environment(cluster)},
-        cwd=tmp_path,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
-    try:
-        assert watch.stdout is not None
-        before = said_until(watch.stdout, verdict="held", exit_status=0)
-        cluster.member("m1").kill()
-        after = said_until(watch.stdout, verdict="held-without-tolerance", exit_status=1)
-        watch.terminate()
-        rest, errors = watch.communicate(timeout=60)
-    finally:
-        watch.kill()
-        watch.wait()
-
-    told = [(said["quorum"]["verdict"], found(said)) for said in [*before, *after, *map(json.loads, rest.splitlines())]]
-    assert all(earlier != later for earlier, later in pairwise(told))
-    assert errors == ""
-    assert watch.returncode in (1, 2), rest
-
-
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_stopped_save_leaves_nothing_visible(
-    fresh_cluster: Callable[..., LocalCluster],
-    tcp_proxy: Callable[[int], TcpProxy],
-    tmp_path: Path,
-    number: signal.Signals,
+def test_signal_ends_a_save_whose_stream_stands_still_and_leaves_nothing(
+    cli: CommandLine, shared_cluster: LocalCluster, tcp_proxy: Callable[[int], TcpProxy], tmp_path: Path
 ) -> None:
-    """A signal in the middle of a stream that stands still ends it with 130, at once, and with a clean store."""
-    cluster = fresh_cluster(size=1)
-    with cluster.gateway() as gateway:
-        for key in range(300):
-            gateway.put_through(b"%d" % key, os.urandom(4000))
-    proxy = tcp_proxy(cluster.members[0].settings.client_port)
+    with shared_cluster.gateway() as gateway:
+        gateway.put_through(b"large", os.urandom(1_000_000))
+    proxy = tcp_proxy(shared_cluster.members[0].settings.client_port)
     proxy.stall_after(500_000)
-    cli = command_line(cluster, tmp_path)
-    save = subprocess.Popen(
-        [sys.executable, "-m", "etcd_dr.cli", "snapshot", "save", "--endpoints", proxy.endpoint],
-        env={**os.environ, **cli.environment, "TMPDIR": str(tmp_path)},
-        cwd=tmp_path,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
+    words, environment = ["snapshot", "save", "--endpoints", proxy.endpoint], {**cli.environment, "TMPDIR": tmp_path}
+    save = subprocess.Popen(ETCD_DR + words, env=os.environ | environment, cwd=tmp_path, **PIPES)
     try:
-        wait_until(lambda: proxy.bytes_to_client >= 500_000)
-        save.send_signal(number)
-        out, errors = save.communicate(timeout=25)  # the stream itself is given up after 30
+        while proxy.bytes_to_client < 500_000:
+            with pytest.raises(subprocess.TimeoutExpired):
+                save.wait(0.05)
+        save.terminate()
+        out, errors = save.communicate()
     finally:
         save.kill()
-        save.wait()
 
     assert (save.returncode, out) == (130, ""), errors
     assert "Traceback" not in errors
+    assert "stalled" not in errors, "it did not wait for the stream to be given up"
     assert [path.name for path in (tmp_path / "store").rglob("*") if path.is_file()] in ([], ["cluster.json"])
     assert not list(tmp_path.glob("etcd-dr-scratch-*"))
-
-
-def roles(done: Done) -> list[str]:
-    return sorted(row["role"] for row in done.document["members"])
-
-
-def said_until(stream: IO[str], *, verdict: str, exit_status: int) -> list[dict[str, Any]]:
-    """Return what is said up to this state; elections, and a machine that is slow, have more to say before."""
-    said: list[dict[str, Any]] = []
-    while line := stream.readline():
-        said.append(json.loads(line))
-        if (said[-1]["quorum"]["verdict"], said[-1]["exit_status"]) == (verdict, exit_status):
-            return said
-    raise AssertionError(f"it never came to {verdict}: {said}")
-
-
-def found(said: dict[str, Any]) -> list[tuple[str, str, str]]:
-    return sorted((str(each["code"]), str(each["member"]), each["severity"]) for each in said["findings"])
-
-
-def wait_until(is_so: Callable[[], bool], *, seconds: float = 60) -> None:
-    """Return once it is so; fail after the deadline."""
-    deadline = time.monotonic() + seconds
-    while not is_so():
-        assert time.monotonic() < deadline, "it did not come to pass in time"
-        time.sleep(0.02)

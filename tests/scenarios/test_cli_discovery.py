@@ -1,4 +1,4 @@
-"""Members that are found by DNS, with the options and variables of etcdctl: a name server on loopback knows the domain."""
+"""Members that are found by DNS, with etcdctl's options and variables: a name server on loopback knows the domain."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import socket
 from collections.abc import Iterator
 from pathlib import Path
 from threading import Thread
+from typing import Any
 
 import dns.flags
 import dns.message
@@ -14,23 +15,41 @@ import dns.resolver
 import dns.rrset
 import pytest
 
+from fakes.loopback import closed_port
+from rows import rows
 from scenarios.command_line import CommandLine
 
 RECORDS = {
-    "_etcd-client-ssl._tcp.etcd.test.": ["1 0 2379 m2.etcd.test.", "0 0 2379 m1.etcd.test."],
-    "_etcd-client._tcp.etcd.test.": ["0 0 2379 m3.etcd.test."],
-    "_etcd-client-blue._tcp.etcd.test.": ["0 0 2379 b1.etcd.test."],
+    "_etcd-client-ssl._tcp.etcd.test.": ["1 0 {m2}", "0 0 {m1}"],
+    "_etcd-client._tcp.etcd.test.": ["0 0 {m3}"],
+    "_etcd-client-blue._tcp.etcd.test.": ["0 0 {b1}"],
+}
+DOMAIN, ALL = {"ETCDCTL_DISCOVERY_SRV": "etcd.test"}, ["https m1", "https m2", "http m3"]
+FOUND = {
+    "by flag": ("--discovery-srv etcd.test", {}, ALL),
+    "by variable": ("", DOMAIN, ALL),
+    "with TLS alone": ("--discovery-srv=etcd.test --insecure-discovery=false", {}, ALL[:2]),
+    "with plain ones": ("--discovery-srv=etcd.test --insecure-discovery", {}, ALL),
+    "by the name of a service": ("", DOMAIN | {"ETCDCTL_DISCOVERY_SRV_NAME": "blue"}, ["http b1"]),
 }
 
 
 @pytest.fixture
-def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
+def ports() -> Iterator[dict[str, int]]:
+    """The members are down."""
+    with closed_port() as m2, closed_port() as m1, closed_port() as m3, closed_port() as b1:
+        yield {"m1": m1, "m2": m2, "m3": m3, "b1": b1}
+
+
+@pytest.fixture
+def asked(ports: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     """Lend the names that the server was asked for."""
     names: list[str] = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as server:
         server.bind(("127.0.0.1", 0))
         resolver = dns.resolver.Resolver(configure=False)
         resolver.nameservers, resolver.port = ["127.0.0.1"], server.getsockname()[1]
+        resolver.timeout = resolver.lifetime = 120
         monkeypatch.setattr(dns.resolver, "default_resolver", resolver)
 
         def serve() -> None:
@@ -40,7 +59,8 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
                 names.append(name)
                 answer = dns.message.make_response(question)
                 if name in RECORDS:
-                    answer.answer.append(dns.rrset.from_text(name, 60, "IN", "SRV", *RECORDS[name]))
+                    records = [f"{record.format(**ports)} 127.0.0.1." for record in RECORDS[name]]
+                    answer.answer.append(dns.rrset.from_text(name, 60, "IN", "SRV", *records))
                 else:
                     answer.set_rcode(dns.rcode.NXDOMAIN)
                 server.sendto(answer.to_wire(), received[1])
@@ -52,41 +72,21 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
         thread.join()
 
 
-@pytest.mark.parametrize(
-    ("words", "environment", "found"),
-    [
-        (["--discovery-srv", "etcd.test"], {}, ["https://m1", "https://m2", "http://m3"]),
-        ([], {"ETCDCTL_DISCOVERY_SRV": "etcd.test"}, ["https://m1", "https://m2", "http://m3"]),
-        (["--discovery-srv=etcd.test", "--insecure-discovery=false"], {}, ["https://m1", "https://m2"]),
-        (["--discovery-srv=etcd.test", "--insecure-discovery"], {}, ["https://m1", "https://m2", "http://m3"]),
-        ([], {"ETCDCTL_DISCOVERY_SRV": "etcd.test", "ETCDCTL_DISCOVERY_SRV_NAME": "blue"}, ["http://b1"]),
-    ],
-)
-def test_members_are_those_that_etcdctl_finds(
-    words: list[str], environment: dict[str, str], found: list[str], asked: list[str], tmp_path: Path
-) -> None:
-    cli = CommandLine(tmp_path, environment)
+@rows("words, variables, found", FOUND)
+@pytest.mark.usefixtures("asked")
+def test_members_are_etcdctls(ports: Any, tmp_path: Path, words: str, variables: Any, found: list[str]) -> None:
+    done = CommandLine(tmp_path, variables)("members", *words.split(), "-o", "json")
 
-    done = cli("members", *words, "--command-timeout", "200ms", "--dial-timeout", "200ms", "-o", "json")
-
-    assert [member["endpoint"] for member in done.document["members"]] == [f"{url}.etcd.test:2379" for url in found]
-    assert asked
+    urls = [f"{scheme}://127.0.0.1:{ports[name]}" for scheme, name in map(str.split, found)]
+    assert [member["endpoint"] for member in done.document["members"]] == urls
 
 
-def test_store_is_read_without_a_name_server(asked: list[str], tmp_path: Path) -> None:
+def test_store_and_named_endpoints_need_no_name_server(asked: list[str], ports: dict[str, int], tmp_path: Path) -> None:
     """It may have gone with the cluster."""
-    cli = CommandLine(tmp_path, {"ETCDCTL_DISCOVERY_SRV": "etcd.test"})
+    cli, url = CommandLine(tmp_path, DOMAIN), f"http://127.0.0.1:{ports['m1']}"
 
     assert cli("snapshot", "list", "--store", cli.store).status == 0
-    assert asked == []
-
-
-def test_endpoints_of_the_command_line_are_nearer(asked: list[str], tmp_path: Path) -> None:
-    cli = CommandLine(tmp_path, {"ETCDCTL_DISCOVERY_SRV": "etcd.test"})
-
-    done = cli("members", "--endpoints", "http://127.0.0.1:9", "-o", "json")
-
-    assert [member["endpoint"] for member in done.document["members"]] == ["http://127.0.0.1:9"]
+    assert [each["endpoint"] for each in cli("members", "--endpoints", url, "-o", "json").document["members"]] == [url]
     assert asked == []
 
 

@@ -2,62 +2,46 @@
 
 from __future__ import annotations
 
-import contextlib
 import socket
 import ssl
-import threading
-from collections.abc import Callable, Iterator
+import subprocess
+import sys
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives import serialization as pem
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from etcd_dr.adapters.connections import parse_endpoint, read_tls_material
+from etcd_dr.adapters.connections import accepting_context, parse_endpoint, read_tls_material
+from etcd_dr.adapters.etcd.connection import TlsRelay
 from etcd_dr.adapters.etcd.failures import explain_connection
 from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
-from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, TlsRefused
-from fakes.etcd_section import etcd_section
+from etcd_dr.errors import MemberTimeout, MemberUnreachable, TlsRefused
+from fakes.etcd_section import authority_in, connected, etcd_section
+from fakes.loopback import Serve, closed_port, listening
+from real.peers.silent_server import silent_port
+from rows import rows
 
-NOW = datetime.now(UTC)  # the standard library's `ssl` judges certificates by the machine's clock
-DAY = timedelta(days=1)
-SECONDS = 30.0  # for whoever answers: no pause of the machine should be long enough
-SHORT_SECONDS = 2.0  # for whoever never does
-
-Serve = Callable[[socket.socket], object]
-Listen = Callable[[Serve], int]
+NOW, DAY = datetime.now(UTC), timedelta(days=1)  # the standard library's `ssl` judges by the machine's clock
+PAST = {"valid_from": NOW - 9 * DAY, "valid_until": NOW - DAY}
+FUTURE = {"valid_from": NOW + DAY, "valid_until": NOW + 9 * DAY}
 
 
 @pytest.fixture
-def listen() -> Iterator[Listen]:
-    """Start a listener that hands each connection to a function; return its port."""
-    with contextlib.ExitStack() as stack:
-
-        def start(serve: Serve) -> int:
-            listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-            thread = threading.Thread(target=accept_all, args=(listener, serve), daemon=True)
-            thread.start()
-            stack.callback(thread.join, 5)
-            stack.callback(listener.shutdown, socket.SHUT_RDWR)
-            return int(listener.getsockname()[1])
-
-        yield start
+def authority(tmp_path: Path) -> LocalAuthority:
+    return authority_in(tmp_path)
 
 
-def accept_all(listener: socket.socket, serve: Serve) -> None:
-    with contextlib.suppress(OSError):
-        while True:
-            connection, _ = listener.accept()
-            connection.settimeout(2 * SECONDS)  # longer than the other side waits for anything
-            with connection, contextlib.suppress(OSError):
-                serve(connection)
-
-
-def tls_server(files: TlsFiles, *, protocols: tuple[str, ...] = ("h2",)) -> Serve:
+def tls_server(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED) -> Serve:
     """Serve TLS as etcd does: demand a client certificate, and wait for the greeting."""
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
     context.load_cert_chain(files.certificate, files.key)
-    context.load_verify_locations(files.ca)
-    context.verify_mode = ssl.CERT_REQUIRED
+    context.verify_mode = verify_mode
     context.set_alpn_protocols(list(protocols))
 
     def serve(connection: socket.socket) -> None:
@@ -68,153 +52,127 @@ def tls_server(files: TlsFiles, *, protocols: tuple[str, ...] = ("h2",)) -> Serv
     return serve
 
 
-@pytest.fixture
-def authority(tmp_path: Path) -> LocalAuthority:
-    return LocalAuthority(tmp_path / "pki", valid_from=NOW - 20 * DAY, valid_until=NOW + 20 * DAY)
+def diagnose(place: str, client: TlsFiles | None = None, *, seconds: float = 120) -> Any:
+    url = f"{'https' if client else 'http'}://{place}"
+    material = client and read_tls_material(etcd_section([url], client))
+    return explain_connection(parse_endpoint(url), material, seconds=seconds, now=NOW)
 
 
-def diagnose(
-    url: str, client: TlsFiles | None = None, *, now: datetime = NOW, seconds: float = SECONDS
-) -> EtcdError | None:
-    material = None if client is None else read_tls_material(etcd_section([url], client))
-    return explain_connection(parse_endpoint(url), material, seconds=seconds, now=now)
+def diagnose_server(serve: Serve, client: TlsFiles | None = None) -> Any:
+    with listening(serve) as port:
+        return diagnose(f"127.0.0.1:{port}", client)
 
 
-def reason(error: EtcdError | None) -> object:
-    assert isinstance(error, TlsRefused)
+CERTIFICATES = {
+    "the member's has expired": (PAST, {}, "expired", f"{NOW - DAY:%Y-%m-%d}"),
+    "the member's is of tomorrow": (FUTURE, {}, "not-yet-valid", f"{NOW + DAY:%Y-%m-%d}"),
+    "the member's is for clients": ({"serves": False}, {}, "purpose", ""),
+    "ours is of tomorrow": ({}, FUTURE, "client-not-yet-valid", ""),
+}
+
+
+@rows("its, ours, reason, said", CERTIFICATES)
+def test_wrong_certificate_is_named(authority: LocalAuthority, its: Any, ours: Any, reason: str, said: str) -> None:
+    error = diagnose_server(tls_server(authority.issue("server", **its), "h2"), authority.issue("client", **ours))
+
+    assert (type(error), error.context["reason"]) == (TlsRefused, reason)
+    assert said in error.message
     assert error.next_step
-    return error.context["reason"]
 
 
-def test_nothing_wrong_is_none(listen: Listen, authority: LocalAuthority) -> None:
-    """A sound server with a sound client leaves the word to gRPC."""
-    port = listen(tls_server(authority.issue("server")))
+def test_grpc_has_the_last_word_where_nothing_is_wrong_or_the_files_are_gone(authority: LocalAuthority) -> None:
+    client = authority.issue("client")
+    with listening(tls_server(authority.issue("server"), "h2")) as port:
+        url = f"https://127.0.0.1:{port}"
+        material = read_tls_material(etcd_section([url], client))
 
-    assert diagnose(f"https://127.0.0.1:{port}", authority.issue("client")) is None
-
-
-def test_nobody_listens() -> None:
-    """The system's own word for it is in the message."""
-    error = diagnose("http://127.0.0.1:1")
-
-    assert isinstance(error, MemberUnreachable)
-    assert "refused" in error.message
+        assert diagnose(f"127.0.0.1:{port}", client) is None
+        client.key.unlink()
+        assert explain_connection(parse_endpoint(url), material, seconds=120, now=NOW) is None
 
 
-def test_name_does_not_exist() -> None:
-    """The name is in the message."""
-    error = diagnose("http://etcd-0.invalid:2379")
+def test_member_that_is_not_there_is_unreachable(authority: LocalAuthority, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A load balancer without members closes what it accepts: that is no matter of certificates."""
 
-    assert isinstance(error, MemberUnreachable)
-    assert "etcd-0.invalid" in error.message
+    def knows_no_name(host: str, *_: object, **__: object) -> None:
+        host.encode("idna")  # as the real one, which so refuses a label of more than 63 characters
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
+    with closed_port() as port:
+        refused = diagnose(f"127.0.0.1:{port}")
+    closed = diagnose_server(lambda _: None, authority.issue("client"))
+    monkeypatch.setattr(socket, "getaddrinfo", knows_no_name)
+    unknown, too_long = diagnose("etcd-0.invalid:2379"), diagnose(f"{'a' * 70}.invalid:2379")
 
-def test_name_that_cannot_be_one() -> None:
-    """A label of more than 63 characters is refused by Python itself."""
-    assert isinstance(diagnose(f"http://{'a' * 70}.invalid:2379"), MemberUnreachable)
-
-
-@pytest.mark.parametrize(
-    ("valid_from", "valid_until", "expected"),
-    [(NOW - 9 * DAY, NOW - DAY, "expired"), (NOW + DAY, NOW + 9 * DAY, "not-yet-valid")],
-)
-def test_members_certificate_is_out_of_date(
-    listen: Listen, authority: LocalAuthority, valid_from: datetime, valid_until: datetime, expected: str
-) -> None:
-    """Its date is in the message."""
-    server = authority.issue("server", valid_from=valid_from, valid_until=valid_until)
-
-    error = diagnose(f"https://127.0.0.1:{listen(tls_server(server))}", authority.issue("client"))
-
-    assert reason(error) == expected
-    assert error is not None
-    assert f"{valid_until if expected == 'expired' else valid_from:%Y-%m-%d}" in error.message
+    assert {type(error) for error in (refused, closed, unknown, too_long)} == {MemberUnreachable}
+    assert "refused" in refused.message
+    assert "etcd-0.invalid" in unknown.message
 
 
-def test_members_certificate_is_not_for_servers(listen: Listen, authority: LocalAuthority) -> None:
-    """A client certificate that is served by mistake is told."""
-    port = listen(tls_server(authority.issue("server", serves=False)))
-
-    assert reason(diagnose(f"https://127.0.0.1:{port}", authority.issue("client"))) == "purpose"
-
-
-def test_client_certificate_is_not_valid_yet(listen: Listen, authority: LocalAuthority) -> None:
-    """Our own clock tells it from a certificate that is simply not trusted."""
-    client = authority.issue("client", valid_from=NOW + DAY, valid_until=NOW + 2 * DAY)
-
-    error = diagnose(f"https://127.0.0.1:{listen(tls_server(authority.issue('server')))}", client)
-
-    assert reason(error) == "client-not-yet-valid"
-
-
-def test_server_without_tls(listen: Listen, authority: LocalAuthority) -> None:
-    """It answers plain HTTP, so https:// is the mistake."""
+def test_web_server_is_no_etcd_and_no_server_of_tls(authority: LocalAuthority) -> None:
+    """Or a proxy, or etcd's metrics port."""
 
     def plain(connection: socket.socket) -> None:
-        if connection.recv(100).startswith(b"GET"):
-            connection.sendall(b"HTTP/1.0 200 OK\r\n\r\n")
+        if connection.recv(100).startswith((b"GET", b"PRI")):
+            connection.sendall(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
 
-    assert reason(diagnose(f"https://127.0.0.1:{listen(plain)}", authority.issue("client"))) == "tls-against-plain"
+    client = authority.issue("client")
+    without_tls, only_http_1 = diagnose_server(plain, client), diagnose_server(plain)
+    with_tls = diagnose_server(tls_server(authority.issue("server")), client)
 
-
-def test_connection_that_is_closed_at_once(listen: Listen, authority: LocalAuthority) -> None:
-    """A load balancer without members behind it closes what it accepts: that is no matter of certificates."""
-    port = listen(lambda connection: None)
-
-    assert isinstance(diagnose(f"https://127.0.0.1:{port}", authority.issue("client")), MemberUnreachable)
-
-
-def test_files_that_vanish_meanwhile_end_the_search(listen: Listen, authority: LocalAuthority) -> None:
-    """A rotation during a diagnosis is no reason to raise something else."""
-    client, port = authority.issue("client"), listen(tls_server(authority.issue("server")))
-    url = f"https://127.0.0.1:{port}"
-    material = read_tls_material(etcd_section([url], client))
-    client.key.unlink()
-
-    assert explain_connection(parse_endpoint(url), material, seconds=SECONDS, now=NOW) is None
+    assert (type(without_tls), without_tls.context["reason"]) == (TlsRefused, "tls-against-plain")
+    assert only_http_1.context["reason"] == with_tls.context["reason"] == "not-etcd"
+    assert "HTTP/1" in only_http_1.message
 
 
-def silent_until_closed(connection: socket.socket) -> None:
-    """Take whatever comes, and never answer, as a process does that was stopped."""
-    connection.settimeout(2 * SECONDS)
-    with contextlib.suppress(OSError):
-        while connection.recv(4096):
-            pass
+@pytest.mark.parametrize(("scheme", "is_unchecked"), [("http", False), ("https", False), ("https", True)])
+def test_dial_timeout_ends_the_wait_for_a_member_that_hangs(scheme: str, is_unchecked: bool) -> None:
+    """SIGSTOP, a hung disk: the kernel completes the connection. The look for the reason takes no longer."""
+    settings = {"dial_timeout": "600ms", "insecure_skip_tls_verify": is_unchecked}
+
+    with silent_port() as port, connected(f"{scheme}://127.0.0.1:{port}", **settings) as member:
+        with pytest.raises(MemberTimeout) as raised:
+            member.status(deadline=3600)
+        assert raised.value.context == {"reason": "silent", "waited_seconds": 0.6}
 
 
-@pytest.mark.parametrize("scheme", ["http", "https"])
-def test_member_that_takes_connections_and_says_nothing_is_silent_and_no_matter_of_tls(
-    scheme: str, listen: Listen, authority: LocalAuthority
-) -> None:
-    """SIGSTOP, a hung disk: the kernel completes the connection, and nobody is there."""
-    port = listen(silent_until_closed)
-    files = authority.issue("client") if scheme == "https" else None
+@pytest.mark.parametrize("key", [ed25519.Ed25519PrivateKey.generate(), ec.generate_private_key(ec.SECP521R1())])
+def test_member_with_a_key_that_grpc_cannot_verify_does_not_look_as_if_it_were_down(tmp_path: Path, key: Any) -> None:
+    """BoringSSL offers neither Ed25519 nor P-521; the error says that, and what to issue instead."""
+    files = authority_in(tmp_path).issue("member")
+    usual = x509.load_pem_x509_certificate(files.certificate.read_bytes())
+    made = x509.CertificateBuilder(usual.subject, usual.subject, key.public_key(), 1, NOW - DAY, NOW + DAY)
+    made = made.add_extension(usual.extensions.get_extension_for_class(x509.SubjectAlternativeName).value, False)
+    signed = made.sign(key, None if isinstance(key, ed25519.Ed25519PrivateKey) else hashes.SHA256())
+    files.certificate.write_bytes(signed.public_bytes(pem.Encoding.PEM))
+    files.key.write_bytes(key.private_bytes(pem.Encoding.PEM, pem.PrivateFormat.PKCS8, pem.NoEncryption()))
 
-    found = diagnose(f"{scheme}://127.0.0.1:{port}", files, seconds=SHORT_SECONDS)
+    with (
+        listening(tls_server(files, "h2", verify_mode=ssl.CERT_NONE)) as port,
+        connected(f"https://127.0.0.1:{port}", cacert=files.certificate) as member,
+        pytest.raises(TlsRefused) as caught,
+    ):
+        member.status(deadline=120)
 
-    assert isinstance(found, MemberTimeout)
-    assert found.context["reason"] == "silent"
-
-
-def test_plain_server_that_speaks_only_http_1_is_no_etcd(listen: Listen) -> None:
-    """A web server, a proxy, or etcd's metrics port."""
-
-    def serve(connection: socket.socket) -> None:
-        connection.recv(100)
-        connection.sendall(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
-
-    found = diagnose(f"http://127.0.0.1:{listen(serve)}")
-
-    assert found is not None
-    assert found.context["reason"] == "not-etcd"
-    assert "HTTP/1" in found.message
+    assert caught.value.context["reason"] == "algorithms"
+    assert "P-256" in caught.value.next_step
 
 
-def test_tls_server_without_http_2_is_no_etcd(listen: Listen, authority: LocalAuthority) -> None:
-    """A web server with a certificate of the same authority."""
-    port = listen(tls_server(authority.issue("server"), protocols=()))
+COME_IN = """
+import socket, sys
+with socket.socket(socket.AF_UNIX) as us:
+    us.connect(chr(0) + sys.argv[1])
+    print(len(us.recv(1)))
+"""
 
-    found = diagnose(f"https://127.0.0.1:{port}", authority.issue("client"))
 
-    assert found is not None
-    assert found.context["reason"] == "not-etcd"
+def test_relay_to_an_unchecked_member_lets_no_other_process_in() -> None:
+    """It would speak to etcd with our client certificate."""
+    with socket.create_server(("127.0.0.1", 0)) as member:
+        member.setblocking(False)
+        endpoint = parse_endpoint(f"https://127.0.0.1:{member.getsockname()[1]}")
+        with closing(TlsRelay(endpoint, accepting_context(), dial_seconds=30)) as relay:
+            assert subprocess.check_output([sys.executable, "-c", COME_IN, relay.target.partition(":")[2]]) == b"0\n"
+
+        with pytest.raises(BlockingIOError):
+            member.accept()

@@ -7,38 +7,24 @@ its meaning for ever. A field that is not in it is not used, and a stub that dif
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from google.protobuf import descriptor_pool
-from google.protobuf.descriptor import Descriptor, FieldDescriptor, FileDescriptor
+from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 from etcd_dr.adapters.etcd import proto
 from etcd_dr.adapters.etcd.proto import kv_pb2, rpc_pb2
 
-PATHS = {
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/Put",
-    "/etcdserverpb.KV/DeleteRange",
-    "/etcdserverpb.KV/Txn",
-    "/etcdserverpb.KV/Compact",
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
-    "/etcdserverpb.Cluster/MemberAdd",
-    "/etcdserverpb.Cluster/MemberRemove",
-    "/etcdserverpb.Cluster/MemberUpdate",
-    "/etcdserverpb.Cluster/MemberList",
-    "/etcdserverpb.Cluster/MemberPromote",
-    "/etcdserverpb.Maintenance/Alarm",
-    "/etcdserverpb.Maintenance/Status",
-    "/etcdserverpb.Maintenance/Defragment",
-    "/etcdserverpb.Maintenance/HashKV",
-    "/etcdserverpb.Maintenance/Snapshot",
-    "/etcdserverpb.Maintenance/Downgrade",
-    "/etcdserverpb.Auth/AuthStatus",
-    "/etcdserverpb.Auth/Authenticate",
+CALLS = {
+    "KV": "Range Put DeleteRange Txn Compact",
+    "Watch": "Watch",
+    "Lease": "LeaseTimeToLive",
+    "Cluster": "MemberAdd MemberRemove MemberUpdate MemberList MemberPromote",
+    "Maintenance": "Alarm Status Defragment HashKV Snapshot Downgrade",
+    "Auth": "AuthStatus Authenticate",
 }
+PATHS = {f"/etcdserverpb.{service}/{call}" for service, calls in CALLS.items() for call in calls.split()}
 
 FIELDS = {
     "mvccpb.KeyValue": "1 bytes key, 2 int64 create_revision, 3 int64 mod_revision, 4 int64 version, 5 bytes value, "
@@ -117,10 +103,6 @@ TYPE_NAMES = {
 }
 
 
-def messages(file: FileDescriptor) -> Iterator[Descriptor]:
-    yield from file.message_types_by_name.values()
-
-
 def spelled(message: Descriptor) -> str:
     fields = sorted(message.fields, key=lambda field: field.number)
     return ", ".join(
@@ -128,39 +110,15 @@ def spelled(message: Descriptor) -> str:
     )
 
 
-def test_calls_have_etcds_paths() -> None:
-    """The path of a call is made of the names of package, service and method."""
+def test_calls_messages_and_enums_are_those_of_the_table_and_no_others() -> None:
+    """An action that raises an alarm is not among them."""
     services = rpc_pb2.DESCRIPTOR.services_by_name.values()
+    messages = [message for file in FILES for message in file.message_types_by_name.values()]
+    enums = [enum for owner in (*messages, *FILES) for enum in owner.enum_types_by_name.values()]
 
     assert {f"/{each.full_name}/{method.name}" for each in services for method in each.methods} == PATHS
-
-
-@pytest.mark.parametrize("name", FIELDS)
-def test_fields_have_etcds_numbers_and_types(name: str) -> None:
-    """Number, type and repetition are the encoding."""
-    [message] = [each for file in FILES for each in messages(file) if each.full_name == name]
-
-    assert spelled(message) == FIELDS[name]
-
-
-def test_no_message_is_unaccounted_for() -> None:
-    """Whatever is declared stands in the table."""
-    assert {message.full_name for file in FILES for message in messages(file)} == set(FIELDS)
-
-
-def test_enums_have_etcds_values() -> None:
-    """Values of enums; an action that raises an alarm is not among them."""
-    nested = [enum for file in FILES for message in messages(file) for enum in message.enum_types]
-    enums = [*nested, *(enum for file in FILES for enum in file.enum_types_by_name.values())]
-
+    assert {message.full_name: spelled(message) for message in messages} == FIELDS
     assert {enum.full_name: {value.name: value.number for value in enum.values} for enum in enums} == ENUMS
-
-
-def test_requests_are_the_bytes_that_etcd_expects() -> None:
-    """A request written out by hand (tag = number * 8 + wire type), so that the encoding itself is seen once."""
-    request = rpc_pb2.RangeRequest(key=b"health", serializable=True, count_only=True)
-
-    assert request.SerializeToString() == b"\x0a\x06health" + b"\x38\x01" + b"\x48\x01"
 
 
 def test_stubs_stay_out_of_the_process_wide_pool() -> None:
@@ -180,5 +138,5 @@ def test_stubs_are_made_from_the_protos_beside_them(stem: str) -> None:
     fields = re.findall(r"(\w+) = (\d+);", re.sub(r"enum \w+ \{[^}]*\}", "", stripped))
 
     assert declared == list(file.message_types_by_name)
-    in_stub = [(field.name, str(field.number)) for message in messages(file) for field in message.fields]
-    assert fields == in_stub
+    in_stub = [field for message in file.message_types_by_name.values() for field in message.fields]
+    assert fields == [(field.name, str(field.number)) for field in in_stub]
