@@ -11,6 +11,7 @@ import tempfile
 import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any, NoReturn
 
 import pytest
 
@@ -37,13 +38,7 @@ _OLD = (1, 20)
 
 @pytest.fixture(scope="session")
 def kube_apiserver_program() -> Path:
-    """The program; a machine without one skips, and fails where ETCD_DR_TEST_REQUIRE_TOOLS says that it must not."""
-    program = find_kube_apiserver()
-    if program is None and os.environ.get("ETCD_DR_TEST_REQUIRE_TOOLS") == "1":
-        pytest.fail(_NONE)
-    if program is None:
-        pytest.skip(_NONE)
-    return program
+    return find_kube_apiserver() or _missing(_NONE)
 
 
 @pytest.fixture(scope="session")
@@ -82,13 +77,8 @@ def kube_namespace(kube_apiserver: KubeApiserver) -> str:
 
 @pytest.fixture(scope="session")
 def kube_programs() -> Path:
-    """A directory with a kube-apiserver and its kube-controller-manager; without one, as `kube_apiserver_program`."""
-    directory = next(envtest.find_clusters(os.environ), None)
-    if directory is None and os.environ.get("ETCD_DR_TEST_REQUIRE_TOOLS") == "1":
-        pytest.fail(_NO_CONTROLLERS)
-    if directory is None:
-        pytest.skip(_NO_CONTROLLERS)
-    return directory
+    """A directory with a kube-apiserver and its kube-controller-manager."""
+    return next(envtest.find_clusters(os.environ), None) or _missing(_NO_CONTROLLERS)
 
 
 @pytest.fixture(scope="session")
@@ -140,21 +130,14 @@ def _cluster(programs: Path, etcd_binaries: EtcdBinaries) -> Iterator[KubeApiser
 
 
 @contextlib.contextmanager
-def _server(
-    program: Path,
-    etcd_binaries: EtcdBinaries,
-    *,
-    has_controllers: bool = False,
-    encryption_config: Path | None = None,
-) -> Iterator[KubeApiserver]:
+def _server(program: Path, etcd_binaries: EtcdBinaries, **more: Any) -> Iterator[KubeApiserver]:
     with (
         tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True) as directory,
-        KubeApiserver(
-            Path(directory),
-            program=program,
-            etcd_binaries=etcd_binaries,
-            has_controllers=has_controllers,
-            encryption_config=encryption_config,
-        ) as server,
+        KubeApiserver(Path(directory), program=program, etcd_binaries=etcd_binaries, **more) as server,
     ):
         yield server
+
+
+def _missing(why: str) -> NoReturn:
+    """Skip, or fail where ETCD_DR_TEST_REQUIRE_TOOLS says that nothing may be missing."""
+    (pytest.fail if os.environ.get("ETCD_DR_TEST_REQUIRE_TOOLS") == "1" else pytest.skip)(why)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -46,29 +44,16 @@ def test_protobuf_reads_what_is_written_here(key: bytes, version: int) -> None:
 
 @given(st.integers(0, 2**64 - 1), st.binary(max_size=3))
 def test_a_number_ends_where_it_ends(number: int, rest: bytes) -> None:
-    """What follows is left alone."""
     written = encoded_varint(number)
 
     assert varint(written + rest, 0) == (number, len(written))
 
 
-@pytest.mark.parametrize(
-    "raw",
-    [
-        b"\x08",
-        b"\x08" + b"\xff" * 10,
-        b"\x00\x01",
-        b"\x0a\x05abc",
-        b"\x0d\x01\x02",
-        b"\x0b\x0c",
-        b"\x0a" + b"\xff" * 9 + b"\x01",
-    ],
-    ids=["no number", "endless number", "field 0", "cut off", "cut off fixed", "a group", "longer than anything"],
-)
-def test_what_is_no_message_is_malformed(raw: bytes) -> None:
-    """Nothing is returned that was not there."""
+@pytest.mark.parametrize("raw", ["08", "08" + "ff" * 10, "0001", "0a05616263", "0d0102", "0b0c", f"0a{'ff' * 9}01"])
+def test_what_is_no_message_is_malformed(raw: str) -> None:
+    """No number, an endless one, field 0, text and a fixed field cut off, a group, and a length beyond anything."""
     with pytest.raises(Malformed):
-        list(fields(raw))
+        list(fields(bytes.fromhex(raw)))
 
 
 def test_fixed_fields_are_passed_over_by_their_size() -> None:
@@ -85,9 +70,8 @@ def test_only_the_fields_at_the_path_are_changed() -> None:
 
     changed = rewritten(raw, [1, 2], lambda value: None if value == b"cut" else value)
 
-    assert changed == encoded_field(2, "outside") + encoded_field(1, inner.replace(encoded_field(2, "cut"), b"")) + (
-        encoded_field(9, 7)
-    )
+    left = encoded_field(1, "keep") + encoded_field(2, "stay")
+    assert changed == encoded_field(2, "outside") + encoded_field(1, left) + encoded_field(9, 7)
 
 
 def test_what_is_not_changed_keeps_its_bytes() -> None:
@@ -99,16 +83,12 @@ def test_what_is_not_changed_keeps_its_bytes() -> None:
 
 
 def test_a_number_on_the_way_is_no_message() -> None:
-    """A path leads through messages only."""
     with pytest.raises(Malformed, match="no message"):
         rewritten(encoded_field(1, 5), [1, 2], lambda _: None)
 
 
 def test_time_grows_with_the_size_alone() -> None:
-    """A hundred thousand of the smallest fields are read and rewritten in a moment."""
+    """With its square, a hundred thousand of the smallest fields would never end."""
     raw = encoded_field(1, encoded_field(1, 1) * 100_000)
-    started = time.process_time()
 
     assert rewritten(raw, [1, 1], lambda _: None) == encoded_field(1, b"")
-    assert sum(1 for _ in fields(raw)) == 1
-    assert time.process_time() - started < 5

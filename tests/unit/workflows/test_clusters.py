@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-
 import pytest
 
 from etcd_dr.config import Target
@@ -15,6 +13,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.catalogue import ClusterMarker
 from etcd_dr.errors import UsageError
 from etcd_dr.workflows.clusters import choose_cluster, choose_store
+from fakes.clock import MORNING
 from fakes.context import fake_context
 from fakes.etcd import FakeCluster, FakeEtcdConnector
 from fakes.object_store import FakeObjectStore
@@ -25,9 +24,7 @@ OURS = id_text(FakeCluster.of_three().cluster_id)
 def store_of(**owners: tuple[str, ...]) -> FakeObjectStore:
     store = FakeObjectStore()
     for name, ids in owners.items():
-        marker = ClusterMarker(
-            cluster=name, etcd_cluster_ids=ids, created_at=datetime(2026, 8, 20, tzinfo=UTC), created_by="test"
-        )
+        marker = ClusterMarker(cluster=name, etcd_cluster_ids=ids, created_at=MORNING, created_by="test")
         store.plant(ClusterLayout(prefix="etcd", cluster=name).marker, canonical_json(marker))
     return store
 
@@ -42,14 +39,9 @@ def chosen(store: FakeObjectStore, cluster: FakeCluster) -> str:
     return choose_cluster(target_of(), store, fake_context(), connect_members=lambda: FakeEtcdConnector(cluster))
 
 
-@pytest.mark.parametrize(
-    ("store", "expected"),
-    [(FakeObjectStore(), "default"), (store_of(lab=("aa",)), "lab")],
-    ids=["empty store", "one cluster"],
-)
-def test_only_cluster_of_a_store_is_meant(store: FakeObjectStore, expected: str) -> None:
-    """And the first one has a name without being asked for it."""
-    assert choose_cluster(target_of(), store, fake_context()) == expected
+def test_only_cluster_of_a_store_is_meant_and_the_first_one_has_a_name_unasked() -> None:
+    assert choose_cluster(target_of(), store_of(lab=("aa",)), fake_context()) == "lab"
+    assert choose_cluster(target_of(), store_of(), fake_context()) == "default"
 
 
 def test_of_several_clusters_the_endpoints_decide() -> None:
@@ -63,17 +55,14 @@ def test_of_several_clusters_the_endpoints_decide() -> None:
     assert not sum(cluster.open_connections.values())
 
 
-@pytest.mark.parametrize(
-    "store", [store_of(dev=("aa",), lab=("bb",)), store_of(dev=(OURS,), lab=(OURS,))], ids=["none", "two"]
-)
-def test_person_is_asked_where_not_one_cluster_is_that_of_the_members(store: FakeObjectStore) -> None:
+@pytest.mark.parametrize("ids", [("aa",), (OURS,)], ids=["none", "two"])
+def test_person_is_asked_where_not_one_cluster_is_that_of_the_members(ids: tuple[str, ...]) -> None:
     """A snapshot must not land among those of another cluster."""
     with pytest.raises(UsageError, match="holds 2 clusters: dev, lab"):
-        chosen(store, FakeCluster.of_three())
+        chosen(store_of(dev=ids, lab=ids), FakeCluster.of_three())
 
 
 def test_person_is_asked_where_no_member_answers() -> None:
-    """Then only a person can say."""
     cluster = FakeCluster.of_three()
     for name in ("m1", "m2", "m3"):
         cluster[name].stop()

@@ -1,16 +1,14 @@
 """A server on loopback that does to each request what a test says: answers, closes the connection, or keeps silent.
 
-    with ScriptedServer(Answer(429, {"Retry-After": "2"}), Answer()) as server:
-        api = server.api()
-
 After the last step everything is answered with an empty object, and so is `/livez`, always, unless `is_gone`.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from threading import Event, Lock, Thread
 from typing import Any, Self
@@ -33,22 +31,15 @@ class Answer:
         return cls(status, body=json.dumps(document).encode())
 
 
-class Breaks:
-    """The connection ends without an answer."""
-
-
-class Silence:
-    """Nothing comes until the test is over."""
-
-
-Step = Answer | Breaks | Silence
+BREAKS, SILENCE = "the connection ends without an answer", "nothing comes until the test is over"
+Step = Answer | str
 
 
 @dataclass(frozen=True)
 class Heard:
     call: str
     body: bytes
-    headers: Mapping[str, str]
+    headers: Message
 
 
 class ScriptedServer:
@@ -68,13 +59,13 @@ class ScriptedServer:
 
             def do_GET(self) -> None:
                 body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-                self._do(script._next(Heard(f"{self.command} {self.path}", body, dict(self.headers)), is_gone=is_gone))
+                self._do(script._next(Heard(f"{self.command} {self.path}", body, self.headers), is_gone=is_gone))
 
             do_POST = do_PUT = do_PATCH = do_DELETE = do_GET  # noqa: N815 - as http.server looks for them
 
             def _do(self, step: Step) -> None:
                 if not isinstance(step, Answer):
-                    if isinstance(step, Silence):
+                    if step == SILENCE:
                         script._over.wait()
                     self.close_connection = True
                     return
@@ -93,8 +84,10 @@ class ScriptedServer:
         self._thread = Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.01})
         self.url = f"http://127.0.0.1:{self._server.server_port}"
 
-    def api(self, **more: Any) -> KubernetesApi:
-        return KubernetesApi(Configuration(**{"host": self.url, **more}), namespace="default")
+    def api(self, renew_token: Callable[[Configuration], None] | None = None, **more: Any) -> KubernetesApi:
+        configuration = Configuration(**{"host": self.url, **more})
+        configuration.refresh_api_key_hook = renew_token
+        return KubernetesApi(configuration, namespace="default")
 
     @property
     def calls(self) -> list[str]:
@@ -112,7 +105,7 @@ class ScriptedServer:
 
     def _next(self, heard: Heard, *, is_gone: bool) -> Step:
         if heard.call == "GET /livez":
-            return Breaks() if is_gone else Answer()
+            return BREAKS if is_gone else Answer()
         with self._lock:
             self.heard.append(heard)
             return self._steps.pop(0) if self._steps else Answer()

@@ -1,186 +1,157 @@
-"""How often a request is sent, and what a slow, busy or broken server is taken for."""
+"""How often a request is sent, and what the answers of a slow, busy or broken server are taken for.
+
+A row of REQUESTS: what is asked, what the server does to one try after the other, the pauses, and the error at the end.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 from threading import Lock
-from typing import Any
 
 import pytest
 from kubernetes.client import Configuration
+from kubernetes.config import ConfigException
 
-from etcd_dr.adapters.kubernetes.api import CallLimits, KubernetesApi
-from etcd_dr.errors import ApiSlow, ApiUnreachable, KubernetesError, ResourceConflict, ResourceMissing
+from etcd_dr.adapters.kubernetes.api import CallLimits, WatchEvent, from_answer
+from etcd_dr.errors import (
+    ApiDenied,
+    ApiSlow,
+    ApiUnreachable,
+    HistoryExpired,
+    KubernetesError,
+    ResourceConflict,
+    ResourceInvalid,
+    ResourceMissing,
+)
+from rows import rows
 
-from .scripted_server import Answer, Breaks, ScriptedServer, Silence
+from .scripted_server import BREAKS, SILENCE, Answer, ScriptedServer, Step
 
 WIDGET = {"metadata": {"name": "a"}}
+FINE = Answer.of(WIDGET)
 TAKEN = Answer.of({"kind": "Status", "reason": "AlreadyExists", "message": "taken"}, 409)
+ITS_LIMIT = Answer.of({"kind": "Status", "reason": "Timeout", "message": "request did not complete"}, 504)
 
 
 def busy(seconds: str, status: int = 429) -> Answer:
     return Answer(status, {"Retry-After": seconds})
 
 
-class Pauses(list[float]):
-    """Waits that only count."""
+REQUESTS = {
+    **{f"busy {n}": ("write", [busy("2", n), busy("7", n), FINE], [2, 7], None) for n in (429, 500, 502, 503, 504)},
+    **{f"{said!r} is no time": ("read", [busy(said)], [], ApiUnreachable) for said in ("soon", "1.5", "")},
+    "nor is a date": ("read", [busy("Wed, 21 Oct 2026 07:28:00 GMT")], [], ApiUnreachable),
+    "no time is named": ("read", [Answer(503)], [], ApiUnreachable),
+    "what is missing stays so": ("read", [busy("1", 404)], [], ResourceMissing),
+    "ten more tries": ("read", [busy("0")] * 11, [0] * 10, ApiUnreachable),
+    "no wait beyond the call's time": ("write", [busy("600")], [], ApiUnreachable),
+    "nor beyond a lease's": ("lease", [busy("600")], [], ApiUnreachable),
+    "reading survives breaks": ("read", [BREAKS, BREAKS, FINE], [0, 1], None),
+    "a write that had arrived is a conflict": ("write", [BREAKS, TAKEN], [0], ResourceConflict),
+    "it is sent once more only": ("write", [BREAKS, BREAKS], [0], ApiUnreachable),
+    "for a lease that would look like a rival": ("lease", [BREAKS], [], ApiUnreachable),
+    "the server's own limit is slowness": ("write", [ITS_LIMIT], [], ApiSlow),
+    "but not for a lease": ("lease", [ITS_LIMIT], [], ApiUnreachable),
+}
 
-    def __call__(self, seconds: float) -> None:
-        self.append(seconds)
 
-    def patience(self, *, silence: float = 5, total: float = 60) -> CallLimits:
-        return CallLimits(silence, total, self)
+@rows("asked, steps, pauses, kind", REQUESTS)
+def test_request_is_repeated_as_by_client_go(asked: str, steps: list[Step], pauses: list[int], kind: type) -> None:
+    waited: list[float] = []
+    seconds = 120 if asked == "lease" else CallLimits(120, 600, waited.append)
 
+    with ScriptedServer(*steps) as server, pytest.raises(kind) if kind else nullcontext() as caught:
+        api = server.api()
+        answer = api.get("/w", seconds=seconds) if asked == "read" else api.create("/w", WIDGET, seconds=seconds)
 
-@pytest.mark.parametrize("status", [429, 500, 502, 503, 504])
-def test_busy_server_is_asked_again_when_it_says(status: int) -> None:
-    """With the same body, as client-go does."""
-    pauses = Pauses()
-
-    with ScriptedServer(busy("2", status), busy("7", status)) as server:
-        server.api().create("/widgets", WIDGET, seconds=pauses.patience())
-
-    assert pauses == [2, 7]
-    assert server.calls == ["POST /widgets"] * 3
+    assert (server.calls, waited) == (["GET /w" if asked == "read" else "POST /w"] * len(steps), pauses)
     assert len({each.body for each in server.heard}) == 1
-
-
-@pytest.mark.parametrize(
-    "answer",
-    [busy("Wed, 21 Oct 2026 07:28:00 GMT"), busy("soon"), busy("1.5"), busy(""), Answer(503), busy("1", 404)],
-    ids=["date", "word", "fraction", "empty", "none", "not found"],
-)
-def test_answer_that_names_no_seconds_is_the_last(answer: Answer) -> None:
-    pauses = Pauses()
-
-    with ScriptedServer(answer) as server, pytest.raises(KubernetesError) as caught:
-        server.api().get("/widgets", seconds=pauses.patience())
-
-    assert (len(server.calls), pauses) == (1, [])
-    assert caught.value.context["status"] == answer.status
-
-
-def test_server_that_stays_busy_is_given_up() -> None:
-    """After ten more tries; the error says how many there were."""
-    pauses = Pauses()
-
-    with ScriptedServer(*[busy("0")] * 20) as server, pytest.raises(ApiUnreachable) as caught:
-        server.api().get("/widgets", seconds=pauses.patience())
-
-    assert len(server.calls) == caught.value.context["attempts"] == 11
-    assert caught.value.context["status"] == 429
-
-
-@pytest.mark.parametrize("seconds", [5.0, CallLimits(5, 60)], ids=["lease", "object"])
-def test_wait_beyond_the_time_of_a_call_is_not_begun(seconds: float | CallLimits) -> None:
-    """A lease is lost, or kept, within its own time."""
-    with ScriptedServer(busy("60")) as server, pytest.raises(ApiUnreachable):
-        server.api().create("/widgets", WIDGET, seconds=seconds)
-
-    assert len(server.calls) == 1
-
-
-def test_reading_survives_broken_connections() -> None:
-    """The first may only have been idle for too long."""
-    pauses = Pauses()
-
-    with ScriptedServer(Breaks(), Breaks(), Answer.of(WIDGET)) as server:
-        assert server.api().get("/widgets/a", seconds=pauses.patience()) == WIDGET
-
-    assert pauses == [0, 1]
-
-
-def test_write_over_a_broken_connection_is_sent_once_more() -> None:
-    """If the first one had arrived, the second is a conflict that says so."""
-    with ScriptedServer(Breaks(), TAKEN) as server, pytest.raises(ResourceConflict) as caught:
-        server.api().create("/widgets", WIDGET, seconds=Pauses().patience())
-    assert caught.value.context["attempts"] == 2
-
-    with ScriptedServer(Breaks(), Breaks()) as server, pytest.raises(ApiUnreachable):
-        server.api().create("/widgets", WIDGET, seconds=Pauses().patience())
-    assert len(server.calls) == 2
-
-
-def test_lease_over_a_broken_connection_is_not_repeated() -> None:
-    """A conflict would look like another replica."""
-    with ScriptedServer(Breaks()) as server, pytest.raises(ApiUnreachable):
-        server.api().replace("/leases/a", WIDGET, seconds=5)
-
-    assert len(server.calls) == 1
+    assert type(caught.value) is kind if kind else answer == WIDGET
+    if kind and isinstance(steps[-1], Answer):
+        assert caught.value.context["status"] == steps[-1].status
+        is_counted = len(steps) > 1 or steps == [busy("600")]
+        assert caught.value.context.get("attempts") == (len(steps) if is_counted else None)
 
 
 def test_connection_that_was_closed_between_two_writes_is_replaced() -> None:
     with ScriptedServer(Answer(then_closes=True), Answer(then_closes=True)) as server:
         api = server.api()
         for _ in range(3):
-            api.create("/widgets", WIDGET, seconds=Pauses().patience())
+            api.create("/w", WIDGET, seconds=CallLimits(120, 600, lambda _: None))
 
     assert len(server.calls) == 3
 
 
-@pytest.mark.parametrize("write", [True, False], ids=["write", "read"])
-def test_silence_of_a_server_that_answers_others_is_slow(write: bool) -> None:
-    """One that does not is gone."""
+@pytest.mark.parametrize(("is_gone", "kind"), [(False, ApiSlow), (True, ApiUnreachable)])
+def test_silence_of_a_server_is_slowness_while_it_answers_others(is_gone: bool, kind: type[KubernetesError]) -> None:
+    limits = CallLimits(0.05, 600, lambda _: None)
 
-    def ask(server: ScriptedServer) -> None:
-        api, patience = server.api(), Pauses().patience(silence=0.05)
-        if write:
-            api.create("/widgets", WIDGET, seconds=patience)
-        else:
-            api.get("/widgets/a", seconds=patience)
+    with ScriptedServer(SILENCE, SILENCE, is_gone=is_gone) as server:
+        with pytest.raises(kind) as write:
+            server.api().create("/w", WIDGET, seconds=limits)
+        with pytest.raises(kind) as read:
+            server.api().get("/w", seconds=limits)
 
-    with ScriptedServer(Silence()) as server, pytest.raises(ApiSlow) as slow:
-        ask(server)
-    with ScriptedServer(Silence(), is_gone=True) as gone_server, pytest.raises(ApiUnreachable) as gone:
-        ask(gone_server)
-
-    assert slow.value.code == "kubernetes.slow"
-    assert "status" not in slow.value.context
-    assert type(gone.value) is ApiUnreachable
-    assert len(server.calls) == 1
+    assert {(type(each.value), "status" in each.value.context) for each in (write, read)} == {(kind, False)}
+    assert ApiSlow.code == "kubernetes.slow"
 
 
-def test_time_limit_of_the_server_itself_is_slow() -> None:
-    """kube-apiserver answers 504 after 60 s. For a lease it is what it was."""
-    timeout = Answer.of({"kind": "Status", "reason": "Timeout", "message": "request did not complete"}, 504)
-
-    with ScriptedServer(timeout, timeout) as server:
-        with pytest.raises(ApiSlow) as slow:
-            server.api().create("/widgets", WIDGET, seconds=Pauses().patience())
-        with pytest.raises(ApiUnreachable) as lease:
-            server.api().create("/leases", WIDGET, seconds=5)
-
-    assert slow.value.context["status"] == 504
-    assert type(lease.value) is ApiUnreachable
+KINDS = {
+    ResourceInvalid: [400, 422],
+    ApiDenied: [401, 403],
+    ResourceMissing: [404],
+    ResourceConflict: [409],
+    HistoryExpired: [410],
+    ApiUnreachable: [429, 500, 503],
+    KubernetesError: [302],
+}
 
 
-def test_page_of_a_load_balancer_is_told_by_its_title() -> None:
-    page = Answer(502, body=b"<html>\n<head><title> 502 Bad Gateway </title></head><body>nginx</body></html>")
+@pytest.mark.parametrize(("kind", "status"), [(kind, status) for kind in KINDS for status in KINDS[kind]])
+def test_each_status_has_its_kind_and_keeps_the_apis_words(kind: type[KubernetesError], status: int) -> None:
+    error = from_answer(status, b'{"reason": "Because", "message": "it is so"}', call="GET /x", subject="https://api")
 
-    with ScriptedServer(page) as server, pytest.raises(ApiUnreachable) as caught:
-        server.api().get("/widgets")
-
-    assert caught.value.message == "GET /widgets: 502 Bad Gateway"
-
-
-def test_threads_share_connections(caplog: pytest.LogCaptureFixture) -> None:
-    """None is thrown away, and none is opened for each request."""
-    caplog.set_level(logging.WARNING)
-
-    with ScriptedServer() as server, ThreadPoolExecutor(16) as pool:
-        api = server.api(connection_pool_maxsize=1)
-        list(pool.map(lambda number: api.get(f"/widgets/{number}"), range(80)))
-        api.close()
-
-    assert len(server.calls) == 80
-    assert server.connections <= 16
-    assert caplog.records == []
+    assert (type(error), error.message, error.context["reason"]) == (kind, "GET /x: it is so", "Because")
+    assert error.next_step
 
 
-def test_token_is_renewed_by_one_thread_at_a_time() -> None:
+def test_what_stands_before_the_api_may_say_anything_and_is_told_by_its_title() -> None:
+    page = b"<html>\n<head><title> 502 Bad Gateway </title></head><body>nginx</body></html>"
+
+    for body in (b"", b"<html>Bad Gateway</html>", b"[1]", b"\xff\xfe", page):
+        error = from_answer(502, body, call="GET /x", subject="https://api")
+        assert (type(error), error.message[:6]) == (ApiUnreachable, "GET /x")
+    assert error.message == "GET /x: 502 Bad Gateway"
+
+
+WATCHES = {
+    "too old": (b'{"type": "ERROR", "object": {"code": 410, "message": "too old"}}', HistoryExpired, "old"),
+    "error without a word": (b'{"type": "ERROR", "object": {}}', ApiUnreachable, "HTTP 500"),
+    "no JSON": (b"<html>", KubernetesError, "not the Kubernetes API's"),
+    "no event": (b"[]", KubernetesError, "not the Kubernetes API's"),
+}
+
+
+@rows("line, kind, said", WATCHES)
+def test_watch_yields_each_change_and_raises_what_ends_it(line: bytes, kind: type[KubernetesError], said: str) -> None:
+    """The API reports inside the stream, after the status 200. Empty lines keep a connection alive."""
+    changes, told = b'{"type": "ADDED", "object": {"a": 1}}\n\n{"type": "DELETED", "object": {}}\n', []
+
+    with ScriptedServer(Answer(body=changes), Answer(body=changes + line + b"\n")) as server:
+        with server.api().watch("/x", since="7", seconds=120) as watch:
+            told += watch
+        with server.api().watch("/x", since="7", seconds=120) as watch, pytest.raises(kind, match=said) as raised:
+            told += watch
+
+    assert told == [WatchEvent("ADDED", {"a": 1}), WatchEvent("DELETED", {})] * 2
+    assert type(raised.value) is kind
+
+
+def test_threads_share_connections_and_renew_the_token_one_at_a_time(caplog: pytest.LogCaptureFixture) -> None:
     """The program that fetches it may open a browser."""
+    caplog.set_level(logging.WARNING)
     renewing, met = Lock(), []
 
     def renew(configuration: Configuration) -> None:
@@ -189,38 +160,30 @@ def test_token_is_renewed_by_one_thread_at_a_time() -> None:
         if met[-1]:
             renewing.release()
 
-    with ScriptedServer() as server, ThreadPoolExecutor(8) as pool:
-        configuration = Configuration(host=server.url, api_key={"BearerToken": "Bearer old"})
-        configuration.refresh_api_key_hook = renew
-        api = KubernetesApi(configuration, namespace="default")
-        list(pool.map(lambda number: api.get(f"/widgets/{number}"), range(40)))
-        api.close()
+    with ScriptedServer() as server, ThreadPoolExecutor(16) as pool:
+        api = server.api(renew, api_key={"BearerToken": "Bearer old"}, connection_pool_maxsize=1)
+        list(pool.map(lambda number: api.get(f"/w/{number}"), range(80)))
 
-    assert all(met)
+    assert (len(server.calls), caplog.records, set(met)) == (80, [], {True})
+    assert server.connections <= 16
     assert {each.headers["authorization"] for each in server.heard} == {"Bearer new"}
 
 
-@pytest.mark.parametrize(
-    ("reached", "seen"),
-    [
-        (lambda url: {"host": f"{url}/k8s/clusters/c-1"}, "GET /k8s/clusters/c-1/widgets?labelSelector=a%3Db%20c"),
-        (lambda url: {"host": "http://api.test:80", "proxy": url}, "GET http://api.test:80/widgets?labelSelector=a%3Db%20c"),
-    ],
-    ids=["below a path", "behind a proxy"],
-)  # fmt: skip
-def test_address_is_that_of_the_kubeconfig(reached: Callable[[str], dict[str, Any]], seen: str) -> None:
+def test_token_that_can_no_longer_be_read_is_an_api_that_cannot_be_reached() -> None:
+    """The library reads it anew each minute, and has an error of its own for a file that is empty just then."""
+
+    def read_token(_: Configuration) -> None:
+        raise ConfigException("Token file exists but empty.")
+
+    with ScriptedServer() as server, pytest.raises(ApiUnreachable, match="Token file exists but empty"):
+        server.api(read_token, api_key={"authorization": "Bearer old"}).get("/readyz")
+
+
+def test_address_may_lie_below_a_path_or_behind_a_proxy_and_a_closed_client_begins_anew() -> None:
     with ScriptedServer() as server:
-        api = server.api(**reached(server.url))
-        api.get("/widgets", labelSelector="a=b c")
-        api.close()
-        api.get("/readyz")  # a closed client begins anew
-        api.close()
+        for api in (server.api(host=f"{server.url}/k8s/c-1"), server.api(host="http://api.test:80", proxy=server.url)):
+            api.get("/w", labelSelector="a=b c")
+            api.close()
+            api.get("/readyz")
 
-    assert server.calls[0] == seen
-
-
-def test_missing_object_is_no_slow_one() -> None:
-    with ScriptedServer(Answer.of({"message": "not found"}, 404)) as server, pytest.raises(ResourceMissing) as caught:
-        server.api().get("/widgets/a", seconds=Pauses().patience())
-
-    assert "attempts" not in caught.value.context
+    assert server.calls[::2] == [f"GET {at}/w?labelSelector=a%3Db%20c" for at in ("/k8s/c-1", "http://api.test:80")]

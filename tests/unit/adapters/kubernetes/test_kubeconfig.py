@@ -1,17 +1,12 @@
-"""Whom the server sees behind a kubeconfig: what kubectl would be with the same file, or nobody at all.
-
-A tiny server on loopback notes the headers that it is sent.
-"""
+"""Whom the server sees behind a kubeconfig: what kubectl would be with the same file, or nobody at all."""
 
 from __future__ import annotations
 
 import json
 import warnings
 from collections.abc import Iterator
-from email.message import Message
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from contextlib import closing
 from pathlib import Path
-from threading import Thread
 from typing import Any
 
 import pytest
@@ -19,193 +14,139 @@ import yaml
 from urllib3.exceptions import InsecureRequestWarning
 
 from etcd_dr.adapters.kubernetes.login import Impersonation, open_api
-from etcd_dr.errors import ApiDenied
+from etcd_dr.errors import ApiDenied, ConfigError
 
-CREDENTIAL = {"apiVersion": "client.authentication.k8s.io/v1beta1", "kind": "ExecCredential", "status": {"token": "t1"}}
+from .scripted_server import ScriptedServer
+
+VERSION = "client.authentication.k8s.io/v1beta1"
+WHO = ("authorization", "impersonate")
+JANE = {"token": "t1", "as": "jane"}
+AS_JANE = {"authorization": "Bearer t1", "impersonate-user": "jane"}
+NO_KUBECONFIGS = [
+    *(b"", b"nonsense", b"[a, list]", b"\xff\xfe\x00", b"a: [", b"apiVersion: v1\nkind: Config\nclusters: []\n"),
+    b"current-context: a\ncontexts: [{name: a, context: 7}]\nclusters: []\nusers: []\n",
+    b"current-context: a\ncontexts: 7\nclusters: []\nusers: []\n",
+]
 
 
-class Listener:
-    """A server that answers everything with an empty object, and keeps what it was asked."""
+class Desk(ScriptedServer):
+    """A server, and a directory for the files that lead to it."""
 
-    def __init__(self) -> None:
-        self.requests: list[Message] = []
-        heard = self.requests
+    directory: Path
 
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                heard.append(self.headers)
-                self.send_response(200)
-                self.send_header("Content-Length", "2")
-                self.end_headers()
-                self.wfile.write(b"{}")
+    def config(self, user: dict[str, Any], name: str = "test", cluster: Any = None, **context: str) -> dict[str, Any]:
+        """Return a kubeconfig whose cluster, user and context have one name."""
+        return {
+            "current-context": name,
+            "clusters": [{"name": name, "cluster": cluster or {"server": self.url}}],
+            "users": [{"name": name, "user": user}],
+            "contexts": [{"name": name, "context": {"cluster": name, "user": name, **context}}],
+        }
 
-            def log_message(self, *_: object) -> None:
-                pass
+    def write(self, content: dict[str, Any], name: str = "config") -> Path:
+        (self.directory / name).write_text(yaml.safe_dump({"apiVersion": "v1", "kind": "Config", **content}))
+        return self.directory / name
 
-        self.server = HTTPServer(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self.server.server_port}"
+    def plugin(self, content: str) -> Path:
+        """Return a kubeconfig whose credentials come from the script `login`."""
+        script = self.directory / "login"
+        script.write_text(f"#!/bin/sh\n{content}\n")
+        script.chmod(0o755)
+        return self.write(self.config({"exec": {"apiVersion": VERSION, "command": str(script)}}))
+
+    def seen(self, path: Path | str, **more: Any) -> dict[str, str]:
+        """Return what one request says of who sends it."""
+        with closing(open_api(kubeconfig=Path(path), **more)) as self.opened:
+            self.opened.get("/version")
+        sent = self.heard[-1].headers
+        return {name.lower(): ", ".join(sent.get_all(name)) for name in sent if name.lower().startswith(WHO)}
 
 
 @pytest.fixture
-def listener() -> Iterator[Listener]:
-    made = Listener()
-    thread = Thread(target=made.server.serve_forever, kwargs={"poll_interval": 0.01})
-    thread.start()
-    yield made
-    made.server.shutdown()
-    thread.join()
-    made.server.server_close()
+def desk(tmp_path: Path) -> Iterator[Desk]:
+    with Desk() as made:
+        made.directory = tmp_path
+        yield made
 
 
-def test_server_that_is_not_checked_is_no_news_with_every_request(tmp_path: Path) -> None:
-    """The kubeconfig says so, and hundreds of warnings hide the answer."""
-    said = config("https://127.0.0.1:1")
-    said["clusters"][0]["cluster"]["insecure-skip-tls-verify"] = True
-    (tmp_path / "config").write_text(json.dumps(said))
+@pytest.mark.parametrize("content", NO_KUBECONFIGS)
+def test_file_that_is_no_kubeconfig_is_named_whatever_the_library_trips_over(tmp_path: Path, content: bytes) -> None:
+    (tmp_path / "kubeconfig").write_bytes(content)
+
+    with pytest.raises(ConfigError) as caught:
+        open_api(kubeconfig=tmp_path / "kubeconfig")
+
+    assert str(tmp_path / "kubeconfig") in caught.value.subject
+    assert "kubernetes.kubeconfig" in caught.value.next_step
+
+
+@pytest.mark.parametrize("name", ["none", None])
+def test_without_a_file_and_a_pod_the_operator_says_so_at_its_start(tmp_path: Path, name: str | None) -> None:
+    with pytest.raises(ConfigError):
+        open_api(kubeconfig=name and tmp_path / name)
+
+
+def test_server_that_is_not_checked_is_no_news_with_every_request(desk: Desk) -> None:
+    cluster = {"server": desk.url.replace("http", "https"), "insecure-skip-tls-verify": True}
 
     with warnings.catch_warnings(record=True) as told:
         warnings.simplefilter("always")
-        open_api(kubeconfig=tmp_path / "config").close()
+        open_api(kubeconfig=desk.write(desk.config({}, cluster=cluster))).close()
         warnings.warn("unverified", InsecureRequestWarning, stacklevel=1)
 
     assert not told
 
 
-def config(url: str, user: dict[str, Any] | None = None, *, name: str = "test", namespace: str = "") -> dict[str, Any]:
-    """Return a kubeconfig whose cluster, user and context have one name."""
-    context = {"cluster": name, "user": name, **({"namespace": namespace} if namespace else {})}
-    return {
-        "apiVersion": "v1",
-        "kind": "Config",
-        "current-context": name,
-        "clusters": [{"name": name, "cluster": {"server": url}}],
-        "users": [{"name": name, "user": user or {}}],
-        "contexts": [{"name": name, "context": context}],
-    }
-
-
-def write(path: Path, content: dict[str, Any]) -> Path:
-    path.write_text(yaml.safe_dump(content))
-    return path
-
-
-def headers_of(path: Path | str, listener: Listener, **more: Any) -> Message:
-    """Return what one request carries."""
-    api = open_api(kubeconfig=Path(path), **more)
-    api.get("/version")
-    api.close()
-    return listener.requests[-1]
-
-
-def test_person_acts_as_whom_the_file_names(tmp_path: Path, listener: Listener) -> None:
-    """kubectl does; without the headers the person would act with all of their own rights."""
+def test_person_acts_as_whom_they_name_now_or_the_file_names_and_as_nobody_else(desk: Desk) -> None:
+    """Without the headers they would act with all of their own rights."""
     extra = {"example.com/Reason": ["drill", "test"], "scopes": ["view"]}
-    user = {"token": "t1", "as": "jane", "as-groups": ["ops", "dev"], "as-uid": "u7", "as-user-extra": extra}
+    file = desk.write(desk.config(JANE | {"as-groups": ["ops", "dev"], "as-uid": "u7", "as-user-extra": extra}))
+    more = {"uid": "u7", "group": "ops, dev", "extra-example.com%2freason": "drill, test", "extra-scopes": "view"}
 
-    sent = headers_of(write(tmp_path / "config", config(listener.url, user)), listener)
-
-    assert sent["Authorization"] == "Bearer t1"
-    assert (sent["Impersonate-User"], sent["Impersonate-Uid"]) == ("jane", "u7")
-    assert ", ".join(sent.get_all("Impersonate-Group") or ()) == "ops, dev"
-    assert ", ".join(sent.get_all("Impersonate-Extra-example.com%2FReason") or ()) == "drill, test"
-    assert sent["Impersonate-Extra-scopes"] == "view"
+    assert desk.seen(file) == AS_JANE | {f"impersonate-{name}": value for name, value in more.items()}
+    assert desk.seen(file, impersonates=Impersonation("joe")) == AS_JANE | {"impersonate-user": "joe"}
+    assert desk.seen(desk.write(desk.config({"token": "t1"}))) == {"authorization": "Bearer t1"}
 
 
-def test_whom_a_person_names_now_counts_before_the_file(tmp_path: Path, listener: Listener) -> None:
-    """As --as does for kubectl; groups of the file do not stay behind."""
-    user = {"token": "t1", "as": "jane", "as-groups": ["ops"]}
+def test_of_several_files_the_first_one_counts(desk: Desk) -> None:
+    """Its current context, and its user where both have one of that name."""
+    other = {"server": f"{desk.url}/other"}
+    first = desk.write(desk.config(JANE, name="one", namespace="shop"), "first")
+    second = desk.write(desk.config({"token": "t2"}, name="two", cluster=other), "second")
+    third = desk.write(desk.config({"token": "t3"}, name="one", cluster=other), "third")
 
-    sent = headers_of(
-        write(tmp_path / "config", config(listener.url, user)), listener, impersonates=Impersonation("joe")
-    )
-
-    assert (sent["Impersonate-User"], sent["Impersonate-Group"]) == ("joe", None)
-
-
-def test_nobody_is_impersonated_unasked(tmp_path: Path, listener: Listener) -> None:
-    sent = headers_of(write(tmp_path / "config", config(listener.url, {"token": "t1"})), listener)
-
-    assert not [name for name in sent if name.lower().startswith("impersonate")]
+    assert desk.seen(f"{first}:{desk.directory / 'gone'}::{second}:{third}") == AS_JANE
+    assert (desk.calls, desk.opened.cluster, desk.opened.namespace) == (["GET /version"], "one", "shop")
 
 
-def test_of_several_files_the_first_one_counts(tmp_path: Path, listener: Listener) -> None:
-    """As for kubectl: its current context, and its user where both have one of that name."""
-    first = write(tmp_path / "first", config(listener.url, {"token": "t1", "as": "jane"}, name="one", namespace="shop"))
-    second = write(tmp_path / "second", config("http://127.0.0.1:1", {"token": "t2"}, name="two"))
-    third = write(tmp_path / "third", config("http://127.0.0.1:1", {"token": "t3"}, name="one"))
-
-    api = open_api(kubeconfig=Path(f"{first}:{tmp_path / 'gone'}::{second}:{third}"))
-    api.get("/version")
-    api.close()
-
-    [sent] = listener.requests
-    assert (sent["Authorization"], sent["Impersonate-User"]) == ("Bearer t1", "jane")
-    assert (api.cluster, api.namespace) == ("one", "shop")
-
-
-def test_context_and_its_user_may_lie_in_different_files(tmp_path: Path, listener: Listener) -> None:
-    """A person may keep clusters and credentials apart."""
-    whole = config(listener.url, {"token": "t1", "as": "jane"})
-    places = write(tmp_path / "places", {**whole, "users": []})
-    people = write(tmp_path / "people", {"apiVersion": "v1", "kind": "Config", "users": whole["users"]})
-
-    sent = headers_of(f"{places}:{people}", listener, context="test")
-
-    assert (sent["Authorization"], sent["Impersonate-User"]) == ("Bearer t1", "jane")
-
-
-def test_file_below_the_home_directory_is_found(
-    tmp_path: Path, listener: Listener, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_user_may_lie_in_a_file_from_windows_below_the_home(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     """No shell has replaced the tilde of a second file."""
-    monkeypatch.setenv("HOME", str(tmp_path))
-    write(tmp_path / "config", config(listener.url, {"token": "t1", "as": "jane"}))
+    monkeypatch.setenv("HOME", str(desk.directory))
+    whole = desk.config(JANE)
+    places, people = desk.write({**whole, "users": []}, "places"), desk.write({"users": whole["users"]}, "people")
+    people.write_bytes(b"\xef\xbb\xbf" + people.read_bytes().replace(b"\n", b"\r\n"))
 
-    assert headers_of("~/config", listener)["Impersonate-User"] == "jane"
-
-
-def test_file_saved_on_windows_is_read(tmp_path: Path, listener: Listener) -> None:
-    """With a byte order mark and other line ends."""
-    path = write(tmp_path / "config", config(listener.url, {"token": "t1", "as": "jürgen"}))
-    path.write_bytes(b"\xef\xbb\xbf" + path.read_bytes().replace(b"\n", b"\r\n"))
-
-    assert headers_of(path, listener)["Authorization"] == "Bearer t1"
+    assert desk.seen(f"{places}:~/people", context="test") == AS_JANE
 
 
-def plugin(script: Path, content: str) -> dict[str, Any]:
-    """Return a user whose credentials come from a script."""
-    script.write_text(f"#!/bin/sh\n{content}\n")
-    script.chmod(0o755)
-    return {"exec": {"apiVersion": CREDENTIAL["apiVersion"], "command": str(script), "interactiveMode": "Never"}}
+def test_login_plugin_gives_the_credentials(desk: Desk) -> None:
+    credential = json.dumps({"apiVersion": VERSION, "kind": "ExecCredential", "status": {"token": "t1"}})
+
+    assert desk.seen(desk.plugin(f"echo '{credential}'")) == {"authorization": "Bearer t1"}
 
 
-def test_login_plugin_gives_the_credentials(tmp_path: Path, listener: Listener) -> None:
-    """A path is taken as kubectl takes it."""
-    user = plugin(tmp_path / "login", f"echo '{json.dumps(CREDENTIAL)}'")
-
-    assert headers_of(write(tmp_path / "config", config(listener.url, user)), listener)["Authorization"] == "Bearer t1"
-
-
-@pytest.mark.parametrize(
-    "content",
-    ["echo 'session expired' >&2; exit 1", "echo nonsense", "echo '{}'", "true", "rm $0; exit 127"],
-    ids=["fails", "prints nonsense", "prints another object", "prints nothing", "is not what it was"],
-)
-def test_login_plugin_without_credentials_ends_with_its_name(tmp_path: Path, listener: Listener, content: str) -> None:
+@pytest.mark.parametrize("content", ["echo no >&2; exit 1", "echo nonsense", "echo '{}'", "true", "rm $0; exit 127"])
+def test_login_plugin_without_credentials_ends_with_its_name(desk: Desk, content: str) -> None:
     """The library would go on as nobody, and the person would be told that nobody may read anything."""
-    user = plugin(tmp_path / "login", content)
-    path = write(tmp_path / "config", config(listener.url, user))
-
-    with pytest.raises(ApiDenied, match=str(tmp_path / "login")) as caught:
-        open_api(kubeconfig=path)
+    with pytest.raises(ApiDenied, match=str(desk.directory / "login")) as caught:
+        open_api(kubeconfig=desk.plugin(content))
 
     assert "kubectl auth whoami" in caught.value.next_step
-    assert listener.requests == []
+    assert desk.heard == []
 
 
-def test_login_plugin_that_is_not_installed_is_named(tmp_path: Path, listener: Listener) -> None:
-    """On a bastion host it often is not."""
-    user = {"exec": {"apiVersion": CREDENTIAL["apiVersion"], "command": "kubelogin-that-nobody-has"}}
+def test_login_plugin_that_is_not_installed_is_named(desk: Desk) -> None:
+    user = {"exec": {"apiVersion": VERSION, "command": "kubelogin-that-nobody-has"}}
 
     with pytest.raises(ApiDenied, match="kubelogin-that-nobody-has"):
-        open_api(kubeconfig=write(tmp_path / "config", config(listener.url, user)))
+        open_api(kubeconfig=desk.write(desk.config(user)))

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from etcd_dr.adapters.kubernetes.requests import compose_request, compose_status, parse, record_name
 from etcd_dr.domain.requests import Condition, RequestKind, RequestOrder, RequestPhase, RequestStatus
 from fakes.clock import MORNING
@@ -16,73 +14,41 @@ def document(spec: Any = None, status: Any = None, **metadata: Any) -> dict[str,
     return {"metadata": {**named, **metadata}, "spec": spec, "status": status}
 
 
-@pytest.mark.parametrize(
-    "spec",
-    [
-        None,
-        "prod",
-        {},
-        {"cluster": ""},
-        {"cluster": 7},
-        {"cluster": "prod", "pin": "yes"},
-        {"cluster": "prod", "note": ["x"]},
-        {"cluster": "prod", "snapshot": 1},
-        {"cluster": "prod", "ttlSecondsAfterFinished": "1h"},
-        {"cluster": "prod", "ttlSecondsAfterFinished": -1},
-        {"cluster": "prod", "ttlSecondsAfterFinished": True},
-    ],
-)
-def test_a_spec_without_our_schema_is_malformed_and_no_error(spec: Any) -> None:
-    """A server that has another definition lets anything in: it is refused with a reason, and nothing breaks."""
-    assert parse(RequestKind.SNAPSHOT, document(spec)).malformed
+def test_a_spec_without_our_schema_is_malformed_and_no_error() -> None:
+    """A server that has another definition lets anything in."""
+    lifetimes = [{"ttlSecondsAfterFinished": value} for value in ("1h", -1, True)]
+    fields = [{"cluster": ""}, {"cluster": 7}, {"pin": "yes"}, {"note": ["x"]}, {"snapshot": 1}, *lifetimes]
+
+    for spec in (None, "prod", {}, *({"cluster": "prod", **field} for field in fields)):
+        assert parse(RequestKind.SNAPSHOT, document(spec)).malformed, spec
 
 
-@pytest.mark.parametrize(
-    "status",
-    [
-        "done",
-        {"phase": "Dreaming"},
-        {"phase": "Completed", "snapshotID": "x"},
-        {"phase": "Completed", "snapshotID": "x", "takenAt": "yesterday", "finishedAt": 4},
-        {"phase": "Completed", "snapshotID": "x", "takenAt": "2026-08-20T03:00:00Z", "revision": "many"},
-        {"error": "boom", "proofs": 3},
-    ],
-)
-def test_a_status_that_nobody_of_us_wrote_says_nothing(status: Any) -> None:
-    """It is read as far as it can be, and never raises."""
-    seen = parse(RequestKind.SNAPSHOT, document({"cluster": "prod"}, status))
+def test_a_status_that_nobody_of_us_wrote_says_nothing_and_never_raises() -> None:
+    done = {"phase": "Completed", "snapshotID": "x"}
+    odd = [{"takenAt": "yesterday", "finishedAt": 4}, {"takenAt": "2026-08-20T03:00:00Z", "revision": "many"}]
 
-    assert seen.answer is None
-    assert seen.failure is None
+    for status in ("done", {"phase": "Dreaming"}, {"error": "boom", "proofs": 3}, done, *(done | each for each in odd)):
+        seen = parse(RequestKind.SNAPSHOT, document({"cluster": "prod"}, status))
+        assert (seen.answer, seen.failure) == (None, None), status
 
 
 def test_a_condition_keeps_its_time_while_it_stays() -> None:
     """`lastTransitionTime` tells when something became true, not when it was last said."""
     before = [{"type": "Accepted", "status": "True", "lastTransitionTime": "2026-08-19T00:00:00Z"}]
-    status = RequestStatus(
-        RequestPhase.RUNNING,
-        (
-            Condition("Accepted", holds=True, reason="Admitted", message="still"),
-            Condition("Failed", holds=False, reason="Completed", message="not"),
-        ),
-    )
+    stays = Condition("Accepted", holds=True, reason="Admitted", message="still")
+    status = RequestStatus(RequestPhase.RUNNING, (stays, Condition("Failed", holds=False, reason="No", message="not")))
 
     composed = compose_status(RequestKind.SNAPSHOT, status, seen=(3, before), now=MORNING)
 
-    assert [each["lastTransitionTime"] for each in composed["conditions"]] == [
-        "2026-08-19T00:00:00Z",
-        "2026-08-20T03:00:00Z",
-    ]
-    assert composed["observedGeneration"] == 3
+    times = [each["lastTransitionTime"] for each in composed["conditions"]]
+    assert (times, composed["observedGeneration"]) == (["2026-08-19T00:00:00Z", "2026-08-20T03:00:00Z"], 3)
 
 
 def test_what_a_status_no_longer_has_is_taken_away() -> None:
     """A merge patch keeps what it does not name: so everything is named."""
     composed = compose_status(RequestKind.SNAPSHOT, RequestStatus(RequestPhase.PENDING), seen=None, now=MORNING)
 
-    assert composed["claimedBy"] is None
-    assert composed["snapshotID"] is None
-    assert composed["error"] is None
+    assert (composed["claimedBy"], composed["snapshotID"], composed["error"]) == (None, None, None)
 
 
 def test_names_of_records_are_names_that_the_api_takes() -> None:
