@@ -49,8 +49,6 @@ def test_bent_raft_snapshots_are_read_or_unreadable() -> None:
             found = read_raft_snapshot(raw)
         except SnapshotUnreadable:
             continue
-        except Exception as error:
-            raise AssertionError(f"mutant {number} raised {error!r}") from error
         read += 1
         assert all(isinstance(path, str) for path in found.users_content), number
     assert 0 < read < MUTANTS
@@ -61,10 +59,7 @@ def test_bent_requests_are_read_or_passed_over() -> None:
         chance = random.Random(number)
         whole = REQUEST if chance.random() < 0.5 else encoded_field(2, REQUEST)
         raw = bent(whole, chance)
-        try:
-            found = list(v2_requests(raw, LogFile([(7, 0, len(raw))]), behind=0))
-        except Exception as error:
-            raise AssertionError(f"mutant {number} raised {error!r}") from error
+        found = list(v2_requests(raw, LogFile([(7, 0, len(raw))]), behind=0))
         assert all(each.index == 7 and each.method for each in found), number
 
 
@@ -79,12 +74,12 @@ LARGE = {
 
 @rows("content", LARGE)
 def test_time_grows_with_the_size_alone(content: bytes) -> None:
-    """Measured against a plain loop of this machine; a square of the size would be thousands of times that."""
+    """Measured against a plain loop of this machine; the square of such a size is far beyond the bound."""
     began = time.process_time()
-    sum(byte >> 1 for byte in content)
+    sum(byte >> 1 for byte in content[::10])
     looped = time.process_time()
 
     with contextlib.suppress(SnapshotUnreadable):
         read_raft_snapshot(sealed(content))
 
-    assert time.process_time() - looped < 200 * (looped - began)
+    assert time.process_time() - looped < 2000 * (looped - began)

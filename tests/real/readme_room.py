@@ -55,9 +55,7 @@ def why_not() -> str:
         return "the README's commands want a file system and addresses of their own, which only root may make"
     lacking = [name for name in ("unshare", "nsenter", "ip") if shutil.which(name) is None]
     if lacking:
-        return (
-            f"the README's commands run in namespaces, which need {', '.join(lacking)}: install util-linux and iproute2"
-        )
+        return f"the README's namespaces need {', '.join(lacking)}: install util-linux and iproute2"
     apart = subprocess.run(["unshare", "--mount", "--net", "--pid", "--fork", "true"], capture_output=True, check=False)
     return apart.stderr.decode().strip()
 

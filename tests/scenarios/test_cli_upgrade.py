@@ -35,7 +35,7 @@ class Shell(World):
         super().__init__(directory, keys=20)
         self.cli = CommandLine(directory)
         self._stack = stack
-        self._tried: set[tuple[str, ...]] = set()
+        self._tried: set[str] = set()
         self._is_served = False
         self.list_in_database()
         for member in self.cluster.members:
@@ -62,19 +62,12 @@ class Shell(World):
 
     def alone(self, *words: object) -> Done:
         done = self.cli("upgrade", *words)
-        assert "Traceback" not in done.out + done.err
-        assert "this is a bug" not in done.err
-        for command in _COMMAND.findall(done.out + done.err):
-            self._try(command)
+        assert not re.search("Traceback|this is a bug", done.out + done.err)
+        for command in _COMMAND.findall(done.out + done.err):  # --help is answered once command and options are known
+            if command not in self._tried:
+                self._tried.add(command)
+                assert self.cli(*shlex.split(re.sub(r"--to \S+", "--to 3.6", command)), "--help").status == 0, command
         return done
-
-    def _try(self, command: str) -> None:
-        """Fail where a command or an option of it does not exist: --help is answered once both are known."""
-        words = shlex.split(command)
-        known = tuple(re.sub(r"--to \S+", "--to 3.6", " ".join(words)).split())
-        if known not in self._tried:
-            self._tried.add(known)
-            assert self.cli(*known, "--help").status == 0, command
 
 
 @pytest.fixture
@@ -117,9 +110,12 @@ def test_way_back_is_kept_before_an_upgrade_and_found_after_it(shell: Shell) -> 
     alone = shell.alone("check", "--to", "3.6", "--from", snapshot_id, "--store", shell.cli.store, "-o", "json")
     assert (alone.document["running"], alone.document["findings"]) == ("3.5.36", [])
 
+    shell.cluster["m2"].hangs = True
+    last = shell("back").out
+    assert ("last resort" in last, "USE THIS" in last) == (True, False), "a snapshot loses what was written since"
 
-def test_reports_are_for_people_as_well(shell: Shell) -> None:
-    """The best way is marked, and a snapshot never is: it loses what was written since."""
+
+def test_downgrade_is_marked_as_the_best_way_unless_etcd_refuses_it(shell: Shell) -> None:
     shell.run(NEW)
 
     status, ways, check = shell("status"), shell("back", "--to", "3.5"), shell("check", "--to", "3.7")
@@ -128,27 +124,11 @@ def test_reports_are_for_people_as_well(shell: Shell) -> None:
     assert ways.out.count("USE THIS") == 1
     assert "from etcd 3.6.17 to etcd 3.7" in check.out
 
-
-def test_snapshot_is_the_last_resort_while_the_cluster_serves(shell: Shell) -> None:
-    shell.keep()
-    shell.run(NEW)
-    shell.cluster["m2"].hangs = True
-
-    done = shell("back")
-
-    assert "last resort" in done.out
-    assert "USE THIS" not in done.out
-
-
-def test_refusal_of_etcd_closes_the_downgrade(shell: Shell) -> None:
-    shell.run(NEW)
     for member in shell.cluster.members:
         member.errors["validate_downgrade"] = EtcdError("etcdserver: cluster has a downgrade job in progress")
-
-    done = shell("back", "--to", "3.5", "-o", "json")
-
-    assert (done.status, open_ways(done)) == (1, [])
-    assert "downgrade job in progress" in done.document["ways"][1]["reason"]
+    refused = shell("back", "--to", "3.5", "-o", "json")
+    assert (refused.status, open_ways(refused)) == (1, [])
+    assert "downgrade job in progress" in refused.document["ways"][1]["reason"]
 
 
 def test_nobody_answers(shell: Shell) -> None:
@@ -178,14 +158,8 @@ def test_first_member_that_does_not_come_back_gets_the_old_release_again(shell: 
     unkept = shell("back", "-o", "json", has_store=False).error
     assert (unkept["code"], "--to 3.5." in unkept["next_step"]) == ("usage", True)
 
-
-def test_members_of_a_recovered_cluster_did_not_come_back(shell: Shell) -> None:
-    """A restore gives all of them new ids, which the snapshot from before does not know."""
-    shell.keep()
-    for member in shell.cluster.members:
+    for member in shell.cluster.members:  # a restore gives them ids that the snapshot from before does not know
         member.id += 1
-    shell.cluster["m1"].hangs = True
-
     assert shell("status", "-o", "json").document["returned_members"] == {}
 
 
@@ -205,9 +179,7 @@ def test_older_release_is_no_upgrade_and_a_newer_one_no_way_back(shell: Shell) -
     older, patch, newer = shell("check", "--to", "3.4"), shell("check", "--to", "3.5.1"), shell("back", "--to", "3.6")
 
     assert (older.status, patch.status, newer.status) == (3, 3, 64)
-    assert "etcd-dr upgrade back" in older.err
-    assert "etcd-dr upgrade back" in patch.err
-    assert "etcd-dr upgrade check" in newer.err
+    assert ("upgrade back" in older.err, "upgrade back" in patch.err, "upgrade check" in newer.err) == (True,) * 3
 
 
 def test_nothing_is_kept_while_something_would_break_the_upgrade(shell: Shell) -> None:
@@ -254,20 +226,16 @@ def test_database_without_room_here_is_not_fetched(shell: Shell) -> None:
 
     done = shell("check", "--to", "3.6", "-o", "json", has_store=False)
 
-    whys = {each["reason"] for each in done.document["not_looked_at"] if each["what"] == "database"}
-    assert len(whys) == 1
-    assert "does not fit" in whys.pop()
+    [why] = {each["reason"] for each in done.document["not_looked_at"] if each["what"] == "database"}
+    assert "does not fit" in why
 
 
 @pytest.fixture
 def files(shell: Shell) -> Path:
     """What somebody may name behind --from."""
-    directory = shell.directory
-    body = snapshot_bytes(20)[:-32]
-    (directory / "etcd.db").write_bytes(snapshot_bytes(20))
-    (directory / "cut.db").write_bytes(body[:5000])
-    (directory / "text.db").write_text("not a database\n")
-    (directory / "empty.db").touch()
+    directory, body = shell.directory, snapshot_bytes(20)[:-32]
+    for name, content in {"etcd": snapshot_bytes(20), "cut": body[:5000], "text": b"no database", "empty": b""}.items():
+        (directory / f"{name}.db").write_bytes(content)
     (directory / "empty").mkdir()
     (directory / "lone" / "member" / "snap").mkdir(parents=True)
     (directory / "lone" / "member" / "snap" / "db").write_bytes(body)
@@ -296,9 +264,7 @@ def test_wrong_file_is_told_with_what_to_do(shell: Shell, files: Path, name: str
     assert advice in done.error["next_step"] != ""
 
 
-@pytest.mark.parametrize(
-    ("name", "seen"), [("etcd.db", ["database"]), ("member", ["database", "raft snapshot", "log"])]
-)
+@rows("name, seen", {"file": ("etcd.db", ["database"]), "directory": ("member", ["database", "raft snapshot", "log"])})
 def test_file_alone_tells_what_it_has(shell: Shell, files: Path, name: str, seen: list[str]) -> None:
     """Of the release it knows the minor only, and says no more."""
     done = shell.alone("check", "--to", "3.6", "--from", files / name, "-o", "json")
@@ -311,8 +277,7 @@ def test_file_alone_tells_what_it_has(shell: Shell, files: Path, name: str, seen
 def test_snapshot_that_does_not_exist(shell: Shell, said: str) -> None:
     done = shell.alone("check", "--to", "3.6", "--from", said, "--store", shell.cli.store)
 
-    assert (done.status, done.out) == (3, "")
-    assert "etcd-dr snapshot list" in done.err
+    assert (done.status, done.out, "etcd-dr snapshot list" in done.err) == (3, "", True)
 
 
 @pytest.mark.parametrize(
@@ -336,6 +301,4 @@ def test_snapshot_that_does_not_exist(shell: Shell, said: str) -> None:
 def test_mistyped_words_are_told_before_anybody_is_asked(shell: Shell, words: str, status: int, says: str) -> None:
     done = shell(*words.split())
 
-    assert (done.status, done.out) == (status, "")
-    assert says in done.err
-    assert shell.cluster.calls == []
+    assert (done.status, done.out, says in done.err, shell.cluster.calls) == (status, "", True, [])

@@ -31,7 +31,6 @@ from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import StatusBoard
-from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.wiring.members import NoMembers
 from etcd_dr.workflows.health.check_health import HealthWatch
 from etcd_dr.workflows.readiness.report import read_month
@@ -53,17 +52,11 @@ class StoreOfAnotherTool:
     """Has the rights to list and to get. Anything else that is asked of it fails the test."""
 
     def __init__(self, held: FakeObjectStore) -> None:
-        self._held = held
+        self._held, self.list, self.head = held, held.list, held.head
         self.reads: Counter[str] = Counter()
 
     def url(self, key: str = "") -> str:
         return f"s3://rke2-backups/{key}"
-
-    def list(self, prefix: str) -> Iterator[StoreEntry]:
-        return self._held.list(prefix)
-
-    def head(self, key: str) -> StoreEntry:
-        return self._held.head(key)
 
     def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
         self.reads[key] += 1
@@ -171,15 +164,13 @@ def test_growing_bucket_is_watched_for_hours(world: WatchWorld) -> None:
         world.look(5)
         said.append(world.findings)
 
-    reads = world.other.reads
     assert [said[hour] for hour in (5, 6, 9)] == [{}, {"watch.bad_files": "warning"}, {}]
     assert said[7]["watch.bad_files"] == "critical"
     assert said[8]["snapshot.stale"] == "critical"
     assert world.names == [written[7 + 2], written[10], written[11]]
-    assert set(reads.values()) == {1}
-    assert len(reads) == 9  # an empty file is known without reading it
-    removed = [key for key in world.own.keys if key.startswith(world.layout.removed)]
-    assert len(removed) == 6
+    assert list(world.other.reads.values()) == [1] * 9  # an empty file is known without reading it
+    assert len([key for key in world.own.keys if key.startswith(world.layout.removed)]) == 6
+    assert world.controller.look_at_schedule() is None, "no snapshot is taken of a watched cluster"
 
 
 def test_restart_reads_nothing_twice(world: WatchWorld) -> None:
@@ -268,11 +259,10 @@ def test_loss_of_the_newest_file_is_news_and_of_an_old_one_is_not(world: WatchWo
     world.look()
     world.remove("backup-3.db")
     world.look(5)
-    after_old = world.findings
+    assert world.findings == {}
+
     world.remove("backup-1.db")
     world.look(5)
-
-    assert after_old == {}
     assert "snapshot.damaged_newest" in world.findings
     assert "not in s3://rke2-backups/rke2/ any more" in world.catalogue.snapshots[-1].damage
     assert world.catalogue.newest_proven is not None
@@ -307,18 +297,16 @@ def test_one_file_that_may_not_be_read_hides_no_other(world: WatchWorld) -> None
     world.write("a.db", hours_ago=2)
     world.backups.fail("read", denied)
     world.look()
-    when_all_are_denied = world.ledger
+    assert world.ledger is None
+
     world.look()
     world.write("etcd-2026-08-20.db", hours_ago=1)
     world.backups.fail("read", denied)
     world.look(5)
-    meanwhile, findings = world.names, world.findings
-    world.look(5)
+    assert (world.names, world.findings) == (["a.db"], {"watch.bad_files": "warning"})
 
-    assert when_all_are_denied is None
-    assert (meanwhile, findings) == (["a.db"], {"watch.bad_files": "warning"})
-    assert world.names == ["a.db", "etcd-2026-08-20.db"]
-    assert world.findings == {}
+    world.look(5)
+    assert (world.names, world.findings) == (["a.db", "etcd-2026-08-20.db"], {})
 
 
 REFUSALS = {
@@ -340,14 +328,12 @@ def test_one_unreadable_file_ends_no_round(world: WatchWorld, refusal: EtcdDrErr
 
     world.look()
     finding = next(judge_files(world.ledger, good_at=NOON - 2 * HOUR))
-    meanwhile = world.names
-    world.look(5)
-
-    assert meanwhile == ["etcd-1.db"]
+    assert world.names == ["etcd-1.db"]
     assert (finding.severity, finding.next_step) == (Severity.WARNING, refusal.next_step)
     assert f"etcd-2.db: {refusal.message}" in finding.summary
-    assert world.names == ["etcd-1.db", "etcd-2.db"]
-    assert world.findings == {}
+
+    world.look(5)
+    assert (world.names, world.findings) == (["etcd-1.db", "etcd-2.db"], {})
 
 
 def test_objectives_and_report_go_by_when_files_were_written(world: WatchWorld) -> None:
@@ -383,39 +369,24 @@ def test_store_that_is_gone_is_said_and_loses_nothing(world: WatchWorld) -> None
     world.look()
     world.backups.fail("list", StoreUnreachable("connection refused"), times=2)
     world.look(5)
-    while_gone = world.findings
-    world.look(5)
+    assert world.findings == {"store.unreachable": "warning"}
 
-    assert while_gone == {"store.unreachable": "warning"}
-    assert world.names == ["backup.db"]
-    assert world.findings == {}
+    world.look(5)
+    assert (world.names, world.findings) == (["backup.db"], {})
 
 
 def test_record_goes_and_the_file_stays(world: WatchWorld) -> None:
-    """Who removes a watched snapshot removes what we know of it; it is not read again."""
-    for hour in (2, 1):
+    """Who removes a watched snapshot removes what we know of it. Credentials that may only add stop no look."""
+    for hour in (4, 3, 2):
         world.write(f"backup-{hour}.db", hours_ago=hour)
     world.look()
+
     delete_snapshot(world.archive, world.catalogue.snapshots[0], world.catalogue, force=False)
     world.look(5)
+    assert ("rke2/backup-4.db" in world.backups.keys, world.names) == (True, ["backup-3.db", "backup-2.db"])
 
-    assert "rke2/backup-2.db" in world.backups.keys
-    assert world.names == ["backup-1.db"]
-    assert set(world.other.reads.values()) == {1}
-
-
-def test_own_store_that_keeps_its_records_stops_no_look(world: WatchWorld) -> None:
-    """Credentials that may only add are wise where proofs are kept."""
-    for hour in (3, 2):
-        world.write(f"backup-{hour}.db", hours_ago=hour)
-    world.look()
     world.own.fail("delete", StoreDenied("not allowed"), times=9)
     world.remove("backup-3.db")
     world.write("backup-1.db", hours_ago=1)
     world.look(5)
-
-    assert world.names == ["backup-2.db", "backup-1.db"]
-
-
-def test_no_snapshot_of_a_watched_cluster_is_scheduled(world: WatchWorld) -> None:
-    assert world.controller.look_at_schedule() is None
+    assert (world.names, set(world.other.reads.values())) == (["backup-2.db", "backup-1.db"], {1})

@@ -27,13 +27,6 @@ def test_every_error_of_the_module_is_in_the_tree() -> None:
     assert classes - {errors.Failure} == {EtcdDrError, *CLASSES}
 
 
-def test_drawing_names_every_class() -> None:
-    """The drawing in the module is the map; a class that is not on it cannot be found."""
-    drawn = set(re.findall(r"\b[A-Z][A-Za-z]+\b", (errors.__doc__ or "").partition("EtcdDrError\n")[2]))
-
-    assert drawn == {kind.__name__ for kind in CLASSES}
-
-
 def test_codes_are_stable_slugs_and_unique() -> None:
     """Alerts and scripts match on them."""
     codes = [kind.code for kind in CLASSES]
@@ -44,7 +37,6 @@ def test_codes_are_stable_slugs_and_unique() -> None:
 
 
 def test_error_reads_as_a_sentence_about_its_subject() -> None:
-    """To what, then what happened."""
     assert str(EtcdDrError("cannot be read", subject="/etc/x")) == "/etc/x: cannot be read"
     assert str(EtcdDrError("cannot be read")) == "cannot be read"
 

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
+from etcd_dr.cli.demo import find_etcd
 from etcd_dr.domain.cluster import EtcdVersion, choose_version, plain_environment
 from etcd_dr.ports.machine import find_restore_tools
 from fakes.etcd_programs import FakePrograms
+from scenarios.command_line import CommandLine
 
 
-def program(directory: Path, version: str = "3.5.30", *, script: str = "", mode: int = 0o755) -> Path:
+def program(directory: Path, version: str = "3.5.30", *, name: str = "etcdutl", mode: int = 0o755) -> Path:
     directory.mkdir(parents=True, exist_ok=True)
-    path = directory / "etcdutl"
-    path.write_text("#!/bin/sh\n" + (script or f"echo 'etcdutl version: {version}'"))
+    path = directory / name
+    path.write_text(f"#!/bin/sh\necho '{name} version: {version}'")
     path.chmod(mode)
     return path
 
@@ -31,22 +34,15 @@ def test_unpacked_releases_and_plain_directories_are_searched(tmp_path: Path) ->
     program(tmp_path / "on-path", "3.4.1")
 
     assert versions(InstalledPrograms([tmp_path], search_path=f"{tmp_path}/on-path")) == ["3.4.1", "3.5.30", "3.6.1"]
-
-
-def test_first_place_of_two_with_the_same_version_wins(tmp_path: Path) -> None:
-    """What is configured goes before PATH."""
-    first = program(tmp_path / "a")
-    program(tmp_path / "b")
-
-    [found] = InstalledPrograms([tmp_path / "a"], search_path=str(tmp_path / "b")).find("etcdutl")
-
-    assert found.path == first
+    program(tmp_path / "on-path", "3.6.1")
+    found = InstalledPrograms([tmp_path], search_path=f"{tmp_path}/on-path").find("etcdutl")
+    assert [each.path.parent for each in found[1:]] == [tmp_path], "what is configured goes before PATH"
 
 
 def test_what_does_not_run_or_is_something_else_is_not_there(tmp_path: Path) -> None:
     """A directory of tools holds many things."""
-    program(tmp_path / "a", script="exit 1")
-    program(tmp_path / "b", script="echo hello")
+    program(tmp_path / "a").write_text("#!/bin/sh\nexit 1")
+    program(tmp_path / "b").write_text("#!/bin/sh\necho hello")
     program(tmp_path / "c", mode=0o644)
     (tmp_path / "d" / "etcdutl").mkdir(parents=True)
     program(tmp_path / "e", "3.6.1")
@@ -114,3 +110,26 @@ def test_variables_of_etcds_programs_are_left_out() -> None:
     environ = {"PATH": "/bin", "ETCD_NAME": "x", "ETCDCTL_KEY": "y", "ETCDUTL_WRITE_OUT": "z", "ETCDCTL_API": "2"}
 
     assert plain_environment(environ) == {"PATH": "/bin", "ETCDCTL_API": "3"}
+
+
+def test_demo_says_how_to_get_an_etcd(tmp_path: Path) -> None:
+    """One without etcdctl cannot be recovered here."""
+    program(tmp_path / "etcd-1", name="etcd")
+
+    done = CommandLine(tmp_path, {"PATH": "", "ETCD_DR_TOOLS_DIR": str(tmp_path)})("demo")
+
+    assert (done.status, "--etcd-dir" in done.err, "make demo" in done.err) == (69, True, True)
+    assert "error: etcd: no etcd program was found" in done.err
+
+
+def test_demo_takes_the_newest_3_5_or_else_the_newest_and_what_is_named_first(tmp_path: Path) -> None:
+    places = {"ETCD_DR_ETCD_DIRS": f"{tmp_path}/absent:{tmp_path}/named", "ETCD_DR_TOOLS_DIR": str(tmp_path)}
+
+    def chosen_after(added: dict[str, str]) -> str:
+        for (directory, version), name in product(added.items(), ("etcd", "etcdctl")):
+            program(tmp_path / directory, version, name=name)
+        return find_etcd(None, {**places, "PATH": f"{tmp_path}/path"}).path.parent.name
+
+    assert chosen_after({"path": "3.4.23", "etcd-a": "3.7.0"}) == "etcd-a"
+    assert chosen_after({"named": "3.7.0"}) == "named"
+    assert chosen_after({"etcd-b": "3.5.9", "etcd-c": "3.5.16+k3s1"}) == "etcd-c"

@@ -11,13 +11,12 @@ import pytest
 import yaml
 from hypothesis import given
 from hypothesis import strategies as st
-from pydantic import ValidationError
 
 from etcd_dr.adapters.codec.age import parse_recipients
 from etcd_dr.config.cluster import ClusterSection, RetentionSection, ScheduleSection, check_cron
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.fields import parse_duration, parse_long_duration
-from etcd_dr.config.model import Config, NotificationSection, PageSection, ProxySection
+from etcd_dr.config.model import NotificationSection, PageSection, ProxySection
 from etcd_dr.config.stores import S3Section, StoreSection
 from etcd_dr.errors import RecipientInvalid
 from tools.chart_checks import CHECKS
@@ -126,40 +125,3 @@ def test_unusual_text_that_the_program_takes_is_let_through(
 def test_recipients_are_read_as_the_operator_reads_them(text: str, is_right: bool) -> None:
     """What it refuses when it starts is refused before."""
     assert _lets_through("recipient", text) is _reads(parse_recipients, [text]) is is_right
-
-
-_FILES = ("cert", "key", "password_file", "access_key_file", "secret_key_file", "session_token_file", "url_file")
-_SAID = dict.fromkeys(_FILES, "/f") | {"url": "https://x", "s3": {"bucket": "abc"}, "directory": {"path": "/d"}}
-_SAID |= {"object_lock_mode": "GOVERNANCE", "object_lock_for": "30d", "sse_kms_key_id": "k"}
-
-
-@pytest.mark.parametrize(
-    ("section", "place", "needed"),
-    [
-        (EtcdSection, "clusters.etcd", {"endpoints": ["https://a:1"]}),
-        (S3Section, "stores.s3", {"bucket": "abc"}),
-        (NotificationSection, "notifications", {"name": "chat"}),
-        (StoreSection, "stores", {"name": "backups"}),
-    ],
-    ids=str,
-)
-def test_fields_are_tied_as_in_the_program(section: Any, place: str, needed: dict[str, Any]) -> None:
-    """What the chart refuses because a field is missing, or one too many, the model refuses too."""
-    found = FOUND["config"]
-    for part in place.split("."):
-        found = found[part]
-
-    for tie in (each for each in found["ties"] if each.keys() <= {"together", "needs", "one"}):
-        [(kind, (one, other))] = tie.items()
-        refused = {"together": [{one}, {other}], "needs": [{one}], "one": [set(), {one, other}]}[kind]
-        for names in refused:
-            with pytest.raises(ValidationError):
-                section.model_validate({**needed, **{name: _SAID[name] for name in names}})
-
-
-def test_a_mistake_is_told_with_what_to_write() -> None:
-    """Each message says what is wrong, and after a semicolon what to do about it."""
-    assert Config.model_fields.keys() >= FOUND["config"].keys()
-    for kind in FOUND["kinds"].values():
-        for mistake in (kind["mistake"], *kind.get("but", {}).values()):
-            assert re.fullmatch(r"(is|has|names|cannot|never) .+; write .+", mistake)

@@ -23,7 +23,9 @@ from rows import rows
 
 STAND = Stand("/tmp/copy", "/tmp/ca.crt", "/tmp/any.crt", "/tmp/any.key", "http://127.0.0.1:7000")
 PKI = "/etc/kubernetes/pki/etcd"
-KUBEADM = {
+CERTIFICATES = {"cert-file": STAND.certificate, "key-file": STAND.key, "trusted-ca-file": STAND.authority}
+OF_THE_STAND = {f"{side}{name}": path for side in ("", "peer-") for name, path in CERTIFICATES.items()}
+KUBEADM = {name: f"{PKI}/{name}" for name in OF_THE_STAND} | {
     "name": "cp1",
     "data-dir": "/var/lib/etcd",
     "initial-cluster": "cp1=https://10.0.0.1:2380",
@@ -32,32 +34,14 @@ KUBEADM = {
     "listen-client-urls": "https://127.0.0.1:2379,https://10.0.0.1:2379",
     "listen-peer-urls": "https://[fd00::1]:2380",
     "listen-metrics-urls": "http://10.0.0.1:2381",
-    "cert-file": f"{PKI}/server.crt",
-    "key-file": f"{PKI}/server.key",
-    "trusted-ca-file": f"{PKI}/ca.crt",
     "client-cert-auth": "true",
-    "peer-cert-file": f"{PKI}/peer.crt",
-    "peer-key-file": f"{PKI}/peer.key",
-    "peer-trusted-ca-file": f"{PKI}/ca.crt",
     "peer-client-cert-auth": "true",
     "experimental-watch-progress-notify-interval": "5s",
     "snapshot-count": "10000",
 }
-"""As kubeadm 1.33 writes them."""
-HERE = {
-    "data-dir": STAND.data_dir,
-    "listen-client-urls": "https://127.0.0.1:2379",
-    "listen-peer-urls": "https://127.0.0.1:2380",
-    "listen-metrics-urls": STAND.metrics_url,
-    "log-outputs": "stderr",
-    "unsafe-no-fsync": "true",
-    "cert-file": STAND.certificate,
-    "key-file": STAND.key,
-    "trusted-ca-file": STAND.authority,
-    "peer-cert-file": STAND.certificate,
-    "peer-key-file": STAND.key,
-    "peer-trusted-ca-file": STAND.authority,
-}
+ADDED = {"log-outputs": "stderr", "unsafe-no-fsync": "true"}
+LISTENS = {"listen-client-urls": "https://127.0.0.1:2379", "listen-peer-urls": "https://127.0.0.1:2380"}
+HERE = OF_THE_STAND | ADDED | LISTENS | {"data-dir": STAND.data_dir, "listen-metrics-urls": STAND.metrics_url}
 
 
 def started(settings: WrittenSettings, **how: Any) -> StartSettings:
@@ -91,35 +75,25 @@ def test_file_is_written_anew_with_its_types_and_sections() -> None:
     """Beside it etcd heeds no flag and no variable, so that everything has to stand in it."""
     found = started(WrittenSettings(flags={"config-file": "/etc/etcd.yaml"}, config=KUBEADM), forces=True)
 
-    assert found.arguments == ("--config-file=/tmp/etcd.yaml",)
-    assert found.environment == {}
-    certificates = {"cert-file": STAND.certificate, "key-file": STAND.key, "trusted-ca-file": STAND.authority}
+    assert (found.arguments, found.environment) == (("--config-file=/tmp/etcd.yaml",), {})
     for section in ("client-transport-security", "peer-transport-security"):
-        assert found.config[section] == certificates | {"client-cert-auth": True}
-    assert found.config["data-dir"] == STAND.data_dir
-    assert found.config["listen-metrics-urls"] == STAND.metrics_url
-    assert found.config["force-new-cluster"] is True
+        assert found.config[section] == CERTIFICATES | {"client-cert-auth": True}
+    assert (found.config["data-dir"], found.config["listen-metrics-urls"]) == (STAND.data_dir, STAND.metrics_url)
     assert found.config["snapshot-count"] == 10000
     assert found.config["experimental-watch-progress-notify-interval"] == "5s"
+    assert found.config["force-new-cluster"] is True
 
 
-@pytest.mark.parametrize(
-    ("name", "value", "written"),
-    [
-        ("name", "0012", "0012"),
-        ("name", "true", "true"),
-        ("auto-compaction-retention", "5", "5"),
-        ("cipher-suites", "A,B", ["A", "B"]),
-        ("experimental-corrupt-check-time", "1800000000000", 1800000000000),
-        ("max-snapshots", "\N{SUPERSCRIPT TWO}", "\N{SUPERSCRIPT TWO}"),
-    ],
-)
-def test_file_has_each_value_in_the_type_that_etcd_wants(name: str, value: str, written: object) -> None:
+def test_file_has_each_value_in_the_type_that_etcd_wants() -> None:
     """With another one no release starts, and the rehearsal would blame the coming one."""
-    found = started(WrittenSettings(config={name: value}))
+    texts = {"name": "0012", "auto-compaction-retention": "5", "max-snapshots": "\N{SUPERSCRIPT TWO}"}
+    others = {"cipher-suites": "A,B", "experimental-corrupt-check-time": "1800000000000"}
 
-    assert found.config[name] == written
-    assert found.config["log-outputs"] == ["stderr"]
+    found = started(WrittenSettings(config=texts | others)).config
+
+    assert [found[name] for name in (*texts, *others)] == [*texts.values(), ["A", "B"], 1800000000000]
+    assert found["log-outputs"] == ["stderr"]
+    assert started(WrittenSettings(config={"name": "true"})).config["name"] == "true"
 
 
 @pytest.mark.parametrize("place", ["flags", "variables"])

@@ -1,8 +1,8 @@
-"""Where an upgrade stands by what members say of their versions, and which snapshot leads back from it."""
+"""Where an upgrade stands by what members say of their versions, and which ways and snapshots lead back from it."""
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Any
 
@@ -12,9 +12,20 @@ from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.observation import Answer, Observation
+from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.upgrades.releases import minor_of
-from etcd_dr.domain.upgrades.standing import Progress, Stage, advise, returned_members
+from etcd_dr.domain.upgrades.releases import Minor, minor_of
+from etcd_dr.domain.upgrades.standing import (
+    MemberVersions,
+    Progress,
+    Stage,
+    Standing,
+    Way,
+    WayName,
+    advise,
+    returned_members,
+    ways_back,
+)
 from etcd_dr.domain.upgrades.survey import PROGRAM_OF, KeptSnapshot, find_kept
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.clock import MORNING
@@ -25,7 +36,8 @@ OLD, HELD, NEW = ("3.5.30", "3.5.0", None), ("3.6.17", "3.5.0", "3.5.0"), ("3.6.
 """A member's release, the version that its cluster goes by, and that of its database, which 3.5 does not tell."""
 BACK = ("3.6.17", "3.5.0", "3.5.0", "3.5.0")
 """The same, with the target of a downgrade."""
-KEPT = KeptSnapshot("s", MORNING - timedelta(hours=1), EtcdVersion(3, 5, 30), 900, frozenset())
+KNOWN, PROGRAMS = frozenset({f"{member_id('m1'):x}"}), {"m1": "etcd:3.5.30-0"}
+KEPT = KeptSnapshot("s", MORNING - timedelta(hours=5), EtcdVersion(3, 5, 30), 900, KNOWN, PROGRAMS)
 
 
 def running(*members: tuple[str | None, ...]) -> Observation:
@@ -95,40 +107,37 @@ def test_minor_is_read_of_whatever_etcd_calls_a_version() -> None:
 
 def test_members_that_are_back_after_an_upgrade_are_seen_by_who_was_there_before() -> None:
     """What counts is a snapshot from before, else another member's list, else a database."""
-    before = KeptSnapshot("s", MORNING, EtcdVersion(3, 5, 30), 900, frozenset({f"{member_id('m1'):x}"}))
     back = ClusterRound(all_list(running(HELD), row("m1"), row("m9")))
     nine = {"m1": (row("m9"),)}
 
-    assert returned_members(back, before) == nine
+    assert returned_members(back, KEPT) == nine
     assert returned_members(back, None) == {}
     assert returned_members(back, None, removed_ids=[member_id("m9")]) == nine
 
 
 def test_member_that_was_added_since_is_not_taken_for_a_removed_one() -> None:
     """A snapshot of an upgrade that is long over does not know it, and neither does an old raft snapshot on a node."""
-    kept = replace(KEPT, taken_at=MORNING - timedelta(days=30), members=frozenset({f"{member_id('m1'):x}"}))
+    kept = replace(KEPT, taken_at=MORNING - timedelta(days=30))
     silent_one = ClusterRound(silent(running(NEW, NEW), "m2"))
 
     assert returned_members(silent_one, kept) == {}
     assert returned_members(ClusterRound(running(NEW, NEW)), None, removed_ids=[member_id("m2")]) == {}
 
 
-@pytest.mark.parametrize(
-    ("seen", "says", "never"),
-    [
-        (running(OLD, OLD), "upgrade check --to 3.6", "3.7"),
-        (running(("3.7.4", "3.7.0", "3.7.0")), "etcd-dr health", "--to 3.8"),
-        (running(HELD, HELD), "upgrade check --to 3.6", "3.7"),
-        (running(BACK, OLD), "upgrade back --to 3.5", "Wait"),
-        (silent(running(OLD), "m1"), "etcd-dr doctor", "--to"),
-    ],
-    ids=["before", "no newer one is known", "held back", "going back", "nobody answers"],
-)
-def test_advice_names_a_command_that_takes_it(seen: Observation, says: str, never: str) -> None:
-    advice = advise(Progress.of(ClusterRound(seen)), {})
+ADVICE = {
+    "before": (running(OLD, OLD), "upgrade check --to 3.6", "3.7"),
+    "no newer one is known": (running(("3.7.4", "3.7.0", "3.7.0")), "etcd-dr health", "--to 3.8"),
+    "held back": (running(HELD, HELD), "upgrade check --to 3.6", "3.7"),
+    "going back": (running(BACK, OLD), "upgrade back --to 3.5", "Wait"),
+    "nobody answers": (silent(running(OLD), "m1"), "etcd-dr doctor", "--to"),
+}
 
-    assert says in advice.next_step
-    assert never not in advice.next_step
+
+@rows("seen, says, never", ADVICE)
+def test_advice_names_a_command_that_takes_it(seen: Observation, says: str, never: str) -> None:
+    step = advise(Progress.of(ClusterRound(seen)), {}).next_step
+
+    assert (says in step, never in step) == (True, False), step
 
 
 def test_removed_members_are_never_to_be_removed_again() -> None:
@@ -175,3 +184,105 @@ def test_kept_snapshot_remembers_what_each_node_ran() -> None:
     kept = KeptSnapshot.of(taken(1, labels={f"{PROGRAM_OF}m1": "registry.k8s.io/etcd:3.5.30-0", "team": "db"}))
 
     assert kept.programs == {"m1": "registry.k8s.io/etcd:3.5.30-0"}
+
+
+PROGRAM, DOWNGRADE, SNAPSHOT = WayName.OLD_PROGRAM, WayName.DOWNGRADE, WayName.SNAPSHOT
+V35, V36, V37 = (3, 5), (3, 6), (3, 7)
+
+
+def member(name: str, server: Minor, cluster: Minor | None = None, *, target: Minor | None = None) -> MemberVersions:
+    """Return a member; from 3.6 on its storage goes with the cluster."""
+    cluster = cluster or server
+    return MemberVersions(name, EtcdVersion(*server, 17), cluster, cluster if server >= V36 else None, target)
+
+
+def all_of(server: Minor, cluster: Minor | None = None, *, target: Minor | None = None) -> tuple[MemberVersions, ...]:
+    return tuple(member(f"m{number}", server, cluster, target=target) for number in (1, 2, 3))
+
+
+@dataclass(frozen=True)
+class Situation:
+    """`open_ways` are those that lead to `target` without a snapshot; one that is kept is always a way."""
+
+    name: str
+    stage: Stage
+    members: tuple[MemberVersions, ...]
+    target: Minor = V35
+    old: Minor | None = V35
+    open_ways: set[WayName] = field(default_factory=set)
+    refusal: str | None = ""
+
+    def standing(self, kept: KeptSnapshot | None = None) -> Standing:
+        running = [each.server.minor_line for each in self.members if each.server is not None]
+        told = [each.cluster for each in self.members if each.cluster is not None]
+        progress = Progress(self.members, self.stage, self.old, max(running, default=None), max(told, default=None))
+        return Standing(progress, self.target, platform_named("systemd"), MORNING, kept, self.refusal, 1000)
+
+    def ways(self, kept: KeptSnapshot | None = None) -> dict[WayName, Way]:
+        return {way.name: way for way in ways_back(self.standing(kept))}
+
+
+ONE_DONE = (member("m1", V36, V35), member("m2", V35), member("m3", V35))
+ONE_BACK = (*all_of(V36, V35, target=V35)[:2], MemberVersions("m3", EtcdVersion(3, 5, 30)))
+SITUATIONS = [
+    Situation("one member runs 3.6", Stage.UNDER_WAY, ONE_DONE, open_ways={PROGRAM}),
+    Situation("that one does not start", Stage.SETTLED, (MemberVersions("m1"), *ONE_DONE[1:]), open_ways={PROGRAM}),
+    Situation("all run 3.6 since a moment", Stage.LAST_MOMENT, all_of(V36, V35), open_ways={PROGRAM}),
+    Situation("all run 3.6", Stage.SETTLED, all_of(V36), open_ways={DOWNGRADE}),
+    Situation("all run 3.6, and etcd was not asked", Stage.SETTLED, all_of(V36), open_ways={DOWNGRADE}, refusal=None),
+    Situation("all run 3.6, and etcd refuses", Stage.SETTLED, all_of(V36), refusal="etcdserver: cluster version …"),
+    Situation("all run 3.6, and one is down", Stage.SETTLED, (*all_of(V36)[:2], MemberVersions("m3"))),
+    Situation("all run 3.7", Stage.SETTLED, all_of(V37), target=V36, old=V36, open_ways={DOWNGRADE}),
+    Situation("two minors lie between", Stage.SETTLED, all_of(V37)),
+    Situation("all run 3.5, where a downgrade is a trap", Stage.SETTLED, all_of(V35), target=(3, 4), old=(3, 4)),
+    Situation("a downgrade begins", Stage.GOING_BACK, all_of(V36, target=V35)),
+    Situation("every member goes by it", Stage.GOING_BACK, all_of(V36, V35, target=V35), open_ways={PROGRAM}),
+    Situation("one is back, and tells no version of its cluster", Stage.GOING_BACK, ONE_BACK, open_ways={PROGRAM}),
+    Situation("a downgrade that leads elsewhere", Stage.GOING_BACK, all_of(V37, V36, target=V36), target=V35, old=V36),
+    Situation("all are back", Stage.SETTLED, all_of(V35), old=None),
+    Situation("nobody answers", Stage.UNKNOWN, (MemberVersions("m1"),), open_ways={PROGRAM}),
+]
+
+
+@pytest.mark.parametrize("situation", SITUATIONS, ids=lambda each: each.name)
+def test_open_ways(situation: Situation) -> None:
+    """As tried with real members. A snapshot from before leads back from everywhere, and changes no other way."""
+    free, with_snapshot = situation.ways(), situation.ways(KEPT)
+
+    assert {name for name, way in free.items() if way.is_open} == situation.open_ways
+    assert {name for name, way in with_snapshot.items() if way.is_open} == situation.open_ways | {SNAPSHOT}
+    for way in (*free.values(), *with_snapshot.values()):
+        assert bool(way.steps) is way.is_open
+        assert way.why
+    # On 3.5 no member starts again after a downgrade was enabled, so not even a hint may be typed there.
+    steps = [step for way in with_snapshot.values() for step in way.steps]
+    assert any("downgrade enable" in step for step in steps) is (DOWNGRADE in situation.open_ways)
+    assert list(free) == [PROGRAM, DOWNGRADE, SNAPSHOT], "what loses least comes first"
+
+
+def test_downgrade_is_named_by_where_it_leads() -> None:
+    """Whoever asks for another minor is not to believe that a downgrade to that one is enabled."""
+    elsewhere = next(each for each in SITUATIONS if each.name == "a downgrade that leads elsewhere").ways()
+
+    assert "downgrade to 3.5" not in elsewhere[PROGRAM].why
+    assert "3.6" in elsewhere[DOWNGRADE].why
+
+
+def test_member_that_does_not_start_gets_its_old_program_first() -> None:
+    """With the very program that its node ran, where a kept snapshot tells it; members of the old release keep theirs."""
+    half = (member("m0", V36, V35), MemberVersions("m1"), member("m2", V35))
+    steps = replace(SITUATIONS[0], members=half).ways(KEPT)[PROGRAM].steps
+
+    assert [step.partition(":")[0] for step in steps[::2]] == ["m1", "m0"]
+    assert "etcd:3.5.30-0" in steps[0]
+
+
+def test_snapshot_says_what_it_loses_and_its_commands_go_back_to_its_moment() -> None:
+    """A moment in the middle of a second is reached by the next one: before it, an older snapshot would be taken."""
+    kept = replace(KEPT, taken_at=KEPT.taken_at + timedelta(milliseconds=300))
+    way = SITUATIONS[0].ways(kept)[SNAPSHOT]
+    after = f"{KEPT.taken_at + timedelta(seconds=1):%Y-%m-%dT%H:%M:%SZ}"
+
+    assert "4h" in way.loses
+    assert "100 revisions" in way.loses
+    assert sum(step.endswith(f" --at {after} --roll-back") for step in way.steps) == 2

@@ -19,10 +19,8 @@ def watched(name: str, *, hours_ago: int, member: str = "srv-1") -> Snapshot:
     """A good backup of a cluster with one member."""
     found = snapshot(NOON - hours_ago * HOUR)
     file = WatchedFile(store="s3://theirs/", name=name, size_bytes=9, modified_at=found.taken_at)
-    topology = (
-        TopologyMember(id=f"{ord(member[0]):016x}", name=member, peer_urls=(f"https://{member}:2380",), client_urls=()),
-    )
-    return Snapshot(found.manifest.but(watched=file, topology=topology), found.proofs)
+    own = TopologyMember(id=f"{ord(member[0]):016x}", name=member, peer_urls=(f"https://{member}:1",), client_urls=())
+    return Snapshot(found.manifest.but(watched=file, topology=(own,)), found.proofs)
 
 
 @pytest.mark.parametrize(
@@ -31,9 +29,7 @@ def watched(name: str, *, hours_ago: int, member: str = "srv-1") -> Snapshot:
 )
 def test_day_in_a_name_goes_with_the_hour_at_which_the_file_was_written(name: str, hour: int) -> None:
     """`etcd-$(date +%F).db` is not as old as its midnight; a copy of another day is, and nothing is younger than its file."""
-    file = FoundFile(name, 9, moment("2026-08-20 03:00"))
-
-    assert file.taken_at.hour == hour
+    assert FoundFile(name, 9, moment("2026-08-20 03:00")).taken_at.hour == hour
 
 
 @pytest.mark.parametrize("hours_ahead", [-8, -2.5, 0, 1, 5.5, 13.75])
@@ -44,9 +40,7 @@ def test_steady_distance_between_names_and_dates_is_a_time_zone(hours_ahead: flo
     written = [NOON - timedelta(minutes=every_minutes) * each for each in range(8)]
     named = [at + HOUR * (hours_ahead - was) for at, was in zip(written, summer, strict=True)]
 
-    found = taken(named, [at + timedelta(seconds=40) for at in written])
-
-    assert found == written
+    assert taken(named, [at + timedelta(seconds=40) for at in written]) == written
 
 
 @pytest.mark.parametrize("name", ["etcd-{:%Y-%m-%d}.db", "{:%Y/%m/%d}/etcd-2100.db", "etcd_{:%d_%b_%Y}.db"])
@@ -80,14 +74,9 @@ def test_single_file_that_was_copied_keeps_the_clock_of_its_neighbours() -> None
 
 def taken(named: list[datetime], dates: list[datetime]) -> list[datetime]:
     """Return when files were taken whose names have a date and a time without a zone."""
-    files = {
-        f"etcd-{at:%Y-%m-%d_%H%M}.db": FoundFile(f"etcd-{at:%Y-%m-%d_%H%M}.db", 9, date)
-        for at, date in zip(named, dates, strict=True)
-    }
-    found = {
-        file.name: file.taken_at for file in survey(files.values(), known=(), strange=(), newest=99, now=None).to_read
-    }
-    return [found[name] for name in files]
+    files = [FoundFile(f"etcd-{at:%Y-%m-%d_%H%M}.db", 9, date) for at, date in zip(named, dates, strict=True)]
+    found = {file.name: file.taken_at for file in survey(files, known=(), strange=(), newest=99, now=None).to_read}
+    return [found[file.name] for file in files]
 
 
 def test_what_others_write_every_minute_hides_no_backup() -> None:
@@ -118,7 +107,4 @@ def test_clusters_of_one_place_are_told_by_their_files() -> None:
 
     found = clusters_in(Catalogue("edge", tuple(files)))
 
-    assert [(each.members, each.files) for each in found] == [
-        (("main",), "backups/main/"),
-        (("events",), "backups/events/"),
-    ]
+    assert [(*each.members, each.files) for each in found] == [("main", "backups/main/"), ("events", "backups/events/")]

@@ -172,8 +172,9 @@ def test_marks_of_copies_are_taken_off() -> None:
     assert set(map(original_name, [*marked, "Copy of a.db", "a.db (1)"])) == {"a.db"}
 
 
-@given(st.text(max_size=300) | st.from_regex(r"(20|Full-|Incr-|etcd-snapshot-|x-)[0-9T:.Z_ +%-]{0,60}", fullmatch=True))
-def test_no_name_makes_the_reading_fail(name: str) -> None:
+@given(st.sampled_from(["", "20", "Full-", "Incr-", "etcd-snapshot-"]), st.text("0123459T:.Z_ +%-/a²年\0", max_size=60))
+def test_no_name_makes_the_reading_fail(beginning: str, rest: str) -> None:
+    name = beginning + rest
     read_file_name(name)
     read_file_name(f"{name}.snap")
     time_in_name(name)

@@ -21,17 +21,14 @@ from fakes.talos import FakeFleet
 from fakes.toolset import GivenToolset
 
 M1, M2, M3 = map(member_id, ("m1", "m2", "m3"))
+CLUSTER = ClusterRound(healthy(3), snapshots=None, platform="systemd")
 READ = MemberRecords(M1, unread={LOG: "it was not asked for"})
-
-
-def cluster() -> ClusterRound:
-    return ClusterRound(healthy(3), snapshots=None, platform="systemd")
 
 
 @pytest.mark.parametrize("node", ["m2", "M2", "m2.example", "root@m2.example", "m2.example:50000"])
 def test_member_has_the_reason_of_its_own_node(node: str) -> None:
     """By the name of the node or its address, however that is written."""
-    found = with_unreached({M1: SurveyedMember("", records=READ)}, cluster(), {node: "no connection"})
+    found = with_unreached({M1: SurveyedMember("", records=READ)}, CLUSTER, {node: "no connection"})
 
     assert set(found) == {M1, M2, M3}
     assert found[M1].records == READ
@@ -43,13 +40,11 @@ def test_member_has_the_reason_of_its_own_node(node: str) -> None:
 def test_member_of_which_nothing_was_read_cannot_be_copied() -> None:
     """Its reasons stay, those of single places too."""
     unread = dict.fromkeys((DATABASE, RAFT_SNAPSHOT, LOG), "no answer in time")
+    member = SurveyedMember("", records=MemberRecords(M1, unread=unread), unseen={SETTINGS: "no"})
 
-    found = with_unreached(
-        {M1: SurveyedMember("", records=MemberRecords(M1, unread=unread), unseen={SETTINGS: "no"})}, cluster(), {}
-    )
+    found = with_unreached({M1: member}, CLUSTER, {})[M1]
 
-    assert found[M1].records is None
-    assert found[M1].unseen == {**unread, SETTINGS: "no"}
+    assert (found.records, found.unseen) == (None, {**unread, SETTINGS: "no"})
 
 
 def _refuse(_node: TalosNode, _member_id: int | None, _left: Callable[[], float]) -> MemberRecords:
@@ -62,7 +57,7 @@ def _read(_node: TalosNode, member_id: int | None, _left: Callable[[], float]) -
 
 def test_files_of_a_talos_node_tell_whose_they_are() -> None:
     """Its address may be none that the member advertises."""
-    found, failures = look_at_talos(FakeFleet(1), cluster(), read=_read, clock=FakeClock(), deadline=5.0)
+    found, failures = look_at_talos(FakeFleet(1), CLUSTER, read=_read, clock=FakeClock(), deadline=5.0)
 
     assert {id_: node.node for id_, node in found.items()} == {M2: "10.0.0.1:50000"}
     assert failures == {}
@@ -72,7 +67,7 @@ def test_talos_node_that_tells_nothing_has_its_reason() -> None:
     fleet = FakeFleet(2)
     fleet["10.0.0.2:50000"].is_off = True
 
-    found, failures = look_at_talos(fleet, cluster(), read=_refuse, clock=FakeClock(), deadline=5.0)
+    found, failures = look_at_talos(fleet, CLUSTER, read=_refuse, clock=FakeClock(), deadline=5.0)
 
     assert found == {}
     assert failures == {"10.0.0.1:50000": "Read needs the role os:admin", "10.0.0.2:50000": "connection refused"}
@@ -92,6 +87,6 @@ def test_request_to_stop_ends_the_look_at_databases(tmp_path: Path) -> None:
     ports: Any = GivenToolset(scratch=scratch, connector=_Stopped())  # type: ignore[arg-type]  # it never connects
 
     with pytest.raises(Cancelled):
-        survey_members(cluster(), {}, ports=ports)
+        survey_members(CLUSTER, {}, ports=ports)
 
     assert (scratch.stale, scratch.left_behind) == ((), [])
