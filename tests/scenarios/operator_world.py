@@ -2,25 +2,32 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
+from etcd_dr.adapters.local_files import LocalScratchDirectories, PartFiles
 from etcd_dr.config import Target
-from etcd_dr.config.cluster import DrillSection, RetentionSection, ScheduleSection
+from etcd_dr.config.cluster import DrillSection, ObjectivesSection, RetentionSection, ScheduleSection
 from etcd_dr.config.stores import StoreSection
+from etcd_dr.domain.snapshots.proof import ProofLevel, ProofOrigin
+from etcd_dr.errors import StoreFull
 from etcd_dr.operator.controller import ClusterController, first_state
 from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import StatusBoard
-from etcd_dr.ports.context import Cancellation
+from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.operator import Leadership
 from etcd_dr.workflows.health.check_health import HealthWatch
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.health.observe_members import KeyCounter
 from fakes.clock import UnhurriedClock
+from fakes.codec import FakeDecoder
+from fakes.restorer import FakeRestorer
+from fakes.throwaway_member import FakeMemberHost
 from fakes.toolset import GivenToolset
 from scenarios.world import World
 
@@ -31,11 +38,47 @@ def prod_target(**settings: Any) -> Target:
     return Target(name="prod", store=store, schedule=ScheduleSection(cron="0 * * * *"), **settings)
 
 
+def cluster_scope(
+    world: World,
+    target: Target,
+    *,
+    context: Context,
+    leadership: Leadership,
+    tools: Callable[[Cancellation], GivenToolset],
+    **more: Any,
+) -> ClusterScope:
+    """Return what a process that has just started works with; `more` are further fields of the scope."""
+    board = StatusBoard([first_state(target, now=world.clock.now(), reading_interval=timedelta(minutes=5))])
+    observer = ClusterObserver(world.connector, None, clock=UnhurriedClock(world.clock))
+    return ClusterScope(
+        target=target,
+        archive=world.archive.with_context(context),
+        watch=HealthWatch(cluster="prod", observer=observer, events=context.events),
+        context=context,
+        board=board,
+        metrics=OperatorMetrics(board, leadership=leadership, clock=world.clock),
+        leadership=leadership,
+        tools=tools,
+        **more,
+    )
+
+
+def scrape(scope: ClusterScope, series: Iterable[str]) -> dict[str, float | None]:
+    """Return the values of series such as `snapshot_total result=success`: no `etcd_dr_`, no cluster, no store."""
+    shown = {
+        frozenset([sample.name.removeprefix("etcd_dr_"), *(f"{k}={v}" for k, v in sample.labels.items())])
+        - {"cluster=prod", "store=main"}: sample.value
+        for family in scope.metrics.registry.collect()
+        for sample in family.samples
+    }
+    return {each: shown.get(frozenset(each.split())) for each in series}
+
+
 class OperatorWorld(World):
     """`controller` works as `target` says; `looks` are the moments at which it wanted to look again."""
 
-    def __init__(self, directory: Path, **retention: Any) -> None:
-        super().__init__(directory)
+    def __init__(self, directory: Path, *, keys: int = 2000, **retention: Any) -> None:
+        super().__init__(directory, keys=keys)
         self.looks: list[datetime] = []
         self.target = prod_target(
             drill=DrillSection(max_age=timedelta(days=8)), retention=RetentionSection(**retention)
@@ -45,33 +88,80 @@ class OperatorWorld(World):
 
     def restart(self) -> None:
         """Forget everything that a new process would not know."""
-        now, interval = self.clock.now(), timedelta(minutes=5)
-        self.board = StatusBoard([first_state(self.target, now=now, reading_interval=interval)])
-        self.metrics = OperatorMetrics(self.board, leadership=self.leadership, clock=self.clock)
-        observer = ClusterObserver(self.connector, None, clock=UnhurriedClock(self.clock))
-        self.scope = ClusterScope(
-            target=self.target,
-            archive=self.archive,
-            watch=HealthWatch(cluster="prod", observer=observer, events=self.events),
+        self.scope = cluster_scope(
+            self,
+            self.target,
             context=self.context,
-            board=self.board,
-            metrics=self.metrics,
             leadership=self.leadership,
             tools=self.tools,
             verified_fraction=0.5,
             counter=KeyCounter(self.connector, clock=self.clock, ignored=("/registry/events/",)),
         )
+        self.board, self.metrics = self.scope.board, self.scope.metrics
         self.controller = ClusterController(self.scope)
 
-    def look_at_schedule(self) -> None:
-        """Look at the schedule, and note when the next look is to come."""
-        again_at = self.controller.look_at_schedule()
-        self.looks += [again_at] if again_at is not None else []
+    def configure(self, **sections: Any) -> None:
+        """Change the configuration, and start the operator with it."""
+        self.target = replace(self.target, **sections)
+        self.restart()
+
+    def look_at_schedule(self, times: int = 1, *, then_seconds: float = 0) -> None:
+        """Look at the schedule, note when the next look is to come, and let time pass; so many times."""
+        for _ in range(times):
+            again_at = self.controller.look_at_schedule()
+            self.looks += [again_at] if again_at is not None else []
+            self.clock.advance(then_seconds)
+
+    def stop_etcd(self) -> None:
+        for member in self.cluster.members:
+            member.stop()
+
+    def start_etcd(self) -> None:
+        for member in self.cluster.members:
+            member.start()
+
+    def fill_store(self, name: str = "") -> None:
+        """Leave no room for the next object of this name; without a name, for the next one of any."""
+        if name:
+            self.store.fail_key(name, StoreFull("no room"))
+        else:
+            self.store.fail("put", StoreFull("no room"))
 
     def value(self, name: str, **labels: str) -> float | None:
         """Return one sample as a scrape would show it."""
         return self.metrics.registry.get_sample_value(name, labels)
 
+    def metric(self, series: str) -> float | None:
+        """Return one sample, named as for `scrape`."""
+        return scrape(self.scope, [series])[series]
+
     def tools(self, stop: Cancellation) -> GivenToolset:
         """Return what a run works with that `stop` ends."""
         return replace(self.ports, context=self.context.stopped_by(stop))
+
+
+class DrillingWorld(OperatorWorld):
+    """A controller that drills every Sunday; `rooms` is where."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, keys=100)
+        self.rooms = directory / "rooms"
+        self.rooms.mkdir()
+        self.restorer, self.host = FakeRestorer(), FakeMemberHost()
+        drill = DrillSection(cron="23 4 * * 0", max_age=timedelta(days=8), sample_keys=20)
+        self.configure(drill=drill, objectives=ObjectivesSection(rto=timedelta(minutes=10)))
+
+    def tools(self, stop: Cancellation) -> GivenToolset:
+        rooms = LocalScratchDirectories(self.rooms)
+        return replace(
+            super().tools(stop), files=PartFiles(), directories=rooms, restorer=self.restorer, host=self.host
+        )
+
+    def lose_identity(self) -> None:
+        self.decoder = FakeDecoder()
+
+    @property
+    def drilled(self) -> list[ProofOrigin]:
+        """From what each drilled snapshot of the store was drilled."""
+        proofs = [s.newest_proofs.get(ProofLevel.RESTORABLE) for s in self.catalogue.snapshots]
+        return [proof.made_from for proof in proofs if proof is not None]

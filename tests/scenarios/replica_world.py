@@ -1,72 +1,57 @@
 """Replicas of the operator over one etcd, one store and one API of leases, with time in the test's hands.
 
 world = ReplicaWorld(tmp_path)
-a, b = world.replica("a"), world.replica("b")
+world.join("a", "b")
 world.pass_seconds(60)          # rounds of every replica that is not paused
-world.in_mid_upload(lambda: …)  # once, at the first chunk that the next snapshot writes
-a.look()
+world.in_mid_upload("cut_off")  # once, at the first chunk that the next snapshot writes
+world["a"].look()
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import cached_property
+from itertools import count
 from pathlib import Path
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.cluster import TripwireSection
+from etcd_dr.domain.leadership import LeaseTimings
+from etcd_dr.errors import ApiDenied
 from etcd_dr.operator.controller import ClusterController
 from etcd_dr.operator.leadership import LeaseLeadership
-from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.scope import ClusterScope
-from etcd_dr.operator.status import ClusterState, StatusBoard
-from etcd_dr.ports.context import Cancellation, Context
-from etcd_dr.workflows.health.check_health import HealthWatch
-from etcd_dr.workflows.health.observe_cluster import ClusterObserver
+from etcd_dr.ports.context import Context
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.slots import SlotArbiter
-from fakes.clock import UnhurriedClock
 from fakes.context import fake_context
 from fakes.events import RecordingEvents
 from fakes.leases import FakeLeaseApi
-from fakes.object_store import FakeObjectStore
-from fakes.toolset import GivenToolset
-from scenarios.lease_world import TIMINGS
-from scenarios.operator_world import prod_target
+from rows import bend
+from scenarios.operator_world import cluster_scope, prod_target
 from scenarios.world import World
 
+TIMINGS = LeaseTimings(lease_seconds=30, renew_deadline_seconds=20, retry_seconds=5, request_seconds=4)
 LIFE = timedelta(minutes=15)
 
 
-class ReplicaTokens:
-    """Tokens in which the replica can be seen: a00000000001, …"""
-
-    def __init__(self, letter: str) -> None:
-        self._letter = letter
-        self._count = 0
-
-    def token(self) -> str:
-        self._count += 1
-        return f"{self._letter}{self._count:011x}"
-
-
-class OperatorReplica:
-    """One process: its controller of the cluster, its leadership, its connection to the API."""
+class Replica:
+    """One process. It is its own source of tokens, so that it can be seen in what it stores: a00000000001, …"""
 
     def __init__(self, world: ReplicaWorld, name: str) -> None:
-        self.world = world
-        self.name = name
+        self.world, self.name = world, name
         self.connection = world.api.connection()
         self.events = RecordingEvents()
         self.cancellation = CancellationSwitch()
-        self.tokens = ReplicaTokens(name)
-        self.guard = MemberGuard()
+        self.context = Context(world.clock, self, self.events, world.progress, self.cancellation)
         self.looks: list[datetime] = []
         self.is_paused = False
-        self.board = StatusBoard([ClusterState(cluster="prod", store="main", schedule_gap=timedelta(hours=1))])
+        self._numbers, self._work = count(1), ExitStack()
         self.leadership = LeaseLeadership(
-            clusters=["prod"],
+            clusters=world.clusters,
             me=name,
             leases=self.connection,
             timings=TIMINGS,
@@ -74,88 +59,118 @@ class OperatorReplica:
             now=world.clock.monotonic,
             look=lambda _: self.looks.append(world.clock.now()),
         )
-        self.metrics = OperatorMetrics(self.board, leadership=self.leadership, clock=world.clock)
-        self.controller = ClusterController(self._scope())
+
+    @cached_property
+    def scope(self) -> ClusterScope:
+        world, guard = self.world, MemberGuard()
+        return cluster_scope(
+            world,
+            prod_target(tripwire=TripwireSection(enabled=False)),
+            context=self.context,
+            leadership=self.leadership,
+            tools=lambda stop: replace(world.ports, context=self.context.stopped_by(stop), guard=guard),
+            arbiter=SlotArbiter(world.archive.with_context(self.context), now=world.clock.monotonic),
+            claim_life=LIFE,
+        )
+
+    @cached_property
+    def controller(self) -> ClusterController:
+        return ClusterController(self.scope)
 
     @property
-    def leads(self) -> bool:
-        return self.leadership.status("prod").leads
+    def led(self) -> list[str]:
+        return [status.cluster for status in self.leadership.statuses() if status.leads]
 
-    def value(self, name: str, **labels: str) -> float | None:
-        return self.metrics.registry.get_sample_value(name, labels)
+    def token(self) -> str:
+        return f"{self.name}{next(self._numbers):011x}"
+
+    def said(self, event: str, field: str) -> list[object]:
+        return [told.fields[field] for told in self.events.of(event)]
 
     def look(self) -> None:
         again_at = self.controller.look_at_schedule()
         self.looks += [again_at] if again_at is not None else []
 
+    def pause(self) -> None:
+        self.is_paused = True
+
+    def wake(self) -> None:
+        self.is_paused = False
+
+    def delay_calls(self, seconds: float) -> None:
+        self.connection.on_call = lambda: self.world.clock.advance(seconds)
+
+    def forbid_leases(self) -> None:
+        self.connection.refusal = ApiDenied("may not list leases", subject="api")
+
+    def begin_work(self) -> None:
+        for cluster in self.led:
+            self._work.enter_context(self.leadership.work(cluster))
+
+    def end_work(self) -> None:
+        self._work.close()
+
     def stop(self) -> None:
         """End gracefully, as the process does: the wish to stop, then the leases."""
         self.cancellation.cancel("SIGTERM")
         self.leadership.stop(is_clean=True)
-        self.is_paused = True
-
-    def _scope(self) -> ClusterScope:
-        world = self.world
-        archive = world.archive.with_context(self.context)
-        observer = ClusterObserver(world.connector, None, clock=UnhurriedClock(world.clock))
-        return ClusterScope(
-            target=prod_target(tripwire=TripwireSection(enabled=False)),
-            archive=archive,
-            watch=HealthWatch(cluster="prod", observer=observer, events=self.events),
-            context=self.context,
-            board=self.board,
-            metrics=self.metrics,
-            leadership=self.leadership,
-            tools=self._tools,
-            arbiter=SlotArbiter(archive, now=world.clock.monotonic),
-            claim_life=LIFE,
-        )
-
-    @property
-    def context(self) -> Context:
-        return Context(self.world.clock, self.tokens, self.events, self.world.progress, self.cancellation)
-
-    def _tools(self, stop: Cancellation) -> GivenToolset:
-        return replace(self.world.ports, context=self.context.stopped_by(stop), guard=self.guard)
+        self.pause()
 
 
 class ReplicaWorld(World):
-    """The cluster `prod` with an hourly schedule; replicas in the order in which they came."""
+    """Replicas by their names, in the order in which they came. They save `prod` every hour."""
 
-    def __init__(self, directory: Path, *, put_if_absent: bool = True) -> None:
-        super().__init__(directory)
-        self.store = FakeObjectStore(now=self.clock.now, put_if_absent=put_if_absent)
+    def __init__(self, directory: Path | None = None, *, clusters: Sequence[str] = ("prod",)) -> None:
+        super().__init__(directory, keys=400)
+        self.clusters = clusters
         self.api = FakeLeaseApi()
-        self.replicas: list[OperatorReplica] = []
+        self.replicas: list[Replica] = []
 
-    def replica(self, name: str) -> OperatorReplica:
-        self.replicas.append(OperatorReplica(self, name))
-        return self.replicas[-1]
+    def __getitem__(self, name: str) -> Replica:
+        return next(each for each in self.replicas if each.name == name)
+
+    def join(self, *names: str) -> None:
+        self.replicas += [Replica(self, name) for name in names]
 
     def pass_seconds(self, seconds: float) -> None:
-        """Let time pass in retry periods, with a round of every replica that is not paused in each."""
+        """Let time pass in retry periods, with a round of every replica that is not paused; never two leaders."""
         end = self.clock.monotonic() + seconds
         while self.clock.monotonic() < end:
             self.clock.advance(min(TIMINGS.retry_seconds, end - self.clock.monotonic()))
             for replica in self.replicas:
                 if not replica.is_paused:
                     replica.leadership.round()
+            led = [cluster for replica in self.replicas for cluster in replica.led]
+            assert len(led) == len(set(led)), f"a cluster has two leaders: {sorted(led)}"
 
-    def cut_off(self, *replicas: OperatorReplica, is_cut: bool = True) -> None:
-        for replica in replicas:
+    def cut_off(self, *names: str, is_cut: bool = True) -> None:
+        """Cut the way to the API for these replicas, or for all."""
+        for replica in map(self.__getitem__, names) if names else self.replicas:
             replica.connection.is_cut = is_cut
 
-    def in_mid_upload(self, then: Callable[[], None]) -> None:
-        """Call `then` once, at the first chunk that is written, while the upload stands still."""
+    def stop_etcd(self) -> None:
+        for member in self.cluster.members:
+            member.stop()
+
+    def start_etcd(self) -> None:
+        for member in self.cluster.members:
+            member.start()
+
+    def in_mid_upload(self, then: Callable[[], object] | str) -> None:
+        """Call `then` once, or carry out its orders, at the first chunk that is written; the upload stands still."""
 
         def once(operation: str, _: str) -> None:
             if operation == "write":
                 self.store.faults.on_chunk = None
-                then()
+                bend(self, then) if isinstance(then, str) else then()
 
         self.store.faults.on_chunk = once
 
+    def keys_below(self, prefix: str) -> list[str]:
+        return [key for key in self.store.keys if key.startswith(prefix)]
+
     @property
-    def takers(self) -> list[str]:
-        """Who took each committed snapshot, oldest first."""
-        return [str(snapshot.id).partition("-")[2][0] for snapshot in self.catalogue.snapshots]
+    def taken(self) -> str:
+        """Who took each committed snapshot, and in which term, oldest first: `a1 b2`; in survival mode `a`."""
+        found = self.catalogue.snapshots
+        return " ".join(f"{str(s.id).partition('-')[2][0]}{s.manifest.fencing or ''}" for s in found)

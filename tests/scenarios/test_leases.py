@@ -1,260 +1,217 @@
-"""Replicas share the leases of all clusters, hand them over, and never lead one together."""
+"""Replicas share the leases of all clusters, hand them over, and never lead one together.
+
+A row of SHARES gives orders to a ReplicaWorld of ten clusters, and says how many each replica leads in the end.
+"""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from pathlib import Path
+from threading import Event
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcd_dr.errors import ApiDenied, ApiUnreachable
-from scenarios.lease_world import LeaseWorld, Replica
+from etcd_dr.config.model import KubernetesSection, LeaseSection
+from etcd_dr.errors import ApiDenied, ApiUnreachable, ConfigError
+from etcd_dr.operator.leadership import LeaseLeadership, SoleLeadership, leadership_lines, make_leadership
+from etcd_dr.ports.operator import LeadershipMode
+from fakes.context import fake_context
+from rows import bend, rows
+from scenarios.replica_world import ReplicaWorld
 
 TEN = [f"c{number}" for number in range(10)]
+ONE, TWO = "join a; pass_seconds 10", "join a b; pass_seconds 60"
+BUSY = f"{ONE}; a.begin_work; join b; pass_seconds 60"
+SHARES = {
+    "a replica alone leads everything in its first round": ("join a; pass_seconds 5", [10]),
+    "a second one gets half before any lease runs out": (f"{ONE}; join b; pass_seconds 25", [5, 5]),
+    "a lease with work under way is not given": (BUSY, [10, 0]),
+    "it is given when the work has ended": (f"{BUSY}; a.end_work; pass_seconds 30", [5, 5]),
+    "a graceful stop hands over within one retry period": (f"{TWO}; a.stop; pass_seconds 5", [0, 10]),
+    "a dead leader is not followed before its lease has run out": (f"{TWO}; a.pause; pass_seconds 25", [0, 5]),
+    "it is followed a retry period later at most": (f"{TWO}; a.pause; pass_seconds 40", [0, 10]),
+    "a paused leader gets its share again": (f"{TWO}; a.pause; pass_seconds 60; a.wake; pass_seconds 60", [5, 5]),
+    "a rolling update ends with a fair spread": (
+        f"{TWO}; a.stop; pass_seconds 20; join c; pass_seconds 60; b.stop; pass_seconds 20; join d; pass_seconds 60",
+        [0, 0, 5, 5],
+    ),
+}
 
 
-@pytest.fixture
-def world() -> LeaseWorld:
-    return LeaseWorld(TEN)
+def world_after(orders: str) -> ReplicaWorld:
+    return bend(ReplicaWorld(clusters=TEN), orders)
 
 
-def test_a_replica_alone_leads_everything_at_once(world: LeaseWorld) -> None:
-    """In its first round, and keeps it."""
-    alone = world.replica("a")
+@rows("orders, shares", SHARES)
+def test_leases_are_shared(orders: str, shares: list[int]) -> None:
+    world = world_after(orders)
 
-    world.pass_seconds(5)
-    led_first = alone.led
-    world.pass_seconds(300)
-
-    assert led_first == alone.led == TEN
-    assert [record.transitions for record in world.api.records.values()] == [1] * 10
+    assert [len(each.led) for each in world.replicas] == shares
+    assert all(world.api.records[name].holder == each.name for each in world.replicas for name in each.led)
 
 
-def test_a_second_replica_gets_half_without_a_cluster_being_without_a_leader_for_long(world: LeaseWorld) -> None:
-    """It asks, the first one lets go, nobody waits for a lease to run out."""
-    first = world.replica("a")
-    world.pass_seconds(60)
-    second = world.replica("b")
+def test_three_replicas_share_evenly_and_stay_so() -> None:
+    world = world_after("join a b c; pass_seconds 120")
+    moved = [len(each.events.told) for each in world.replicas]
 
-    world.pass_seconds(25)
+    world.pass_seconds(200)
 
-    assert (len(first.led), len(second.led)) == (5, 5)
-    assert sorted(first.led + second.led) == TEN
+    assert sorted(len(each.led) for each in world.replicas) == [3, 3, 4]
+    assert [len(each.events.told) for each in world.replicas] == moved
 
 
-def test_three_replicas_share_evenly_and_stay_so(world: LeaseWorld) -> None:
-    """Once the spread is fair, nothing moves."""
-    replicas = [world.replica(name) for name in "abc"]
-    world.pass_seconds(120)
-    moved = [len(each.told) for each in replicas]
-
-    world.pass_seconds(600)
-
-    assert sorted(len(each.led) for each in replicas) == [3, 3, 4]
-    assert [len(each.told) for each in replicas] == moved
+TERMS = {
+    "a term is kept": ("pass_seconds 100", 1),
+    "a renewal whose answer was lost costs nothing": ("a.connection.loses_answers=1; pass_seconds 60", 1),
+    "after an outage a new term begins": ("cut_off; pass_seconds 60; cut_off is_cut=False; pass_seconds 5", 2),
+}
 
 
-def test_a_rolling_update_ends_with_a_fair_spread(world: LeaseWorld) -> None:
-    """One pod after the other is replaced, each new one comes after the old one is gone."""
-    for name in "ab":
-        world.replica(name)
-    world.pass_seconds(60)
-    for old, new in (("a", "c"), ("b", "d")):
-        next(each for each in world.replicas if each.name == old).stop()
-        world.pass_seconds(20)
-        world.replica(new)
-        world.pass_seconds(60)
+@rows("orders, term", TERMS)
+def test_terms_of_a_replica_alone_are_numbered(orders: str, term: int) -> None:
+    world = world_after(f"{ONE}; {orders}")
 
-    assert [len(each.led) for each in world.replicas] == [0, 0, 5, 5]
+    assert (world["a"].led, world["a"].leadership.fencing("c0")) == (TEN, term)
+    assert {record.transitions for record in world.api.records.values()} == {term}
+    assert world["a"].said("leadership.begun", "fencing")[-1] == term
 
 
-def test_a_lease_with_work_under_way_is_not_given(world: LeaseWorld) -> None:
-    """A running snapshot is not thrown away for the sake of balance."""
-    first = world.replica("a")
-    world.pass_seconds(5)
-    first.busy = set(TEN)
-    world.replica("b")
-
-    world.pass_seconds(60)
-    led_while_busy = len(first.led)
-    first.busy = set()
-    world.pass_seconds(30)
-
-    assert led_while_busy == 10
-    assert len(first.led) == 5
+FAILURES = {
+    "each call hangs until its time is up": (f"{ONE}; cut_off; a.delay_calls 4", [], ApiUnreachable),
+    "RBAC forbids leases": ("join a; a.forbid_leases", [], ApiDenied),
+    "a lease that is refused costs no other": ("join a; a.connection.refused_names.add c0", TEN[1:], ApiDenied),
+}
 
 
-def test_a_graceful_stop_hands_over_within_one_retry_period(world: LeaseWorld) -> None:
-    """The rest is taken in the very next round, with a higher number."""
-    first, second = world.replica("a"), world.replica("b")
-    world.pass_seconds(60)
-    first.stop()
+@rows("orders, led, error", FAILURES)
+def test_failure_of_a_round_is_told_once(orders: str, led: list[str], error: type[ApiDenied]) -> None:
+    alone = world_after(f"{orders}; pass_seconds 30")["a"]
 
-    world.pass_seconds(5)
-
-    assert second.led == TEN
-    assert {world.api.records[name].holder for name in TEN} == {"b"}
+    assert (alone.led, alone.said("leases.unanswered", "error_code")) == (led, [error.code])
+    lapsed = {"its lease could not be renewed in time"} if error is ApiUnreachable else set()
+    assert set(alone.said("leadership.ended", "reason")) == lapsed
 
 
-def test_a_dead_leader_is_followed_after_its_lease(world: LeaseWorld) -> None:
-    """Not before, and at most one retry period later."""
-    first, second = world.replica("a"), world.replica("b")
-    world.pass_seconds(60)
-    before = len(second.led)
-    first.is_paused = True
+def test_paused_leader_knows_by_its_own_clock_that_it_leads_no_more() -> None:
+    world = world_after(f"{ONE}; join b; a.pause; pass_seconds 60")
+    assert (world["a"].led, world["a"].events.of("leadership.ended")) == ([], [])
 
-    world.pass_seconds(25)
-    early = len(second.led)
-    world.pass_seconds(15)
+    bend(world, "a.wake; pass_seconds 5")
 
-    assert early == before
-    assert second.led == TEN
+    assert sorted(world["a"].said("leadership.ended", "cluster")) == TEN
 
 
-def test_a_paused_leader_knows_when_it_wakes_that_it_leads_no_more(world: LeaseWorld) -> None:
-    """Before it has made a single call: its own clock says so."""
-    first, second = world.replica("a"), world.replica("b")
-    world.pass_seconds(60)
-    first.is_paused = True
-    world.pass_seconds(60)
+def test_lease_that_was_deleted_begins_anew_in_the_same_round() -> None:
+    alone = world_after(f"{ONE}; api.records.pop c3; pass_seconds 5")["a"]
 
-    assert first.led == []
-
-    first.is_paused = False
-    world.pass_seconds(60)
-    assert sorted(first.led + second.led) == TEN
-    assert any(told[0] == "ended" for told in first.told)
-
-
-def test_a_leader_that_cannot_reach_the_api_stops_before_anybody_follows(world: LeaseWorld) -> None:
-    """Also when each of its calls hangs until its time is up."""
-    first = world.replica("a")
-    world.pass_seconds(60)
-    first.connection.is_cut = True
-    first.connection.on_call = lambda: world.clock.advance(4)
-
-    world.pass_seconds(30)
-
-    assert first.led == []
-    assert {told[2] for told in first.told if told[0] == "ended"} == {"its lease could not be renewed in time"}
-    assert all(isinstance(error, ApiUnreachable) for error in first.failures)
-
-
-def test_the_api_comes_back_and_the_old_leader_begins_a_new_term(world: LeaseWorld) -> None:
-    """With a new number, although nobody else had it meanwhile."""
-    alone = world.replica("a")
-    world.pass_seconds(10)
-    alone.connection.is_cut = True
-    world.pass_seconds(60)
-    alone.connection.is_cut = False
-
-    world.pass_seconds(5)
-
+    [ended] = alone.events.of("leadership.ended")
     assert alone.led == TEN
-    assert alone.holder.fencing("c0") == 2
+    assert (ended.fields["cluster"], ended.fields["reason"]) == ("c3", "its lease was taken away")
 
 
-def test_a_renewal_whose_answer_was_lost_costs_nothing(world: LeaseWorld) -> None:
-    """It was carried out; the next round sees it and renews over it."""
-    alone = world.replica("a")
-    world.pass_seconds(10)
-    alone.connection.loses_answers = 1
-
-    world.pass_seconds(60)
-
-    assert alone.led == TEN
-    assert {record.transitions for record in world.api.records.values()} == {1}
-
-
-def test_a_lease_that_was_deleted_begins_anew(world: LeaseWorld) -> None:
-    """Somebody tidied up: the term ends, and another one begins in the same round."""
-    alone = world.replica("a")
-    world.pass_seconds(10)
-    del world.api.records["c3"]
-
-    world.pass_seconds(5)
-
-    assert alone.led == TEN
-    assert ("ended", "c3", "its lease was taken away") in alone.told
-
-
-def test_a_refusal_is_a_failure_of_the_round(world: LeaseWorld) -> None:
-    """RBAC that forbids leases: nothing is led, and the reason is at hand."""
-    alone = world.replica("a")
-    alone.connection.refusal = ApiDenied("may not list leases", subject="api")
-
-    world.pass_seconds(10)
-
-    assert alone.led == []
-    assert {error.code for error in alone.failures} == {"kubernetes.denied"}
-
-
-def test_a_lease_that_is_refused_costs_no_other(world: LeaseWorld) -> None:
-    """An admission rule that says no to one name: the round tells it, and the other nine are led."""
-    alone = world.replica("a")
-    alone.connection.refused_names = {"c3"}
-
-    world.pass_seconds(60)
-
-    assert alone.led == [name for name in TEN if name != "c3"]
-    assert {error.code for error in alone.failures} == {"kubernetes.denied"}
-
-
-def test_a_wish_that_comes_between_costs_the_hand_over_nothing(world: LeaseWorld) -> None:
+def test_wish_that_comes_between_costs_the_hand_over_nothing() -> None:
     """Somebody asked for a lease since its holder saw it last: it is let go all the same, in the same breath."""
-    leader, follower = world.replica("a"), world.replica("b")
-    world.pass_seconds(60)
-    for name in leader.led:
+    world = world_after(TWO)
+    for name in world["a"].led:
         world.api.put(replace(world.api.records[name], wanted_by="c"))
 
-    leader.stop()
+    world["a"].stop()
 
-    assert all(record.holder in ("", "b") for record in world.api.records.values())
-    assert follower.led
+    assert {record.holder for record in world.api.records.values()} == {"", "b"}
+    assert world["b"].led
 
 
-FAULTS = st.lists(
-    st.tuples(
-        st.integers(0, 2),
-        st.sampled_from(["pause", "wake", "cut", "heal", "lose-answer", "slow", "quick", "busy", "idle", "give-way"]),
-        st.sampled_from([0, 5, 10, 25, 45]),
-    ),
-    max_size=25,
-)
+FAULTS = ["pause", "connection.is_cut=True", "connection.loses_answers=1", "delay_calls 1.5", "begin_work"]
+CURES = ["wake", "connection.is_cut=False", "delay_calls 0", "end_work"]
+ORDERS = st.sampled_from([*FAULTS, *CURES, "leadership.give_way c0"])
 
 
 @pytest.mark.slow
 @settings(max_examples=settings.default.max_examples // 2)
-@given(faults=FAULTS)
-def test_whatever_happens_there_is_one_leader_at_most_and_order_returns(faults: list[tuple[int, str, int]]) -> None:
-    """Pauses, cut connections, lost answers, slow calls and failing work in any order; then a fair spread again."""
-    world = LeaseWorld([f"c{number}" for number in range(5)])
-    replicas = [world.replica(name) for name in "abc"]
-    for number, fault, seconds in faults:
-        inflict(world, replicas[number], fault)
-        world.pass_seconds(seconds)  # looks after each round that nobody leads twice
-    for replica in replicas:
-        for cure in ("wake", "heal", "quick", "idle"):
-            inflict(world, replica, cure)
+@given(st.lists(st.tuples(st.sampled_from("abc"), ORDERS, st.sampled_from([0, 5, 10, 25, 45])), max_size=25))
+def test_whatever_happens_there_is_one_leader_at_most_and_order_returns(steps: list[tuple[str, str, int]]) -> None:
+    world = bend(ReplicaWorld(clusters=TEN[:5]), "join a b c")
+    for name, order, seconds in steps:
+        bend(world, f"{name}.{order}; pass_seconds {seconds}")  # looks after each round that nobody leads twice
+    for replica in world.replicas:
+        bend(replica, "; ".join(CURES))
 
     world.pass_seconds(150)
 
-    assert sorted(name for each in replicas for name in each.led) == sorted(world.clusters)
-    assert sorted(len(each.led) for each in replicas) == [1, 2, 2]
+    assert sorted(len(each.led) for each in world.replicas) == [1, 2, 2]
 
 
-def inflict(world: LeaseWorld, replica: Replica, fault: str) -> None:
-    connection = replica.connection
-    if fault in ("pause", "wake"):
-        replica.is_paused = fault == "pause"
-    elif fault in ("cut", "heal"):
-        connection.is_cut = fault == "cut"
-    elif fault == "lose-answer":
-        connection.loses_answers = 1
-    elif fault in ("slow", "quick"):
-        connection.on_call = (lambda: world.clock.advance(1.5)) if fault == "slow" else None
-    elif fault in ("busy", "idle"):
-        replica.busy = set(world.clusters) if fault == "busy" else set()
-    else:
-        replica.holder.give_way(world.clusters[0])
+@pytest.fixture
+def world() -> ReplicaWorld:
+    """A replica that leads `prod`."""
+    return bend(ReplicaWorld(), "join a; pass_seconds 5")
+
+
+@rows("is_clean, holder", {"it lets go": (True, ""), "work that does not end keeps its lease": (False, "a")})
+def test_thread_leads_soon_after_its_start_and_ends(is_clean: bool, holder: str) -> None:
+    world, looked = bend(ReplicaWorld(), "join a"), Event()
+    leadership = world["a"].leadership
+    leadership.look = lambda _: looked.set()
+    leadership.start()
+    assert looked.wait(timeout=60)
+    assert leadership_lines(leadership) == ("leases: 1 of 1 clusters are led here", "prod: led here, term 1")
+
+    leadership.stop(is_clean=is_clean)
+
+    assert (world.api.records["prod"].holder, leadership.leads("prod")) == (holder, bool(holder))
+
+
+def test_stop_before_the_start_is_no_error() -> None:
+    assert world_after("join a; a.stop").api.records == {}
+
+
+def test_error_that_nobody_foresaw_is_survived_like_silence(world: ReplicaWorld) -> None:
+    """The rounds go on, or no snapshot would ever be taken again."""
+    world["a"].connection.on_call = lambda: 1 // 0
+
+    world.pass_seconds(30)
+
+    [line] = leadership_lines(world["a"].leadership)
+    assert line.startswith("survival mode: ")
+    assert "ZeroDivisionError" in line
+    assert world["a"].events.of("survival.begun")
+    assert world["a"].looks[-1] == world.clock.now()
+
+
+def test_wish_to_stop_is_heard_in_a_term_at_once_and_wakes_a_blocked_call(world: ReplicaWorld) -> None:
+    woken = Event()
+
+    with world["a"].leadership.work("prod") as term, term.overtaken.on_cancel(woken.set):
+        assert (term.cancellation.is_cancelled, term.overtaken.is_cancelled) == (False, False)
+        world["a"].cancellation.cancel("SIGTERM")
+
+        assert (term.cancellation.is_cancelled, term.overtaken.is_cancelled) == (True, True)
+        assert term.overtaken.reason == "SIGTERM"
+        assert woken.wait(timeout=60)
+
+
+def test_survival_that_begins_while_work_asks_for_a_term_is_told_to_it() -> None:
+    """Work that took it for a term of a lease would not wait for the replica that led last."""
+    leadership = bend(ReplicaWorld(), "join a")["a"].leadership
+
+    def leads(_: str) -> bool:
+        leadership.mode = LeadershipMode.SURVIVAL  # the thread of the rounds does so at any moment
+        return False
+
+    leadership.leads = leads  # type: ignore[method-assign]
+
+    with leadership.work("prod", is_urgent=True) as term:
+        assert (term.mode, term.fencing, term.led_last) == (LeadershipMode.SURVIVAL, None, False)
+
+
+def test_process_leads_alone_without_kubernetes_or_leases_and_leases_need_a_way_to_the_api(tmp_path: Path) -> None:
+    def make(section: KubernetesSection | None) -> SoleLeadership | LeaseLeadership:
+        return make_leadership(section, ["prod"], fake_context(), look=print)
+
+    for section in (None, KubernetesSection(kubeconfig=tmp_path / "none", leases=LeaseSection(enabled=False))):
+        assert isinstance(make(section), SoleLeadership)
+        assert leadership_lines(make(section)) == ()
+    with pytest.raises(ConfigError):
+        make(KubernetesSection(kubeconfig=tmp_path / "none"))

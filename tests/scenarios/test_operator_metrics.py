@@ -1,4 +1,9 @@
-"""What a scrape says is what the store and the members say."""
+"""What a scrape says is what the store and the members say.
+
+A row of SCRAPES gives orders to an OperatorWorld, and names series with their values; None: there is no such series.
+"""
+
+from __future__ import annotations
 
 import re
 from dataclasses import replace
@@ -9,101 +14,96 @@ import pytest
 from prometheus_client import generate_latest
 
 from etcd_dr.config.cluster import ObjectivesSection
+from etcd_dr.config.model import EncryptionSection
 from etcd_dr.domain.changes.recording import RecordingState, RecordingTerms
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
-from scenarios.operator_world import OperatorWorld
+from fakes.clock import MORNING
+from fakes.codec import FakeEncoder
+from rows import bend, rows
+from scenarios.command_line import CommandLine
+from scenarios.operator_world import OperatorWorld, scrape
 from tools.metrics_page import PAGE, page
 
-PLACE = {"cluster": "prod", "store": "main"}
 CHART = Path(__file__).parents[2] / "charts" / "etcd-dr" / "files"
 
 
 @pytest.fixture
 def world(tmp_path: Path) -> OperatorWorld:
-    return OperatorWorld(tmp_path)
+    return OperatorWorld(tmp_path, keys=100)
 
 
-def test_a_proven_snapshot_is_a_restorable_point(world: OperatorWorld) -> None:
-    """Freshness is measured by what lies in the store."""
-    world.controller.look_at_schedule()
-    taken_at = world.catalogue.snapshots[0].taken_at.timestamp()
+STORE_GONE = "controller.refresh; store.faults.is_gone=True; controller.refresh"
+SCRAPES = {
+    "a proven snapshot is a restorable point": (
+        "look_at_schedule",
+        {
+            "restorable_points": 1,
+            "newest_restorable_timestamp_seconds": MORNING.timestamp(),
+            "last_success_timestamp_seconds kind=full": MORNING.timestamp(),
+            "snapshots level=consistent": 1,
+            "hashkv_match": 1,
+            "live_keys": 100,
+            "schedule_interval_seconds": 3600,
+            "recoverable answer=unknown": 0,
+        },
+    ),
+    "an empty store says zero, since an alert on a missing series never fires": (
+        "controller.refresh",
+        {"last_success_timestamp_seconds kind=full": 0, "restorable_points": 0},
+    ),
+    "one answer holds, and its reasons are named": (
+        "controller.refresh",
+        {"recoverable answer=no": 1, "recoverable answer=yes": 0}
+        | {"recoverable_reason code=snapshot.none weight=obstacle": 1},
+    ),
+    "time alone makes a reading old": ("look_at_schedule then_seconds=7200", {"recoverable answer=unknown": 1}),
+    "no snapshot, no estimate": ("", {"recovery_estimate_seconds basis=estimate": None}),
+    "failed runs are counted": (
+        "stop_etcd; look_at_schedule 3",
+        {"snapshot_total result=failure": 3, "snapshot_failures_in_a_row": 3},
+    ),
+    "a good run ends the row of failures": (
+        "stop_etcd; look_at_schedule; start_etcd; look_at_schedule",
+        {"snapshot_total result=success": 1, "snapshot_failures_in_a_row": 0},
+    ),
+    "a lost member shows": (
+        "cluster.m3.stop; controller.check_health",
+        {"member_up member=m3 role=voter": 0, "quorum_verdict verdict=held-without-tolerance": 1}
+        | {"healthy_voters": 2, "fault_tolerance": 0},
+    ),
+    "a store that cannot be read fails a task, and health knows it": (
+        f"{STORE_GONE}; controller.check_health",
+        {"job_failing task=catalogue": 1, "finding code=store.unreachable severity=warning member=": 1},
+    ),
+    "a task says so when it goes well again": (
+        f"{STORE_GONE}; store.faults.is_gone=False; controller.refresh",
+        {"job_failing task=catalogue": 0},
+    ),
+}
 
-    assert world.value("etcd_dr_restorable_points", **PLACE) == 1
-    assert world.value("etcd_dr_newest_restorable_timestamp_seconds", **PLACE) == taken_at
-    assert world.value("etcd_dr_last_success_timestamp_seconds", **PLACE, kind="full") == taken_at
-    assert world.value("etcd_dr_snapshots", **PLACE, level="consistent") == 1
-    assert world.value("etcd_dr_hashkv_match", **PLACE) == 1
-    assert world.value("etcd_dr_live_keys", **PLACE) == 2000
-    assert world.value("etcd_dr_schedule_interval_seconds", **PLACE) == 3600
 
-
-def test_an_empty_store_says_zero_and_not_nothing(world: OperatorWorld) -> None:
-    """An alert on a missing series would never fire."""
-    world.controller.refresh()
-
-    assert world.value("etcd_dr_last_success_timestamp_seconds", **PLACE, kind="full") == 0
-    assert world.value("etcd_dr_restorable_points", **PLACE) == 0
+@rows("orders, shown", SCRAPES)
+def test_scrape_shows(world: OperatorWorld, orders: str, shown: dict[str, float | None]) -> None:
+    assert scrape(bend(world, orders).scope, shown) == shown
 
 
 def test_damage_found_by_reverification_takes_the_point_away(world: OperatorWorld) -> None:
-    """A flipped bit in the store is found by the daily share and shows in the metrics."""
-    world.controller.look_at_schedule()
+    world.look_at_schedule(then_seconds=86_400)
     world.store.flip_bit(world.layout.data(world.catalogue.snapshots[0].id), offset=1000)
-    world.clock.advance(86_400)
 
     world.controller.reverify()
 
-    assert world.value("etcd_dr_restorable_points", **PLACE) == 0
-    assert world.value("etcd_dr_catalog_corrupt_objects", **PLACE) == 1
-    assert world.value("etcd_dr_verification_total", **PLACE, result="damaged") == 1
+    shown = {"restorable_points": 0, "catalog_corrupt_objects": 1, "verification_total result=damaged": 1}
+    assert scrape(world.scope, shown) == shown
 
 
-def test_a_snapshot_that_differs_from_live_members_is_counted_as_unproven(world: OperatorWorld) -> None:
-    """A hash that does not match must alert at once, and the copy does not count as a restore point."""
+def test_snapshot_that_differs_from_live_members_is_counted_as_unproven(world: OperatorWorld) -> None:
     world.cluster.hash_of = lambda revision, compact_revision: 7
 
-    world.controller.look_at_schedule()
+    world.look_at_schedule()
 
-    assert world.value("etcd_dr_snapshot_total", **PLACE, result="unproven") == 1
-    assert world.value("etcd_dr_hashkv_match", **PLACE) == 0
-    assert world.value("etcd_dr_restorable_points", **PLACE) == 0
-
-
-def test_a_lost_member_shows_and_disappears_with_its_removal(world: OperatorWorld) -> None:
-    """Gauges are made at each scrape, so nothing stale stays behind."""
-    world.cluster["m3"].stop()
-
-    world.controller.check_health()
-
-    up = {"cluster": "prod", "member": "m3", "role": "voter"}
-    assert world.value("etcd_dr_member_up", **up) == 0
-    assert world.value("etcd_dr_quorum_verdict", cluster="prod", verdict="held-without-tolerance") == 1
-    assert world.value("etcd_dr_healthy_voters", cluster="prod") == 2
-    assert world.value("etcd_dr_fault_tolerance", cluster="prod") == 0
-
-
-def test_health_knows_that_the_store_cannot_be_read(world: OperatorWorld) -> None:
-    """The same round tells people why nothing is known of the snapshots."""
-    world.controller.refresh()
-    world.store.faults.is_gone = True
-    world.controller.refresh()
-
-    world.controller.check_health()
-
-    assert world.value("etcd_dr_finding", cluster="prod", code="store.unreachable", severity="warning", member="") == 1
-
-
-def test_a_task_that_fails_says_so_until_it_goes_well(world: OperatorWorld) -> None:
-    """Whether something is broken now must not be guessed from counters."""
-    world.store.faults.is_gone = True
-    world.controller.refresh()
-    broken = world.value("etcd_dr_job_failing", cluster="prod", task="catalogue")
-
-    world.store.faults.is_gone = False
-    world.controller.refresh()
-
-    assert broken == 1
-    assert world.value("etcd_dr_job_failing", cluster="prod", task="catalogue") == 0
+    shown = {"snapshot_total result=unproven": 1, "hashkv_match": 0, "restorable_points": 0}
+    assert scrape(world.scope, shown) == shown
 
 
 def counted(world: OperatorWorld) -> dict[str, float]:
@@ -113,7 +113,7 @@ def counted(world: OperatorWorld) -> dict[str, float]:
     return {name: float(value) for name, _, value in series}
 
 
-def test_counters_begin_at_zero(world: OperatorWorld) -> None:
+def test_counters_begin_at_zero_and_what_goes_well_adds_no_series(world: OperatorWorld) -> None:
     """`increase()` of a series that appears with its first failure is 0, and so nobody would see that failure."""
     results = {
         "snapshot": ("success", "unproven", "failure"),
@@ -121,11 +121,15 @@ def test_counters_begin_at_zero(world: OperatorWorld) -> None:
         "drill": ("passed", "failed", "inconclusive"),
         "retention": ("removed", "refused"),
     }
+    named = [f"{name}_total result={result}" for name, each in results.items() for result in each]
+    named += ["snapshot_duration_seconds_count", "snapshot_stored_bytes_total"]
+    assert scrape(world.scope, named) == dict.fromkeys(named, 0)
+    before = counted(world)
 
-    for name, each in results.items():
-        assert [world.value(f"etcd_dr_{name}_total", **PLACE, result=result) for result in each] == [0] * len(each)
-    assert world.value("etcd_dr_snapshot_duration_seconds_count", **PLACE) == 0
-    assert world.value("etcd_dr_snapshot_stored_bytes_total", **PLACE) == 0
+    after = counted(bend(world, "look_at_schedule then_seconds=86400; controller.reverify"))
+
+    assert after.keys() == before.keys()
+    assert sum(after.values()) > sum(before.values()) == 0
 
 
 def test_what_alerts_and_dashboards_count_is_there_from_the_start(world: OperatorWorld) -> None:
@@ -140,60 +144,54 @@ def test_what_alerts_and_dashboards_count_is_there_from_the_start(world: Operato
     assert missing == {"etcd_dr_job_errors_total"}
 
 
-def test_what_goes_well_adds_no_series(world: OperatorWorld) -> None:
-    """Every result and phase of a run is known beforehand, so none is misspelt where the counters begin."""
-    before = counted(world)
-
-    world.controller.look_at_schedule()
-    world.clock.advance(86_400)
-    world.controller.reverify()
-
-    after = counted(world)
-    assert after.keys() == before.keys()
-    assert sum(after.values()) > sum(before.values()) == 0
-
-
 def test_every_metric_is_documented_and_every_documented_metric_exists(world: OperatorWorld) -> None:
     """docs/reference/metrics.md is what people write alerts from."""
-    objectives = ObjectivesSection(rpo=timedelta(hours=2), rto=timedelta(minutes=15))
-    world.target = replace(world.target, objectives=objectives)
-    world.restart()
+    world.configure(objectives=ObjectivesSection(rpo=timedelta(hours=2), rto=timedelta(minutes=15)))
     Counters(world.metrics.registry, REQUEST_COUNTERS)
-    world.cluster.raise_alarm("m1", "NOSPACE")
-    world.controller.look_at_schedule()
-    world.clock.advance(60)
-    world.controller.check_health()
-    exposed = {
-        family.name + ("_total" if family.type == "counter" else "_info" if family.type == "info" else "")
-        for family in world.metrics.registry.collect()
-    }
+    bend(world, "cluster.raise_alarm m1 NOSPACE; look_at_schedule then_seconds=60; controller.check_health")
+    suffixes = {"counter": "_total", "info": "_info"}
 
-    on_the_page = set(re.findall(r"^\| `(etcd_dr_\w+)", page(), flags=re.MULTILINE))
+    exposed = {family.name + suffixes.get(family.type, "") for family in world.metrics.registry.collect()}
 
-    assert exposed == on_the_page
+    assert exposed == set(re.findall(r"^\| `(etcd_dr_\w+)", page(), flags=re.MULTILINE))
     assert b"etcd_dr_build_info" in generate_latest(world.metrics.registry)
-
-
-def test_page_is_made_from_the_rows() -> None:
-    """A metric is one row: what it means is written once."""
     assert PAGE.read_text(encoding="utf-8") == page(), "write it anew: make pages"
 
 
-def test_what_is_recorded_is_shown(world: OperatorWorld) -> None:
-    """By the replica that records."""
-    world.controller.look_at_schedule()
-    taken, terms = world.catalogue.snapshots[0], world.board.of("prod").terms
-    stored = RecordingState(
-        covered_until=taken.taken_at + timedelta(seconds=5),
-        revision=taken.manifest.database.revision + 2,
-        waiting_bytes=7,
-        stretch=taken.id,
+def test_estimate_and_what_is_recorded_are_shown(world: OperatorWorld) -> None:
+    [taken], state = bend(world, "look_at_schedule").catalogue.snapshots, world.scope.state
+    until, revision = MORNING + timedelta(seconds=5), taken.manifest.database.revision + 2
+    estimate = state.readiness(MORNING).estimate
+    assert (
+        world.value("etcd_dr_recovery_estimate_seconds", cluster="prod", store="main", basis="estimate")
+        == estimate.seconds
     )
-    world.board.update("prod", terms=replace(terms, changes=RecordingTerms(is_enabled=True)))
 
-    world.board.update("prod", recording=stored)
+    world.scope.update(
+        terms=replace(state.terms, changes=RecordingTerms(is_enabled=True)),
+        recording=RecordingState(covered_until=until, revision=revision, waiting_bytes=7, stretch=taken.id),
+    )
 
-    assert world.value("etcd_dr_changes_waiting_bytes", **PLACE) == 7
-    assert world.value("etcd_dr_changes_recording", **PLACE) == 1
-    covered_until = taken.taken_at.timestamp() + 5
-    assert world.value("etcd_dr_changes_covered_until_timestamp_seconds", **PLACE) == covered_until
+    shown = {"changes_waiting_bytes": 7, "changes_recording": 1}
+    assert scrape(world.scope, shown) == shown
+    assert world.metric("changes_covered_until_timestamp_seconds") == until.timestamp()
+
+
+def test_two_keys_are_a_note_and_an_identity_that_does_not_fit_is_told_once_it_is_there(world: OperatorWorld) -> None:
+    """The file is read with each catalogue, so a Secret that changed needs no restart."""
+
+    def keys_said() -> dict[str, str]:
+        world.scope.read_catalogue()
+        reasons = world.scope.state.readiness(world.clock.now()).reasons
+        return {r.code: r.weight.value for r in reasons if r.code.startswith("key.") and "tried" not in r.code}
+
+    world.take()
+    world.encoder = FakeEncoder(recipients=("age1bob",))
+    bend(world, "clock.advance 3600; take")
+    assert keys_said() == {"key.of_older": "note"}
+    world.configure(encryption=EncryptionSection(identity_files=(world.directory / "key",)))
+    assert keys_said() == {"key.of_older": "note"}
+
+    assert CommandLine(world.directory)("keygen", "--to", world.directory / "key").status == 0
+
+    assert keys_said() == {"key.not_at_hand": "reservation", "key.of_older": "note"}

@@ -1,4 +1,8 @@
-"""Several replicas of the operator: one of them writes, a slot has one snapshot, and a silent API stops nothing."""
+"""Several replicas of the operator: one of them writes, a slot has one snapshot, and a silent API stops nothing.
+
+A row of SLOTS begins with `a` as the leader and `b` as its follower. It has orders for the ReplicaWorld, what is carried
+out in the middle of the first upload, who took the snapshots in which term, and what a replica says (or, with `!`, not).
+"""
 
 from __future__ import annotations
 
@@ -8,490 +12,241 @@ from threading import Event, Thread
 
 import pytest
 
-from etcd_dr.errors import ApiDenied, StoreUnreachable
+from etcd_dr.errors import StoreUnreachable
 from etcd_dr.operator.snapshots import Occasion
 from etcd_dr.ports.operator import LeadershipMode
 from etcd_dr.workflows.snapshots.slots import KEPT_FOR
-from scenarios.replica_world import LIFE, OperatorReplica, ReplicaWorld
+from fakes.object_store import FakeObjectStore
+from rows import bend, rows
+from scenarios.operator_world import scrape
+from scenarios.replica_world import LIFE, ReplicaWorld
 
 pytestmark = pytest.mark.slow
+PAIR = "join a; pass_seconds 10; join b; pass_seconds 10"
+NO_API = "cut_off; pass_seconds 60"
+ASLEEP = "a.pause; pass_seconds 60"
 
 
 @pytest.fixture
 def world(tmp_path: Path) -> ReplicaWorld:
-    return ReplicaWorld(tmp_path)
+    return bend(ReplicaWorld(tmp_path), PAIR)
 
 
-def leading_pair(world: ReplicaWorld) -> tuple[OperatorReplica, OperatorReplica]:
-    """Return a replica that leads, and one that does not."""
-    leader = world.replica("a")
-    world.pass_seconds(10)
-    follower = world.replica("b")
-    world.pass_seconds(10)
-    assert (leader.leads, follower.leads) == (True, False)
-    return leader, follower
+SLOTS = {
+    "the leader alone takes the snapshot": ("b.look; a.look; b.look", "", "a1", ""),
+    "a stop in mid-upload leaves the slot to the follower": (
+        "a.look; a.stop; pass_seconds 5; b.look",
+        "a.cancellation.cancel SIGTERM",
+        "b2",
+        "",
+    ),
+    "a leader that wakes in mid-upload loses": ("a.look", f"{ASLEEP}; b.look", "b2", "a:slot.lost a:!snapshot.failed"),
+    "a silent API does not end a running snapshot": ("a.look; b.look", NO_API, "a1", "a:leadership.ended"),
+    "who sleeps over a slot for days commits nothing": (
+        "a.look",
+        f"a.pause; clock.advance {KEPT_FOR.total_seconds() / 2 + 1}",
+        "",
+        "a:slot.lost",
+    ),
+    "the store keeps two apart that both want the slot": (
+        f"{NO_API}; a.look",
+        "b.look",
+        "a",
+        "b:slot.left_to_another b:!snapshot.member_chosen",
+    ),
+    "one that is cut off alone leaves the slot": (
+        "cut_off b; pass_seconds 60; a.look",
+        "b.look",
+        "a1",
+        "b:survival.begun",
+    ),
+    "a run that fails gives the slot to the other": (f"{NO_API}; stop_etcd; a.look; start_etcd; b.look", "", "b", ""),
+    "a leader that fails three times gives way": (
+        "stop_etcd; " + "a.look; pass_seconds 5; " * 3 + "start_etcd; pass_seconds 5; b.look; a.look",
+        "",
+        "b2",
+        "a:leadership.ended",
+    ),
+}
 
 
-def test_the_leader_alone_takes_the_snapshot(world: ReplicaWorld) -> None:
-    """The follower looks at the same slot and leaves it; the manifest says in which term it was taken."""
-    leader, follower = leading_pair(world)
+@rows("orders, in_mid_upload, taken, said", SLOTS)
+def test_slot_has_one_snapshot(world: ReplicaWorld, orders: str, in_mid_upload: str, taken: str, said: str) -> None:
+    world.in_mid_upload(in_mid_upload)
 
-    follower.look()
-    leader.look()
-    follower.look()
+    bend(world, orders)
 
-    assert world.takers == ["a"]
-    assert world.catalogue.snapshots[0].manifest.fencing == 1
-
-
-def test_every_replica_watches(world: ReplicaWorld) -> None:
-    """Health and the catalogue do not depend on who leads; metrics say who does."""
-    leader, follower = leading_pair(world)
-    leader.look()
-
-    follower.controller.refresh()
-    follower.controller.check_health()
-
-    assert follower.value("etcd_dr_restorable_points", cluster="prod", store="main") == 1
-    assert follower.value("etcd_dr_quorum_verdict", cluster="prod", verdict="held") == 1
-    assert (leader.value("etcd_dr_leader", cluster="prod"), follower.value("etcd_dr_leader", cluster="prod")) == (1, 0)
-    assert follower.value("etcd_dr_lease_transitions", cluster="prod") == 1
-    assert follower.value("etcd_dr_survival_mode") == 0
+    assert world.taken == taken
+    assert folders(world) == {str(each.id) for each in world.catalogue.snapshots}
+    for name, _, event in (word.partition(":") for word in said.split()):
+        assert bool(world[name].events.of(event.lstrip("!"))) is not event.startswith("!"), event
 
 
-def test_a_graceful_stop_hands_the_next_slot_over_at_once(world: ReplicaWorld) -> None:
-    """The follower leads after one retry period, is told to look, and counts a higher term."""
-    leader, follower = leading_pair(world)
-    leader.look()
-    leader.stop()
-
-    world.pass_seconds(5)
-    looked_at = follower.looks[-1]
-    world.pass_seconds(3600)
-    follower.look()
-
-    assert follower.leads
-    assert looked_at < world.clock.now()
-    assert world.takers == ["a", "b"]
-    assert [s.manifest.fencing for s in world.catalogue.snapshots] == [1, 2]
+def folders(world: ReplicaWorld) -> set[str]:
+    return {key.split("/")[4] for key in world.keys_below(world.layout.snapshots)}
 
 
-def test_a_stop_in_mid_upload_leaves_the_slot_to_the_follower(world: ReplicaWorld) -> None:
-    """Nothing of the first try stays, and nobody waits for its claim to run out."""
-    leader, follower = leading_pair(world)
-    world.in_mid_upload(lambda: leader.cancellation.cancel("SIGTERM"))
-    leader.look()
-    left = [key for key in world.store.keys if key.startswith(world.layout.snapshots)]
-    leader.leadership.stop(is_clean=True)
-    leader.is_paused = True
+def test_every_replica_watches_and_metrics_say_who_leads(world: ReplicaWorld) -> None:
+    bend(world, "a.look; b.controller.refresh; b.controller.check_health")
 
-    world.pass_seconds(5)
-    follower.look()
-
-    assert left == []
-    assert world.takers == ["b"]
+    shown = {"restorable_points": 1, "quorum_verdict verdict=held": 1, "lease_transitions": 1, "survival_mode": 0}
+    assert scrape(world["b"].scope, shown) == shown
+    assert [scrape(each.scope, ["leader"]) for each in world.replicas] == [{"leader": 1}, {"leader": 0}]
 
 
-def test_a_leader_that_wakes_in_mid_upload_loses_to_its_follower(world: ReplicaWorld) -> None:
-    """It was stopped in its tracks, another one led and saved, and it goes on as if nothing had been: one snapshot."""
-    leader, follower = leading_pair(world)
+def test_graceful_stop_hands_the_next_slot_over_at_once(world: ReplicaWorld) -> None:
+    bend(world, "a.look; a.stop; pass_seconds 5")
+    assert world["b"].looks[-1] == world.clock.now()
 
-    def sleep_while_the_other_one_saves() -> None:
-        leader.is_paused = True
-        world.pass_seconds(60)
-        follower.look()
+    bend(world, "pass_seconds 3600; b.look")
 
-    world.in_mid_upload(sleep_while_the_other_one_saves)
-    leader.look()
-
-    assert world.takers == ["b"]
-    assert leader.events.of("slot.lost")
-    assert not leader.events.of("snapshot.failed")
-    folders = {key.split("/")[4] for key in world.store.keys if key.startswith(world.layout.snapshots)}
-    assert folders == {str(world.catalogue.snapshots[0].id)}
+    assert (world["b"].led, world.taken) == (["prod"], "a1 b2")
 
 
 def test_of_two_uploads_the_first_to_be_decided_stands(world: ReplicaWorld) -> None:
     """The old leader wakes while the new one still uploads, and is done first: the new one gives way."""
-    leader, follower = leading_pair(world)
     is_asleep, wake = Event(), Event()
-
-    def sleep() -> None:
-        is_asleep.set()
-        assert wake.wait(timeout=30)
-
-    def wake_the_other_one_and_let_it_finish() -> None:
-        wake.set()
-        old.join(timeout=30)
-
-    world.in_mid_upload(sleep)
-    old = Thread(target=leader.look, daemon=True)
+    old = Thread(target=world["a"].look, daemon=True)
+    world.in_mid_upload(lambda: (is_asleep.set(), wake.wait(timeout=60)))
     old.start()
-    assert is_asleep.wait(timeout=30)
-    leader.is_paused = True
-    world.pass_seconds(60)
-    world.in_mid_upload(wake_the_other_one_and_let_it_finish)
-    follower.look()
+    assert is_asleep.wait(timeout=60)
+    world.in_mid_upload(lambda: (wake.set(), old.join(timeout=60)))
 
-    assert world.takers == ["a"]
-    assert follower.events.of("slot.lost")
+    bend(world, f"{ASLEEP}; b.look")
 
-
-def test_a_leader_that_learns_of_its_follower_stops_its_upload(world: ReplicaWorld) -> None:
-    """It wakes, makes its round, sees another's name in the lease, and throws the upload away before it ends."""
-    leader, follower = leading_pair(world)
-
-    def sleep_and_look_around() -> None:
-        leader.is_paused = True
-        world.pass_seconds(60)
-        leader.is_paused = False
-        world.pass_seconds(5)
-
-    world.in_mid_upload(sleep_and_look_around)
-    leader.look()
-    cancelled = leader.events.of("snapshot.failed")[0].fields["error_code"]
-    follower.look()
-
-    assert cancelled == "cancelled"
-    assert world.takers == ["b"]
+    assert world.taken == "a1"
+    assert world["b"].events.of("slot.lost")
 
 
-def test_a_silent_api_does_not_end_a_running_snapshot(world: ReplicaWorld) -> None:
-    """The lease lapses in mid-upload, nobody else leads, and that very moment is when a snapshot matters."""
-    leader, follower = leading_pair(world)
+def test_leader_that_learns_of_its_follower_stops_its_upload(world: ReplicaWorld) -> None:
+    world.in_mid_upload(f"{ASLEEP}; a.wake; pass_seconds 5")
 
-    def lose_the_api() -> None:
-        world.cut_off(leader, follower)
-        world.pass_seconds(60)
+    bend(world, "a.look; b.look")
 
-    world.in_mid_upload(lose_the_api)
-    leader.look()
-    follower.look()
-
-    assert not leader.leads
-    assert world.takers == ["a"]
+    assert (world["a"].said("snapshot.failed", "error_code"), world.taken) == (["cancelled"], "b2")
 
 
-def test_a_decision_without_its_manifest_is_finished_by_another_replica(world: ReplicaWorld) -> None:
+def test_decision_without_its_manifest_is_finished_by_another_replica(world: ReplicaWorld) -> None:
     """The leader died between the two writes: what it stored is whole, and the follower makes it exist."""
-    leader, follower = leading_pair(world)
     world.store.fail_key("manifest.json", StoreUnreachable("the process died here", subject="fake://"))
-    leader.look()
-    leader.is_paused = True
-    world.pass_seconds(60)
 
-    follower.look()
-    takers_at_first_sight = world.takers
-    world.pass_seconds(60)
-    follower.look()
-
-    assert takers_at_first_sight == []
-    assert world.takers == ["a"]
-    assert follower.events.of("slot.finished")
+    assert bend(world, f"a.look; {ASLEEP}; b.look").taken == ""
+    assert bend(world, "pass_seconds 60; b.look").taken == "a1"
+    assert world["b"].events.of("slot.finished")
     assert world.catalogue.snapshots[0].is_proven
 
 
-def test_a_decision_whose_answer_was_lost_is_made_good_by_its_author(world: ReplicaWorld) -> None:
+def test_decision_whose_answer_was_lost_is_made_good_by_its_author(world: ReplicaWorld) -> None:
     """It cannot know whether it won, so nothing is removed; the next look finds its own name and goes on at once."""
-    leader, _ = leading_pair(world)
-    world.store.lose_answer("decision.json")
-    leader.look()
-    takers_after_the_loss = world.takers
-
-    leader.look()
-
-    assert takers_after_the_loss == []
-    assert world.takers == ["a"]
-    assert len({key.split("/")[4] for key in world.store.keys if key.startswith(world.layout.snapshots)}) == 1
+    assert bend(world, "store.lose_answer decision.json; a.look").taken == ""
+    assert bend(world, "a.look").taken == "a1"
+    assert len(folders(world)) == 1
 
 
-def test_a_refusal_is_survived_like_silence(world: ReplicaWorld) -> None:
-    """RBAC that forgot the leases: nobody leads, and snapshots are taken all the same."""
-    alone = world.replica("a")
-    alone.connection.refusal = ApiDenied("may not list leases", subject="api")
-    world.pass_seconds(60)
-
-    alone.look()
-
-    assert alone.leadership.mode is LeadershipMode.SURVIVAL
-    assert world.takers == ["a"]
-    assert len(alone.events.of("leases.unanswered")) == 1
-
-
-def test_a_replica_that_starts_without_the_api_takes_what_is_due(world: ReplicaWorld) -> None:
+@rows("fault", {"no answer": "cut_off", "RBAC that forgot the leases": "a.forbid_leases"})
+def test_replica_that_starts_without_leases_takes_what_is_due(tmp_path: Path, fault: str) -> None:
     """It has never seen a lease: it waits for the duration of one, and a little more for whoever led last."""
-    alone = world.replica("a")
-    world.cut_off(alone)
-    world.pass_seconds(25)
-    alone.look()
-    too_early = world.takers
-    world.pass_seconds(30)
+    world = bend(ReplicaWorld(tmp_path), f"join a; {fault}")
 
-    alone.look()
-
-    assert too_early == []
-    assert world.takers == ["a"]
+    assert bend(world, "pass_seconds 25; a.look").taken == ""
+    assert bend(world, "pass_seconds 30; a.look").taken == "a"
+    assert world["a"].leadership.mode is LeadershipMode.SURVIVAL
+    assert len(world["a"].events.of("leases.unanswered")) == 1
 
 
-def test_a_look_that_came_in_the_middle_of_other_work_is_made_up_for(world: ReplicaWorld) -> None:
+def test_look_that_came_in_the_middle_of_other_work_is_made_up_for(world: ReplicaWorld) -> None:
     """A snapshot on demand began before the slot and ended after it: the slot's own look was dropped meanwhile."""
-    leader, _ = leading_pair(world)
-    leader.look()
-    world.clock.advance(3500)
-    world.pass_seconds(10)
-
-    def the_slot_comes() -> None:
-        world.clock.advance(200)
-        leader.look()
-
-    world.in_mid_upload(the_slot_comes)
+    leader = bend(world, "a.look; clock.advance 3500; pass_seconds 10")["a"]
+    world.in_mid_upload("clock.advance 200; a.look")
     with leader.leadership.work("prod") as term:
-        assert term is not None
         leader.controller.save_now(term, Occasion(by="alice"))
     told = leader.looks[-1]
-    world.pass_seconds(5)
-    leader.look()
+
+    bend(world, "pass_seconds 5; a.look")
 
     assert told <= world.clock.now()
     assert [s.manifest.reason for s in world.catalogue.snapshots] == ["scheduled", "on-demand", "scheduled"]
 
 
-def test_survival_mode_begins_when_no_lease_can_be_had(world: ReplicaWorld) -> None:
-    """Both replicas say so, go on watching, and are told to look at the schedule."""
-    pair = leading_pair(world)
-    world.cut_off(*pair)
-    looks = [len(each.looks) for each in pair]
+def test_survival_mode_begins_when_no_lease_can_be_had_and_what_can_wait_waits(world: ReplicaWorld) -> None:
+    """Both replicas say so and are told to look at the schedule; nobody sweeps or verifies."""
+    [saved] = bend(world, "a.look; a.looks.clear; b.looks.clear").catalogue.snapshots
 
-    world.pass_seconds(40)
+    bend(world, "cut_off; pass_seconds 40; a.controller.reverify; a.controller.sweep")
 
-    assert {each.leadership.mode for each in pair} == {LeadershipMode.SURVIVAL}
-    assert [each.value("etcd_dr_survival_mode") for each in pair] == [1, 1]
-    assert all(len(each.looks) > before for each, before in zip(pair, looks, strict=True))
-    assert all("no answer" in each.leadership.silence for each in pair)
+    for each in world.replicas:
+        assert each.leadership.mode is LeadershipMode.SURVIVAL
+        assert scrape(each.scope, ["survival_mode"]) == {"survival_mode": 1}
+        assert each.looks
+        assert "no answer" in each.leadership.silence
+    assert world.catalogue.snapshots == (saved,)
 
 
-def test_a_slot_in_survival_mode_is_taken_once(world: ReplicaWorld) -> None:
+def test_slot_in_survival_mode_is_taken_once(world: ReplicaWorld) -> None:
     """By the replica that led last; the other one waits a little and then finds it done."""
-    leader, follower = leading_pair(world)
-    leader.look()
-    world.cut_off(leader, follower)
-    world.pass_seconds(3600)
-    world.clock.advance(-world.clock.now().minute * 60 - world.clock.now().second)
+    told = bend(world, f"a.look; {NO_API}; clock.advance 3520; b.look")["b"].looks[-1]
 
-    follower.look()
-    told = follower.looks[-1]
-    leader.look()
-    world.clock.advance(20)
-    follower.look()
+    bend(world, "a.look; clock.advance 20; b.look")
 
     assert told - world.clock.now() <= timedelta(seconds=15)
-    assert world.takers == ["a", "a"]
-    assert world.catalogue.snapshots[1].manifest.fencing is None
+    assert world.taken == "a1 a"
 
 
-def test_two_replicas_that_both_want_the_slot_are_kept_apart_by_the_store(world: ReplicaWorld) -> None:
-    """The second one finds the claim of the first, which is uploading, and leaves the slot to it."""
-    leader, follower = leading_pair(world)
-    world.cut_off(leader, follower)
-    world.pass_seconds(60)
-    world.in_mid_upload(follower.look)
-
-    leader.look()
-
-    assert follower.events.of("slot.left_to_another")
-    assert world.takers == ["a"]
-    assert not follower.events.of("snapshot.member_chosen")
-
-
-def test_a_claim_of_a_dead_replica_runs_out(world: ReplicaWorld) -> None:
-    """Counted from when the other one first saw it."""
-    leader, follower = leading_pair(world)
-    world.cut_off(leader, follower)
-    world.pass_seconds(60)
-
-    class Killed(BaseException):
-        pass
-
+def test_claim_of_a_dead_replica_runs_out_from_when_the_other_one_first_saw_it(world: ReplicaWorld) -> None:
     def kill() -> None:
-        raise Killed
+        raise SystemExit
 
-    world.in_mid_upload(kill)
-    with pytest.raises(Killed):
-        leader.look()
-    world.store.plant(*kept_claim(world))  # a killed process takes nothing back
-    follower.look()
-    world.pass_seconds(LIFE.total_seconds() - 1)
-    follower.look()
-    too_early = world.takers
-    world.pass_seconds(1)
-    follower.look()
+    bend(world, NO_API).in_mid_upload(kill)
+    with pytest.raises(SystemExit):
+        world["a"].look()
+    world.store.plant(*world.store.deleted[-1])  # its claim: a killed process takes nothing back
 
-    assert too_early == []
-    assert world.takers == ["b"]
+    assert bend(world, f"b.look; pass_seconds {LIFE.total_seconds() - 1}; b.look").taken == ""
+    assert bend(world, "pass_seconds 1; b.look").taken == "b"
 
 
-def kept_claim(world: ReplicaWorld) -> tuple[str, bytes]:
-    """Return the claim that a run took back when it failed, as its death would have left it."""
-    return world.store.deleted[-1]
+def test_leader_without_others_leads_on_however_often_it_fails(tmp_path: Path) -> None:
+    """It lets go, nobody comes, and after the duration of a lease it leads again and looks at once."""
+    world = bend(ReplicaWorld(tmp_path), "join a; pass_seconds 10; stop_etcd; a.look; a.look; a.look; pass_seconds 10")
+    assert world["a"].led == []
 
-
-def test_a_run_that_fails_gives_the_slot_to_the_other_replica(world: ReplicaWorld) -> None:
-    """The first one cannot reach etcd; the second one can, and need not wait for the claim."""
-    leader, follower = leading_pair(world)
-    world.cut_off(leader, follower)
-    world.pass_seconds(60)
-    for member in world.cluster.members:
-        member.stop()
-    leader.look()
-    for member in world.cluster.members:
-        member.start()
-
-    follower.look()
-
-    assert world.takers == ["b"]
-
-
-def test_a_leader_that_keeps_failing_gives_way_to_another_replica(world: ReplicaWorld) -> None:
-    """After three failed runs: it may be the one whose way to etcd or to the store is cut."""
-    leader, follower = leading_pair(world)
-    for member in world.cluster.members:
-        member.stop()
-    for _ in range(3):
-        leader.look()
-        world.pass_seconds(5)
-    for member in world.cluster.members:
-        member.start()
-
-    world.pass_seconds(5)
-    follower.look()
-
-    assert (leader.leads, follower.leads) == (False, True)
-    assert world.takers == ["b"]
-    assert world.catalogue.snapshots[0].manifest.fencing == 2
-
-
-def test_a_leader_without_others_leads_on_however_often_it_fails(world: ReplicaWorld) -> None:
-    """It lets go, nobody comes, and it leads again after the duration of a lease."""
-    alone = world.replica("a")
-    world.pass_seconds(10)
-    for member in world.cluster.members:
-        member.stop()
-    for _ in range(3):
-        alone.look()
-    world.pass_seconds(10)
-    led_meanwhile = alone.leads
     world.pass_seconds(40)
 
-    assert not led_meanwhile
-    assert alone.leads
-    assert alone.looks[-1] > world.clock.now() - timedelta(seconds=40), "it looks at once"
+    assert world["a"].led == ["prod"]
+    assert world["a"].looks[-1] > world.clock.now() - timedelta(seconds=40)
 
 
 def test_leases_come_back_and_no_slot_is_taken_twice(world: ReplicaWorld) -> None:
-    """A new leader finds the slot of the outage settled, and goes on with the next one under a new term."""
-    leader, follower = leading_pair(world)
-    world.cut_off(leader, follower)
-    world.pass_seconds(60)
-    leader.look()
-    world.cut_off(leader, follower, is_cut=False)
-
-    world.pass_seconds(10)
-    for replica in (leader, follower):
-        replica.look()
-    taken_after_the_outage = len(world.takers)
-    world.pass_seconds(3600)
-    for replica in (leader, follower):
-        replica.look()
-
-    assert {each.leadership.mode for each in world.replicas} == {LeadershipMode.LEASES}
-    assert [each.leads for each in world.replicas].count(True) == 1
-    assert taken_after_the_outage == 1
-    assert [s.manifest.fencing for s in world.catalogue.snapshots] == [None, 2]
+    assert bend(world, f"{NO_API}; a.look; cut_off is_cut=False; pass_seconds 10; a.look; b.look").taken == "a"
+    assert bend(world, "pass_seconds 3600; a.look; b.look").taken == "a a2"
+    assert [(each.leadership.mode, len(each.led)) for each in world.replicas] == [
+        (LeadershipMode.LEASES, n) for n in (1, 0)
+    ]
 
 
-def test_a_replica_cut_off_alone_leaves_the_slot_to_the_one_that_leads(world: ReplicaWorld) -> None:
-    """It cannot know who leads; the claim in the store tells it."""
-    leader, cut_off = leading_pair(world)
-    world.cut_off(cut_off)
-    world.pass_seconds(60)
-    world.in_mid_upload(cut_off.look)
+def test_store_that_keeps_nobody_apart_lets_the_others_wait_the_life_of_a_claim(tmp_path: Path) -> None:
+    world = ReplicaWorld(tmp_path)
+    world.store = FakeObjectStore(now=world.clock.now, put_if_absent=False)
 
-    leader.look()
+    bend(world, f"{PAIR}; {NO_API}; b.look; a.look")
 
-    assert cut_off.leadership.mode is LeadershipMode.SURVIVAL
-    assert world.takers == ["a"]
+    assert world["b"].looks[-1] - world.clock.now() > LIFE / 2
+    assert (world.taken, world.catalogue.snapshots[0].manifest.commit) == ("a", "unconditional")
 
 
-def test_jobs_that_can_wait_wait_for_the_leases(world: ReplicaWorld) -> None:
-    """Sweeps, verification and drills are not urgent; in survival mode nobody does them."""
-    leader, follower = leading_pair(world)
-    leader.look()
-    proofs = len(world.catalogue.snapshots[0].proofs)
-    world.cut_off(leader, follower)
-    world.pass_seconds(60)
-
-    leader.controller.reverify()
-    leader.controller.sweep()
-
-    assert len(world.catalogue.snapshots[0].proofs) == proofs
-
-
-def test_a_store_that_keeps_nobody_apart_lets_the_others_wait_longer(tmp_path: Path) -> None:
-    """The replica that led last goes on; the other one waits the whole life of a claim."""
-    world = ReplicaWorld(tmp_path, put_if_absent=False)
-    leader, follower = leading_pair(world)
-    world.cut_off(leader, follower)
-    world.pass_seconds(60)
-
-    follower.look()
-    told = follower.looks[-1]
-    leader.look()
-
-    assert told - world.clock.now() > LIFE / 2
-    assert world.takers == ["a"]
-    assert world.catalogue.snapshots[0].manifest.commit == "unconditional"
-
-
-def test_a_snapshot_that_was_removed_is_not_taken_again_for_its_slot(world: ReplicaWorld) -> None:
-    """The slot is settled; the next snapshot is that of the next slot."""
-    leader, _ = leading_pair(world)
-    leader.look()
-    for key in [key for key in world.store.keys if key.startswith(world.layout.snapshots)]:
+def test_snapshot_that_was_removed_is_not_taken_again_for_its_slot(world: ReplicaWorld) -> None:
+    for key in bend(world, "a.look").keys_below(world.layout.snapshots):
         world.store.lose(key)
 
-    leader.look()
-
-    assert world.takers == []
-    assert leader.looks[-1] == world.clock.now().replace(minute=0, second=0) + timedelta(hours=1)
+    assert bend(world, "a.look").taken == ""
+    assert world["a"].looks[-1] == world.clock.now().replace(minute=0, second=0) + timedelta(hours=1)
 
 
 def test_claims_are_swept_after_a_week(world: ReplicaWorld) -> None:
-    """And not a day before, so that whoever sleeps over a slot finds it settled."""
-    leader, _ = leading_pair(world)
-    leader.look()
-    world.clock.advance((KEPT_FOR - timedelta(hours=1)).total_seconds())
-    world.pass_seconds(40)
-    leader.controller.sweep()
-    kept = [key for key in world.store.keys if key.startswith(world.layout.claims)]
+    """And not before, so that whoever sleeps over a slot finds it settled."""
+    bend(world, f"a.look; clock.advance {KEPT_FOR.total_seconds() - 3600}; pass_seconds 40; a.controller.sweep")
+    assert len(world.keys_below(world.layout.claims)) == 2
 
-    world.clock.advance(7200)
-    world.pass_seconds(40)
-    leader.controller.sweep()
+    bend(world, "clock.advance 7200; pass_seconds 40; a.controller.sweep")
 
-    assert len(kept) == 2
-    assert not [key for key in world.store.keys if key.startswith(world.layout.claims)]
-
-
-def test_whoever_sleeps_over_a_slot_for_days_commits_nothing(world: ReplicaWorld) -> None:
-    """What settled the slot may have been swept meanwhile."""
-    leader, _ = leading_pair(world)
-
-    def sleep_for_days() -> None:
-        leader.is_paused = True
-        world.clock.advance(KEPT_FOR.total_seconds() / 2 + 1)
-
-    world.in_mid_upload(sleep_for_days)
-    leader.look()
-
-    assert world.takers == []
-    assert leader.events.of("slot.lost")
+    assert world.keys_below(world.layout.claims) == []

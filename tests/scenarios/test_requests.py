@@ -1,21 +1,139 @@
-"""Stories of requests: each is carried out once or not at all, and its answer arrives in the end."""
+"""Stories of requests: each is carried out once or not at all, and its answer arrives in the end.
+
+A row of REQUESTS has orders for a RequestWorld in which somebody has asked for the snapshot `now`. It says the phase of
+that request after them, the code of its failure, and how many snapshots the store has.
+"""
 
 from __future__ import annotations
 
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from etcd_dr.domain.requests import DrillAnswer, RequestKind, RequestPhase, SnapshotAnswer, running
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.config.model import KubernetesSection
+from etcd_dr.domain.requests import (
+    Request,
+    RequestKind,
+    RequestOrder,
+    RequestPhase,
+    RequestStatus,
+    running,
+)
 from etcd_dr.domain.snapshots.proof import ProofOrigin
-from etcd_dr.errors import ApiDenied, ApiUnreachable, ResourceMissing, StoreFull
-from fakes.codec import FakeDecoder
-from scenarios.request_world import TTL, RequestWorld
+from etcd_dr.errors import ApiDenied, ApiUnreachable
+from etcd_dr.operator.leadership import SoleLeadership
+from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
+from etcd_dr.operator.requests import RequestController, RequestParts
+from etcd_dr.ports.context import Cancellation
+from fakes.request_api import FakeRequestApi
+from fakes.toolset import GivenToolset
+from rows import bend, rows
+from scenarios.operator_world import DrillingWorld
 
-NOW = RequestKind.SNAPSHOT
-GONE = ApiUnreachable("connection refused", subject="https://api")
+TTL = timedelta(days=1)
+PHASES = ("Completed", "Failed", "Refused", "Pending")
+ERRORS = {"gone": ApiUnreachable("refused", subject="https://api"), "denied": ApiDenied("no"), "bug": KeyError("ours")}
+
+
+class _Pool(ThreadPoolExecutor):
+    """Remembers what was begun, so that a test can wait for it."""
+
+    def __init__(self) -> None:
+        super().__init__(1)
+        self.works: list[Future[Any]] = []
+
+    def submit(self, *work: Any, **options: Any) -> Future[Any]:
+        self.works.append(super().submit(*work, **options))
+        return self.works[-1]
+
+
+class RequestWorld(DrillingWorld):
+    """Requests over a fake API, without threads but those of their work.
+
+    `meanwhile` are orders that are carried out once when a snapshot begins, after its request was claimed.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory)
+        self.api = FakeRequestApi(self.clock)
+        self.records, self.meanwhile, self._processes = 3, "", 0
+        self.new_process()
+
+    def new_process(self) -> None:
+        """Forget everything that a new process would not know, a wish to stop too."""
+        self.cancellation = CancellationSwitch()
+        self.leadership = SoleLeadership(["prod"], self.cancellation)
+        self.restart()
+        self._processes += 1
+        self.requests = RequestController(
+            RequestParts(
+                section=KubernetesSection(records=self.records, ttl=TTL).model_copy(update={"resync": timedelta(0)}),
+                api=self.api,
+                context=self.context,
+                holder=f"process-{self._processes}",
+                controllers={"prod": self.controller},
+                board=self.board,
+                leadership=self.leadership,
+                metrics=Counters(self.metrics.registry, REQUEST_COUNTERS),
+            )
+        )
+        self._pool = self.requests._runs._pool = _Pool()
+
+    def ask(self, name: str = "now", *, cluster: str = "prod", **options: Any) -> None:
+        """Create a request, as a user does: `rehearsal` is a drill, any other a snapshot."""
+        kind = RequestKind.DRILL if name == "rehearsal" else RequestKind.SNAPSHOT
+        self.asked = self.api.create(RequestOrder(kind, cluster, name, **options))
+
+    def claim(self, holder: str) -> None:
+        self.api.update_status(self.request, running(claimed_by=holder, at=self.clock.now()))
+
+    def touch(self, **changes: Any) -> None:
+        self.api.replace_as_it_is(replace(self.request, **changes))
+
+    def withdraw(self) -> None:
+        self.api.delete(self.request)
+
+    def break_api(self, error: str) -> None:
+        self.api.failure = ERRORS[error]
+
+    def hear(self) -> None:
+        """List what is there, as a watch would."""
+        for watch in self.requests.watches.values():
+            watch.list_and_watch()
+
+    def work(self, looks: int = 1) -> None:
+        """Decide on what was heard, and wait for what was begun."""
+        for _ in range(looks):
+            self.requests.look()
+        wait(tuple(self._pool.works))
+
+    def go_on(self, rounds: int = 2) -> None:
+        """Hear and work, with an API that answers, so often that nothing is left to do."""
+        self.api.failure = None
+        bend(self, "hear; work; " * rounds)
+
+    def tools(self, stop: Cancellation) -> GivenToolset:
+        orders, self.meanwhile = self.meanwhile, ""
+        bend(self, orders)
+        return super().tools(stop)
+
+    @property
+    def request(self) -> Request:
+        """The last one that was asked for, as it is now."""
+        return self.api.now(self.asked)
+
+    @property
+    def status(self) -> RequestStatus:
+        return self.api.statuses[self.asked.name]
+
+    @property
+    def shown(self) -> list[str]:
+        return sorted(each.name for each in self.api.list(RequestKind.SNAPSHOT).requests)
 
 
 @pytest.fixture
@@ -23,464 +141,175 @@ def world(tmp_path: Path) -> RequestWorld:
     return RequestWorld(tmp_path)
 
 
-def test_a_request_is_a_snapshot_now(world: RequestWorld) -> None:
-    """It is claimed, taken, proven and answered, with a word beside it for each."""
-    request = world.ask(NOW, "before-upgrade", note="upgrade to 1.34")
+API_GOES, STOPPED = "meanwhile='break_api gone'; hear; work", "meanwhile='cancellation.cancel SIGTERM'; hear; work"
+REQUESTS = {
+    "further looks and a new label begin nothing again": ("hear; work looks=2; touch; go_on 4", "Completed", "", 1),
+    "a watch that lags behind begins nothing again": ("hear; work; work", "Completed", "", 1),
+    "another process that claims first has it": ("hear; claim process-0; work", "Running", "", 0),
+    "a claim whose answer was lost is still ours": ("claim process-1; go_on", "Completed", "", 1),
+    "a label in the middle of the work does not cost the answer": ("meanwhile=touch; go_on", "Completed", "", 1),
+    "one that was deleted and asked anew is a wish of its own": (
+        "meanwhile=withdraw; hear; work; ask; clock.advance 60; go_on",
+        "Completed",
+        "",
+        2,
+    ),
+    "a death after the commit is settled from the store": (f"{API_GOES}; new_process; go_on", "Completed", "", 1),
+    "a death before the commit is said, and nothing begun": ("claim process-0; go_on", "Failed", "interrupted", 0),
+    "a stop gives it back": (STOPPED, "Pending", "", 0),
+    "and the next process takes it": (f"{STOPPED}; new_process; go_on", "Completed", "", 1),
+    "a failure carries its code": ("stop_etcd; go_on", "Failed", "etcd.no_usable_member", 0),
+    "a drill of something unknown": (
+        "go_on; ask rehearsal selector=deadbeef; go_on",
+        "Failed",
+        "snapshot.not_found",
+        1,
+    ),
+}
 
-    world.go_on()
+
+@rows("orders, phase, code, snapshots", REQUESTS)
+def test_request_is_carried_out_once(world: RequestWorld, orders: str, phase: str, code: str, snapshots: int) -> None:
+    request, stored = bend(world, f"ask; {orders}").request, world.catalogue.snapshots
+
+    assert (request.phase.value, request.failure.code if request.failure else "", len(stored)) == (
+        phase,
+        code,
+        snapshots,
+    )
+    assert not code or request.failure.next_step
+    assert phase != "Completed" or request.answer.snapshot_id == str(stored[-1].id)
+    assert phase != "Running" or request.claimed_by == "process-0"
+    assert world.metric("snapshot_total result=failure") == code.startswith("etcd.") or phase == "Pending"
+
+
+def test_request_is_claimed_taken_proven_pinned_answered_and_counted(world: RequestWorld) -> None:
+    counts = [f"requests_answered_total kind=EtcdSnapshot phase={phase}" for phase in PHASES]
+    assert [world.metric(each) for each in counts] == [0, 0, 0, 0], "increase() would not see the first one"
+
+    status = bend(world, "ask note='upgrade to 1.34' wants_pin=True; go_on").status
 
     [snapshot] = world.catalogue.snapshots
-    status = world.api.statuses["before-upgrade"]
-    assert world.phase(request) is RequestPhase.COMPLETED
-    assert isinstance(status.answer, SnapshotAnswer)
-    assert status.answer.snapshot_id == str(snapshot.id)
-    assert status.answer.revision == world.database.revision
-    assert status.answer.proven == "consistent"
-    assert {each.name: each.holds for each in status.conditions} == {
-        "Accepted": True,
-        "Stored": True,
-        "Proven": True,
-        "Failed": False,
-    }
-    assert status.claimed_by == world.holder
-    assert snapshot.manifest.labels["note"] == "upgrade to 1.34"
+    assert (status.phase, status.claimed_by) == (RequestPhase.COMPLETED, "process-1")
+    assert (status.answer.revision, status.answer.proven) == (world.database.revision, "consistent")
+    holds = {each.name: each.holds for each in status.conditions}
+    assert holds == {"Accepted": True, "Stored": True, "Proven": True, "Failed": False}
+    assert snapshot.manifest.labels["note"] == snapshot.pin.reason == "upgrade to 1.34"
     assert snapshot.manifest.reason == "on-demand"
     assert [word.reason for word in world.api.kubernetes_events] == ["Started", "Completed"]
+    assert [world.metric(each) for each in counts] == [1, 0, 0, 0]
 
 
-def test_answers_are_counted_from_zero(world: RequestWorld) -> None:
-    """`increase()` would not see the first refusal otherwise."""
-
-    def count(phase: str) -> float | None:
-        labels = {"cluster": "prod", "kind": NOW.value, "phase": phase}
-        return world.request_registry.get_sample_value("etcd_dr_requests_answered_total", labels)
-
-    before = [count(phase) for phase in ("Completed", "Failed", "Refused", "Pending")]
-    world.ask(NOW, "now")
-    world.go_on()
-
-    assert before == [0, 0, 0, 0]
-    assert count("Completed") == 1
-
-
-def test_a_request_is_carried_out_once(world: RequestWorld) -> None:
-    """Old news, touched objects and further looks begin nothing again."""
-    request = world.ask(NOW, "now")
-    world.hear()
-    world.requests.look()
-    world.requests.look()
-    world.wait_for_work()
-    world.api.touch(request)
-
-    world.go_on(rounds=4)
-
-    assert len(world.catalogue.snapshots) == 1
-
-
-def test_whoever_sees_old_news_after_the_answer_leaves_it(world: RequestWorld) -> None:
-    """A watch that lags behind shows the request as it was before the claim: it was answered all the same."""
-    world.ask(NOW, "now")
-    world.hear()
-    world.requests.look()
-    world.wait_for_work()
-
-    world.requests.look()
-    world.wait_for_work()
-
-    assert len(world.catalogue.snapshots) == 1
-
-
-def test_another_process_that_claims_first_has_it(world: RequestWorld) -> None:
-    """The second one learns it from the write that is refused, and does nothing."""
-    request = world.ask(NOW, "now")
-    world.hear()
-    world.api.update_status(request, running(claimed_by="process-0", at=world.clock.now()))
-
-    world.requests.look()
-    world.wait_for_work()
-
-    assert world.catalogue.snapshots == ()
-    assert world.now(request).claimed_by == "process-0"
-
-
-def test_a_snapshot_that_is_asked_to_be_kept_is_pinned(world: RequestWorld) -> None:
-    """The pin is in the store, with the note as its reason."""
-    world.ask(NOW, "keep", wants_pin=True, note="before the upgrade")
-
-    world.go_on()
-
-    [snapshot] = world.catalogue.snapshots
-    assert snapshot.pin is not None
-    assert snapshot.pin.reason == "before the upgrade"
-
-
-def test_a_snapshot_whose_pin_is_refused_is_named(world: RequestWorld) -> None:
+def test_snapshot_whose_pin_is_refused_is_named(world: RequestWorld) -> None:
     """It is in the store: nobody has to take another one."""
-    world.store.fail_key("pin.json", StoreFull("no room"))
-    world.ask(NOW, "keep", wants_pin=True)
+    [snapshot] = bend(world, "fill_store pin.json; ask wants_pin=True; go_on").catalogue.snapshots
 
-    world.go_on()
-
-    failure, [snapshot] = world.api.statuses["keep"].failure, world.catalogue.snapshots
-    assert failure is not None
-    assert f"etcd-dr snapshot pin {snapshot.id}" in failure.next_step
+    assert f"etcd-dr snapshot pin {snapshot.id}" in world.status.failure.next_step
 
 
-def test_a_cluster_that_nobody_protects_is_refused_with_its_reason(world: RequestWorld) -> None:
-    """It is told at once, with what could be asked for instead."""
-    request = world.ask(NOW, "wrong", cluster="staging")
+REFUSALS = {
+    "a cluster that nobody protects": ("ask cluster=staging", "UnknownCluster", "prod"),
+    "what a server without our schema let in": (
+        "ask; touch malformed='spec.pin is no bool'",
+        "InvalidSpec",
+        "spec.pin",
+    ),
+}
 
-    world.go_on()
 
-    status = world.api.statuses["wrong"]
-    assert world.phase(request) is RequestPhase.REFUSED
-    assert [(each.name, each.holds, each.reason) for each in status.conditions] == [
-        ("Accepted", False, "UnknownCluster"),
-        ("Failed", True, "UnknownCluster"),
-    ]
-    assert "prod" in status.conditions[0].message
+@rows("orders, reason, said", REFUSALS)
+def test_request_is_refused_with_its_reason(world: RequestWorld, orders: str, reason: str, said: str) -> None:
+    status = bend(world, f"{orders}; go_on").status
+
+    told = [(each.name, each.holds, each.reason) for each in status.conditions]
+    assert (status.phase, told) == (RequestPhase.REFUSED, [("Accepted", False, reason), ("Failed", True, reason)])
+    assert said in status.conditions[0].message
     assert world.api.kubernetes_events[-1].severity == "Warning"
 
 
-def test_a_failure_carries_its_code_and_what_to_do(world: RequestWorld) -> None:
-    """Nobody has to look into the operator's log to learn why there is no snapshot."""
-    for member in world.cluster.members:
-        member.stop()
-    request = world.ask(NOW, "now")
+def test_answer_waits_for_an_api_that_is_gone(world: RequestWorld) -> None:
+    bend(world, f"ask; {API_GOES}; work")
+    assert (world.request.phase, world.metric("requests_unreported")) == (RequestPhase.RUNNING, 1)
 
     world.go_on()
 
-    failure = world.api.statuses["now"].failure
-    assert world.phase(request) is RequestPhase.FAILED
-    assert failure is not None
-    assert failure.code == "etcd.no_usable_member"
-    assert failure.next_step
-    assert world.value("etcd_dr_snapshot_total", cluster="prod", store="main", result="failure") == 1
-
-
-def test_an_answer_waits_for_an_api_that_is_gone(world: RequestWorld) -> None:
-    """The API vanishes in the middle of the work: the snapshot is stored, and the answer comes when it is back."""
-    request = world.ask(NOW, "now")
-    world.meanwhile = lambda: world.api.fail(GONE)
-
-    world.hear()
-    world.requests.look()
-    world.wait_for_work()
-    world.requests.look()
-    phase_while_gone = world.phase(request)
-    waiting = world.counted("etcd_dr_requests_unreported")
-    world.api.failure = None
-    world.go_on()
-
+    assert (world.request.phase, world.metric("requests_unreported")) == (RequestPhase.COMPLETED, 0)
     assert len(world.catalogue.snapshots) == 1
-    assert phase_while_gone is RequestPhase.RUNNING
-    assert waiting == 1
-    assert world.phase(request) is RequestPhase.COMPLETED
-    assert world.counted("etcd_dr_requests_unreported") == 0
 
 
-@pytest.mark.parametrize("when", ["claiming", "answering"])
-def test_what_nobody_foresaw_costs_no_request_its_answer(world: RequestWorld, when: str) -> None:
+WAITS = {
+    "RBAC refuses the claim": ("break_api denied", "error_code", "kubernetes.denied"),
+    "a bug while claiming": ("break_api bug", "next_step", "bug"),
+    "a bug while answering": ("meanwhile='break_api bug'", "next_step", "bug"),
+}
+
+
+@rows("orders, field, said", WAITS)
+def test_error_is_told_and_costs_no_request_its_answer(world: RequestWorld, orders: str, field: str, said: str) -> None:
     """A request that is held by a thread which has ended would say `Running` until the next start."""
-    bug = ZeroDivisionError("not ours")
-    request = world.ask(NOW, "now")
-    world.hear()
-    if when == "claiming":
-        world.api.failure = bug  # type: ignore[assignment]  # on purpose
-        world.requests._runs.begin(request)
-    else:
-        world.meanwhile = lambda: world.api.fail(bug)  # type: ignore[arg-type]  # on purpose
-        world.requests.look()
-    world.wait_for_work()
+    bend(world, f"ask; hear; {orders}; work; go_on")
 
-    world.api.failure = None
-    world.meanwhile = lambda: None
-    world.go_on()
-
-    assert world.phase(request) is RequestPhase.COMPLETED
-    assert len(world.catalogue.snapshots) == 1
-    assert "bug" in str(world.events.of("request.waits")[0].fields["next_step"])
+    assert (world.request.phase, len(world.catalogue.snapshots)) == (RequestPhase.COMPLETED, 1)
+    assert said in str(world.events.of("request.waits")[0].fields[field])
 
 
-def test_an_answer_is_written_over_a_request_that_was_touched_meanwhile(world: RequestWorld) -> None:
-    """Somebody who adds a label does not cost the answer."""
-    request = world.ask(NOW, "now")
-    world.meanwhile = lambda: world.api.touch(request)
+def test_finished_request_goes_after_its_time_and_its_snapshot_stays(world: RequestWorld) -> None:
+    world.ask("usual")
+    world.ask("short", ttl=timedelta(seconds=5))
 
-    world.go_on()
-
-    assert world.phase(request) is RequestPhase.COMPLETED
-
-
-def test_an_answer_for_a_request_that_was_deleted_is_dropped(world: RequestWorld) -> None:
-    """The snapshot stays in the store; another request of the same name is a wish of its own."""
-    request = world.ask(NOW, "now")
-    world.meanwhile = lambda: world.api.delete(world.now(request))
-    world.hear()
-    world.requests.look()
-    world.wait_for_work()
-    world.meanwhile = lambda: None
-    again = world.ask(NOW, "now")
-    world.clock.advance(60)
-
-    world.go_on()
-
-    assert world.phase(again) is RequestPhase.COMPLETED
+    assert {"usual", "short"} & {*bend(world, "go_on; clock.advance 10; go_on").shown} == {"usual"}
+    assert "usual" not in bend(world, f"clock.advance {TTL.total_seconds()}; go_on").shown
     assert len(world.catalogue.snapshots) == 2
 
 
-def test_a_process_that_died_after_the_commit_is_settled_from_the_store(world: RequestWorld) -> None:
-    """The next one finds the snapshot that was taken for the request, and does not take another."""
-    request = world.ask(NOW, "now")
-    world.meanwhile = lambda: world.api.fail(GONE)
-    world.hear()
-    world.requests.look()
-    world.wait_for_work()
-    world.api.failure = None
-    world.meanwhile = lambda: None
-
-    world.new_process()
-    world.go_on()
-
-    [snapshot] = world.catalogue.snapshots
-    answer = world.api.statuses["now"].answer
-    assert world.phase(request) is RequestPhase.COMPLETED
-    assert answer is not None
-    assert answer.snapshot_id == str(snapshot.id)
-
-
-def test_a_process_that_died_before_the_commit_leaves_a_failed_request(world: RequestWorld) -> None:
-    """What nobody carried out to its end is said to be interrupted, and is not begun again by itself."""
-    request = world.ask(NOW, "now")
-    world.api.update_status(request, running(claimed_by="process-0", at=world.clock.now()))
-
-    world.go_on()
-
-    failure = world.api.statuses["now"].failure
-    assert failure is not None
-    assert failure.code == "interrupted"
-    assert world.phase(request) is RequestPhase.FAILED
-    assert world.catalogue.snapshots == ()
-
-
-def test_a_claim_whose_answer_was_lost_is_still_ours(world: RequestWorld) -> None:
-    """The API took the claim and its answer never came: nothing was begun, so it is begun now."""
-    request = world.ask(NOW, "now")
-    world.api.update_status(request, running(claimed_by=world.holder, at=world.clock.now()))
-
-    world.go_on()
-
-    assert world.phase(request) is RequestPhase.COMPLETED
-    assert len(world.catalogue.snapshots) == 1
-
-
-def test_a_stop_gives_a_request_back_and_the_next_process_takes_it(world: RequestWorld) -> None:
-    """A rolling update costs nobody a snapshot."""
-    request = world.ask(NOW, "now")
-    world.meanwhile = lambda: world.cancellation.cancel("SIGTERM")
-    world.hear()
-    world.requests.look()
-    world.wait_for_work()
-    phase_after_stop = world.phase(request)
-
-    world.meanwhile = lambda: None
-    world.forget_the_stop()
-    world.new_process()
-    world.go_on()
-
-    assert phase_after_stop is RequestPhase.PENDING
-    assert world.phase(request) is RequestPhase.COMPLETED
-    assert len(world.catalogue.snapshots) == 1
-
-
-def test_a_finished_request_goes_after_its_time_and_its_snapshot_stays(world: RequestWorld) -> None:
-    """One that names a time of its own has that."""
-    usual = world.ask(NOW, "usual")
-    short = world.ask(NOW, "short", ttl=timedelta(seconds=5))
-    world.go_on()
-
-    world.clock.advance(10)
-    world.go_on()
-    with pytest.raises(ResourceMissing):
-        world.api.get(short)
-    assert world.api.get(usual)
-    world.clock.advance(TTL.total_seconds())
-    world.go_on()
-
-    with pytest.raises(ResourceMissing):
-        world.api.get(usual)
-    assert len(world.catalogue.snapshots) == 2
-
-
-def test_an_answer_follows_what_is_learnt_later(world: RequestWorld) -> None:
+def test_answer_follows_what_is_learnt_later(world: RequestWorld) -> None:
     """The snapshot of a request is drilled afterwards: its status says restorable, and is otherwise the same."""
-    request = world.ask(NOW, "now")
-    world.go_on()
-    before = world.now(request)
+    before = bend(world, "ask; go_on").request
 
-    world.ask(RequestKind.DRILL, "rehearsal")
-    world.go_on(rounds=3)
+    after = bend(world, "ask rehearsal; go_on 3").api.now(before)
 
-    after = world.now(request)
-    assert isinstance(after.answer, SnapshotAnswer)
     assert after.answer.proven == "restorable"
     assert (after.phase, after.finished_at, after.claimed_by) == (before.phase, before.finished_at, before.claimed_by)
     assert {each.name for each in world.api.statuses["now"].conditions} == {"Accepted", "Stored", "Proven", "Failed"}
 
 
-def test_the_newest_snapshots_are_shown_and_no_more(world: RequestWorld) -> None:
-    """Records mirror the store up to their limit; one that a request shows already is not shown twice."""
-    for _ in range(5):
-        world.take()
-    world.ask(NOW, "now")
-    world.clock.advance(60)
-
-    world.go_on(rounds=3)
-
-    ids = [str(each.id) for each in world.catalogue.snapshots]
-    assert world.record_names() == [f"prod-{each.lower()}" for each in ids[-3:-1]]
+def records_of(world: RequestWorld) -> list[str]:
+    return [f"prod-{str(each.id).lower()}" for each in world.catalogue.snapshots]
 
 
-def test_records_that_were_deleted_are_made_anew_and_nothing_is_lost(world: RequestWorld) -> None:
-    """They are a cache: the store is asked, and says the same again."""
-    for _ in range(3):
-        world.take()
-    world.controller.refresh()
-    world.go_on()
-    before = world.record_names()
-    for record in world.api.list(NOW).requests:
+def test_newest_snapshots_are_shown_up_to_a_limit_and_none_twice(world: RequestWorld) -> None:
+    bend(world, "take; " * 5 + "ask; clock.advance 60; go_on 3")
+
+    assert world.shown == ["now", *records_of(world)[-3:-1]]
+
+
+def test_records_are_a_cache_of_the_store(world: RequestWorld) -> None:
+    """A cluster at rest costs the API nothing; deleting a record loses nothing; `records: 0` takes all away."""
+    shown = bend(world, "take; take; take; controller.refresh; go_on").api.list(RequestKind.SNAPSHOT).requests
+    assert bend(world, "controller.refresh; go_on").api.list(RequestKind.SNAPSHOT).requests == shown
+
+    for record in shown:
         world.api.delete(record)
+    assert bend(world, "go_on").shown == records_of(world) == sorted(each.name for each in shown)
 
-    world.go_on()
-
-    assert world.record_names() == before
-    assert len(before) == 3
-    assert len(world.catalogue.snapshots) == 3
-
-
-def test_records_go_when_nobody_wants_them_any_more(world: RequestWorld) -> None:
-    """`records: 0` takes away what an earlier configuration showed."""
-    world.take()
-    world.controller.refresh()
-    world.go_on()
-    shown = world.record_names()
-
-    world.records = 0
-    world.new_process()
-    world.controller.refresh()
-    world.go_on()
-
-    assert len(shown) == 1
-    assert world.record_names() == []
+    for each in list(world.store.list(world.layout.folder(world.catalogue.snapshots[0].id))):
+        world.store.delete(each.key)
+    assert bend(world, "controller.refresh; go_on").shown == sorted(each.name for each in shown)[1:]
+    assert bend(world, "records=0; new_process; controller.refresh; go_on").shown == []
 
 
-def test_a_record_goes_with_its_snapshot(world: RequestWorld) -> None:
-    """What the store no longer has is not shown."""
-    for _ in range(2):
-        world.take()
-    world.controller.refresh()
-    world.go_on()
-    gone, kept = world.catalogue.snapshots
-    for key in [each.key for each in world.store.list(world.layout.folder(gone.id))]:
-        world.store.delete(key)
-
-    world.controller.refresh()
-    world.go_on()
-
-    assert world.record_names() == [f"prod-{str(kept.id).lower()}"]
+DRILLS = {
+    "the stored one is drilled the whole way": ("", [ProofOrigin.STORED_OBJECT], 1),
+    "one that the store does not record still answers": ("fill_store", [], 1),
+    "without a key a fresh snapshot is drilled": ("lose_identity; clock.advance 60", [ProofOrigin.SCRATCH], 2),
+}
 
 
-def test_records_are_written_only_when_something_changed(world: RequestWorld) -> None:
-    """A cluster at rest costs the API nothing."""
-    world.take()
-    world.controller.refresh()
-    world.go_on()
-    [before] = world.api.list(NOW).requests
+@rows("orders, drilled, snapshots", DRILLS)
+def test_drill_says_what_it_found(world: RequestWorld, orders: str, drilled: list[ProofOrigin], snapshots: int) -> None:
+    status, stored = bend(world, f"take; {orders}; ask rehearsal; go_on").status, world.catalogue.snapshots
 
-    world.controller.refresh()
-    world.go_on()
-
-    assert world.api.list(NOW).requests == (before,)
-
-
-def test_a_drill_is_run_and_says_what_it_found(world: RequestWorld) -> None:
-    """Where the stored one can be opened, it is drilled the whole way, with its RTO."""
-    world.take()
-    request = world.ask(RequestKind.DRILL, "rehearsal")
-
-    world.go_on()
-
-    answer = world.api.statuses["rehearsal"].answer
-    assert world.phase(request) is RequestPhase.COMPLETED
-    assert isinstance(answer, DrillAnswer)
-    assert answer.result == "passed"
-    assert answer.rto_seconds is not None
-    assert world.drilled == [ProofOrigin.STORED_OBJECT]
-
-
-def test_a_drill_that_the_store_does_not_record_still_answers(world: RequestWorld) -> None:
-    """The result is there, and says that it was not kept."""
-    world.take()
-    world.store.fail("put", StoreFull("no room"))
-    world.ask(RequestKind.DRILL, "rehearsal")
-
-    world.go_on()
-
-    status = world.api.statuses["rehearsal"]
-    assert isinstance(status.answer, DrillAnswer)
-    assert status.answer.result == "passed"
-    assert any("not recorded" in condition.message for condition in status.conditions)
-
-
-def test_a_drill_without_a_key_drills_a_fresh_snapshot(world: RequestWorld) -> None:
-    """The operator normally holds no identity: then it takes one and drills its plain copy."""
-    world.take()
-    world.decoder = FakeDecoder(identities=())
-    world.ask(RequestKind.DRILL, "rehearsal")
-    world.clock.advance(60)
-
-    world.go_on()
-
-    answer = world.api.statuses["rehearsal"].answer
-    assert isinstance(answer, DrillAnswer)
-    assert answer.snapshot_id == str(world.catalogue.snapshots[-1].id)
-    assert len(world.catalogue.snapshots) == 2
-    assert world.drilled == [ProofOrigin.SCRATCH]
-
-
-def test_a_drill_of_something_unknown_fails_with_its_reason(world: RequestWorld) -> None:
-    """A selector that matches nothing is answered, not guessed at."""
-    world.take()
-    request = world.ask(RequestKind.DRILL, "rehearsal", selector="deadbeef")
-
-    world.go_on()
-
-    failure = world.api.statuses["rehearsal"].failure
-    assert world.phase(request) is RequestPhase.FAILED
-    assert failure is not None
-    assert failure.code == "snapshot.not_found"
-
-
-def test_rights_that_are_missing_are_told_and_end_nothing(world: RequestWorld) -> None:
-    """A claim that RBAC refuses is an event and a counter; the request waits."""
-    request = world.ask(NOW, "now")
-    world.hear()
-    world.api.failure = ApiDenied("forbidden")
-
-    world.requests.look()
-    world.wait_for_work()
-
-    assert world.events.of("request.waits")[0].fields["error_code"] == "kubernetes.denied"
-    world.api.failure = None
-    world.go_on()
-    assert world.phase(request) is RequestPhase.COMPLETED
-
-
-def test_a_malformed_request_is_refused_rather_than_guessed_at(world: RequestWorld) -> None:
-    """A server without our schema lets anything in; nothing of it is carried out."""
-    request = world.ask(NOW, "odd")
-    world.api.replace_as_it_is(replace(request, malformed="spec.pin is not a yes or no"))
-
-    world.go_on()
-
-    assert world.api.statuses["odd"].conditions[0].reason == "InvalidSpec"
+    assert (status.phase, status.answer.result) == (RequestPhase.COMPLETED, "passed")
+    assert (world.drilled, len(stored), status.answer.snapshot_id) == (drilled, snapshots, str(stored[-1].id))
+    assert status.answer.rto_seconds is not None or snapshots == 2
+    assert any("not recorded" in each.message for each in status.conditions) is not bool(drilled)

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -20,153 +19,98 @@ from etcd_dr.domain.leadership import (
     should_give,
 )
 from fakes.clock import MORNING
+from rows import rows
 
 TIMINGS = LeaseTimings(lease_seconds=30, renew_deadline_seconds=20, retry_seconds=5, request_seconds=4)
 FREE = LeaseRecord("prod", version="1")
 THEIRS = LeaseRecord("prod", holder="b", transitions=4, renewed_at=MORNING, version="1")
 
 
-def candidacy(name: str = "prod", me: str = "a") -> Candidacy:
-    return Candidacy(name, me, TIMINGS)
+def seen(*sights: tuple[int, LeaseRecord | None], name: str = "prod", me: str = "a") -> Candidacy:
+    """Return the view of a replica that saw these records at these seconds."""
+    view = Candidacy(name, me, TIMINGS)
+    for at, record in sights:
+        view = view.observe(record, at=at)
+    return view
 
 
-def led(name: str = "prod", me: str = "a", *, at: float = 0) -> Candidacy:
-    free = candidacy(name, me).observe(None, at=at)
-    return free.written(replace(free.acquisition(MORNING), version="2"), begun_at=at, at=at)
+def led(name: str = "prod", *, wanted_by: str = "", answered_at: float = 0) -> Candidacy:
+    free = seen((0, None), name=name)
+    return free.written(
+        replace(free.acquisition(MORNING), version="2", wanted_by=wanted_by), begun_at=0, at=answered_at
+    )
 
 
-def held_by(name: str, holder: str, *, wanted_by: str = "", me: str = "a") -> Candidacy:
-    record = LeaseRecord(name, holder=holder, transitions=1, renewed_at=MORNING, wanted_by=wanted_by, version="1")
-    return candidacy(name, me).observe(record, at=0)
+def held_by(name: str, holder: str, *, wanted_by: str = "") -> Candidacy:
+    return seen((0, replace(THEIRS, cluster=name, holder=holder, wanted_by=wanted_by)), name=name)
 
 
-def test_nothing_is_known_before_the_first_look() -> None:
-    """A lease that was never looked at is not free."""
-    assert candidacy().free_seconds(100) is None
-    assert not candidacy().leads(100)
+def spread(*views: Candidacy) -> Spread:
+    return Spread.seen(views, me="a", now=1)
 
 
-@pytest.mark.parametrize("record", [None, FREE])
-def test_what_nobody_holds_is_free_at_once(record: LeaseRecord | None) -> None:
-    """A lease that does not exist and one that was let go are the same."""
-    assert candidacy().observe(record, at=5).free_seconds(5) == 0
+FREE_FROM = {
+    "one that does not exist": ([(5, None)], 5),
+    "one that was let go": ([(5, FREE)], 5),
+    "a whole lease after our first sight of the beat": ([(100, THEIRS), (120, replace(THEIRS, version="9"))], 130),
+    "each beat begins the wait anew": (
+        [(100, THEIRS), (125, replace(THEIRS, renewed_at=MORNING.replace(minute=1)))],
+        155,
+    ),
+    "a wish of another replica is no beat": ([(100, THEIRS), (129, replace(THEIRS, wanted_by="c", version="2"))], 130),
+    "the longer of two durations counts": ([(0, replace(THEIRS, lease_seconds=90))], 90),
+}
 
 
-def test_a_holder_is_gone_when_its_beat_stood_still_for_the_whole_lease() -> None:
-    """Counted from our own first sight of that beat, whatever the record says about time."""
-    seen = candidacy().observe(THEIRS, at=100).observe(replace(THEIRS, version="9"), at=120)
-
-    assert seen.free_seconds(129.9) is None
-    assert seen.free_seconds(130) == 0
+@rows("sights, second", FREE_FROM)
+def test_lease_is_free(sights: list[tuple[int, LeaseRecord | None]], second: int) -> None:
+    assert seen(*sights).free_seconds(second) == 0
+    assert second == sights[-1][0] or seen(*sights).free_seconds(second - 0.1) is None
 
 
-def test_each_beat_begins_the_wait_anew() -> None:
-    """A living holder is never taken over."""
-    seen = candidacy().observe(THEIRS, at=100)
-
-    again = seen.observe(replace(THEIRS, renewed_at=MORNING.replace(minute=1)), at=125)
-
-    assert again.free_seconds(150) is None
-    assert again.free_seconds(155) == 0
+def test_lease_that_was_never_looked_at_is_neither_free_nor_led() -> None:
+    assert (seen().free_seconds(100), seen().leads(100)) == (None, False)
 
 
-def test_a_wish_of_another_replica_is_no_beat() -> None:
-    """Whoever asks for a dead holder's lease does not keep it alive by asking."""
-    seen = candidacy().observe(THEIRS, at=100).observe(replace(THEIRS, wanted_by="c", version="2"), at=129)
+def test_term_counts_from_the_beginning_of_the_write_and_ends_with_another_name_in_the_lease() -> None:
+    leading = led(answered_at=8)
 
-    assert seen.free_seconds(130) == 0
-
-
-def test_the_longer_of_two_durations_counts() -> None:
-    """Replicas with different settings, in the middle of an upgrade, do not take over from one another too soon."""
-    seen = candidacy().observe(replace(THEIRS, lease_seconds=90), at=0)
-
-    assert seen.free_seconds(89) is None
-    assert seen.free_seconds(90) == 0
+    assert (leading.leads(19.9), leading.leads(20), leading.has_lapsed(20)) == (True, False, True)
+    assert [leading.observe(record, at=9).leads(9) for record in (THEIRS, None)] == [False, False]
 
 
-def test_a_term_counts_from_the_beginning_of_the_write() -> None:
-    """A write that took eight seconds leaves twelve of the twenty."""
-    free = candidacy().observe(None, at=0)
-
-    leading = free.written(free.acquisition(MORNING), begun_at=0, at=8)
-
-    assert leading.leads(19.9)
-    assert not leading.leads(20)
-    assert leading.has_lapsed(20)
-
-
-def test_each_term_has_a_higher_number_than_the_last() -> None:
-    """The fencing number: the first term is 1, and a renewal keeps its number."""
-    first = candidacy().observe(None, at=0)
-    taken_over = candidacy().observe(THEIRS, at=0)
-
-    assert first.acquisition(MORNING).transitions == 1
-    assert taken_over.acquisition(MORNING).transitions == 5
-    assert led().renewal(MORNING).transitions == 1
-
-
-def test_a_lapsed_term_is_never_picked_up_again() -> None:
-    """The lease still has our name; a new term with a new number begins, because the old one was given up here."""
+def test_each_term_has_a_higher_number_than_the_last_and_a_lapsed_one_is_never_picked_up() -> None:
     lapsed = led().ended()
 
+    assert [view.acquisition(MORNING).transitions for view in (seen((0, None)), seen((0, THEIRS)), lapsed)] == [1, 5, 2]
+    assert led().renewal(MORNING).transitions == 1
     assert not lapsed.leads(1)
     assert lapsed.free_seconds(25) is not None
-    assert lapsed.acquisition(MORNING).transitions == 2
-
-
-def test_another_name_in_the_lease_ends_the_term() -> None:
-    """However much time was left."""
-    assert not led().observe(THEIRS, at=1).leads(1)
-    assert not led().observe(None, at=1).leads(1)
 
 
 def test_letting_go_makes_it_free_at_once_and_keeps_the_wish() -> None:
-    """The replica that asked comes first."""
-    asked = replace(led(), record=replace(led().record or FREE, wanted_by="c"))
+    released = led(wanted_by="c").release(MORNING)
 
-    released = asked.release(MORNING)
-
-    assert (released.holder, released.wanted_by) == ("", "c")
-    assert candidacy(me="c").observe(released, at=50).free_seconds(50) == 0
+    assert (released.holder, released.wanted_by, seen((50, released), me="c").free_seconds(50)) == ("", "c", 0)
 
 
-def test_all_leases_over_all_replicas_is_fair() -> None:
-    """Five leases, held by one replica, and another one that asks for one: at most three."""
-    views = [held_by(f"c{n}", "b", wanted_by="a" if n == 0 else "") for n in range(5)]
-
-    spread = Spread.seen(views, me="a", now=1)
-
-    assert (spread.mine, spread.most) == (0, 3)
-
-
-def test_a_replica_with_too_few_asks_for_what_it_lacks() -> None:
-    """And only those replicas that have more than their share, and not twice."""
+def test_replica_with_too_few_asks_once_for_what_it_lacks_and_not_when_the_spread_is_fair() -> None:
     views = [held_by(f"c{n}", "b") for n in range(5)]
-    spread = Spread.seen(views, me="a", now=1)
 
-    asked = leases_to_ask_for(views, spread, now=1)
-    views = [replace(v, record=v.hand_over_request()) if v in asked else v for v in views]
+    asked = leases_to_ask_for(views, spread(*views), now=1)
 
-    assert len(asked) == 2
-    assert leases_to_ask_for(views, Spread.seen(views, me="a", now=1), now=1) == ()
-
-
-def test_nobody_asks_when_the_spread_is_fair() -> None:
-    """One lease for two replicas stays where it is."""
-    views = [held_by("c0", "b")]
-
-    assert leases_to_ask_for(views, Spread.seen(views, me="a", now=1), now=1) == ()
+    after = [replace(v, record=v.hand_over_request()) if v in asked else v for v in views]
+    assert (len(asked), spread(*after).mine, spread(*after).most) == (2, 0, 3)
+    assert leases_to_ask_for(after, spread(*after), now=1) == ()
+    assert leases_to_ask_for(views[:1], spread(views[0]), now=1) == ()
 
 
-def test_a_holder_with_more_than_its_share_gives_what_was_asked_for() -> None:
-    """Until it has its share."""
-    asked = replace(led(), record=replace(led().record or FREE, wanted_by="c"))
-    others = [led(f"c{n}") for n in range(2)]
+def test_holder_gives_what_was_asked_for_until_it_has_its_share() -> None:
+    asked = led(wanted_by="c")
 
-    assert should_give(asked, Spread.seen([asked, *others], me="a", now=1), now=1)
-    assert not should_give(asked, Spread.seen([asked, others[0], held_by("c9", "c")], me="a", now=1), now=1)
-    assert not should_give(led(), Spread.seen([led(), *others], me="a", now=1), now=1)
+    assert should_give(asked, spread(asked, led("c0"), led("c1")), now=1)
+    assert not should_give(asked, spread(asked, led("c0"), held_by("c9", "c")), now=1)
+    assert not should_give(led(), spread(led(), led("c0"), led("c1")), now=1)
 
 
 def test_whoever_has_its_share_leaves_a_free_lease_to_others_for_a_while() -> None:
