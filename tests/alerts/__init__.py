@@ -1,22 +1,19 @@
 """When each alert of the chart fires and when it stays silent, as tables that promtool is asked about.
 
-`cases_of(alert)` returns an alert's cases; the modules hold one table for each group of rules. A case says what is
+`cases_of(alert)` returns an alert's cases; the modules hold the tables. A case says what is
 exposed and for how long; `tests/real/test_alert_rules.py` tries it with one process, with two replicas, and with a pod
 that replaces another half way.
 """
 
 from __future__ import annotations
 
-from alerts.case import Case
+from alerts.case import Case, cases_in
 from alerts.changes import CHANGES
-from alerts.drills import DRILLS
-from alerts.itself import ITSELF
 from alerts.members import MEMBERS
-from alerts.objectives import OBJECTIVES
 from alerts.recovery import RECOVERY
 from alerts.snapshots import SNAPSHOTS
 
-CASES: tuple[Case, ...] = (*SNAPSHOTS, *CHANGES, *MEMBERS, *DRILLS, *RECOVERY, *OBJECTIVES, *ITSELF)
+CASES: tuple[Case, ...] = (*cases_in(SNAPSHOTS), *cases_in(MEMBERS), *CHANGES, *RECOVERY)
 
 
 def cases_of(alert: str) -> tuple[Case, ...]:

@@ -1,5 +1,6 @@
 """One case of an alert, and how it is written down for `promtool test rules`.
 
+- A row of a `Table` has the minute at which the alert is judged, the series, and what `fires`; without that it is silent.
 - Time begins at 0: minute 30 is Unix time 1800.
 - `series` maps a series, as PromQL writes it, to its values: a number holds all the time; `steps` tells changes.
 - A series that names its `pod` is exposed by that process alone; every other one by each process of the variant.
@@ -14,6 +15,7 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Literal
 
+DAY = 24 * 60
 JUDGED_EVERY = 20
 """Minutes between two judgements of a case that lasts for days; `minute` is a multiple of it."""
 
@@ -54,10 +56,41 @@ Values = float | Steps | Growing
 
 @dataclass(frozen=True, slots=True)
 class Fired:
-    """An alert that is expected: its labels without the severity, and its summary and description in one line."""
+    """An alert that is expected: its summary and description in one line, and its labels without the severity.
+
+    Without a text it is the rule's own, with these labels and this `value` filled in.
+    """
 
     text: str
     labels: Mapping[str, str] = field(default_factory=dict)
+    value: str = ""
+
+    def text_by(self, template: str) -> str:
+        said = re.sub(r"{{ with \$labels.member }}(.*){{ end }}", r"\1" if "member" in self.labels else "", template)
+        said = re.sub(r"{{ (?:\$labels.(\w+)|\.) }}", lambda found: self.labels[found[1] or "member"], said)
+        assert self.text or ("$value" in said) is bool(self.value), f"{self.value!r} and {said!r} do not fit"
+        return self.text or re.sub(r"{{ \$value.*?}}", self.value, said)
+
+
+def fires(labels: Mapping[str, str], value: str = "", **more: str) -> tuple[Fired]:
+    return (Fired("", {**labels, **more}, value),)
+
+
+def series(name: str, **labels: str) -> str:
+    return "etcd_dr_" + name + "{" + ", ".join(f'{key}="{value}"' for key, value in labels.items()) + "}"
+
+
+def in_pod(pod: str, name: str) -> str:
+    return name.replace("}", f', pod="{pod}"}}')
+
+
+def one_of(name: str, label: str, words: str, holds: str, **labels: str) -> dict[str, float]:
+    """Return a series for each of the words, of which one is 1."""
+    return {series(name, **labels, **{label: word}): word == holds for word in words.split()}
+
+
+Table = Mapping[str, Mapping[str, tuple[Any, ...]]]
+"""Rows by their names, by the name of the alert without `EtcdDR`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,22 +111,32 @@ class Case:
         return VARIANTS[:2] if counts else VARIANTS
 
 
-def group_of(case: Case, variant: Variant, *, severity: str) -> dict[str, Any]:
+def cases_in(table: Table) -> Iterator[Case]:
+    """Yield the cases of the rows; those of half a day or more have a sample every four minutes."""
+    for alert, rows in table.items():
+        for why, row in rows.items():
+            yield Case(f"EtcdDR{alert}", why, *row, step=4 if row[0] >= DAY / 2 else 1)
+
+
+def group_of(case: Case, variant: Variant, *, severity: str, template: str) -> dict[str, Any]:
     """Return one test group of promtool's file."""
     return {
         "name": f"{case.alert}: {case.why} ({variant})",
         "interval": f"{case.step}m",
         "input_series": [
-            {"series": series, "values": _notation(case, values, until=until, since=since)}
+            {"series": exposed, "values": _notation(case, values, until=until, since=since)}
             for name, values in case.series.items()
-            for series, values, since, until in _exposed(case, name, values, variant)
+            for exposed, values, since, until in _exposed(case, name, values, variant)
         ],
         "alert_rule_test": [
             {
                 "eval_time": f"{case.minute}m",
                 "alertname": case.alert,
                 "exp_alerts": [
-                    {"exp_labels": {"severity": severity, **fired.labels}, "exp_annotations": {"text": fired.text}}
+                    {
+                        "exp_labels": {"severity": severity, **fired.labels},
+                        "exp_annotations": {"text": fired.text_by(template)},
+                    }
                     for fired in case.fires
                 ],
             }

@@ -1,13 +1,17 @@
-"""The chart's Prometheus rules as helm renders them."""
+"""The chart's Prometheus rules as helm renders them, and the expressions of its dashboards."""
 
 from __future__ import annotations
 
 import functools
+import json
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import yaml
+
+from tools.dashboards import DIRECTORY
 
 PROJECT = Path(__file__).resolve().parents[2]
 
@@ -30,3 +34,16 @@ def chart_rules(helm: Path) -> dict[str, Any]:
     )
     spec: dict[str, Any] = yaml.safe_load(done.stdout)["spec"]
     return spec
+
+
+def dashboards() -> dict[str, dict[str, Any]]:
+    return {path.stem: json.loads(path.read_text()) for path in DIRECTORY.glob("*.json")}
+
+
+def expressions() -> Iterator[tuple[str, str]]:
+    """Yield every expression with its place, its variables as Grafana fills them in."""
+    for uid, dashboard in dashboards().items():
+        for panel in dashboard["panels"]:
+            for target in panel.get("targets", ()):
+                filled = target["expr"].replace("$__rate_interval", "2m").replace("$cluster", ".*")
+                yield f"{uid}: {panel['title']}", filled

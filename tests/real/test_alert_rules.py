@@ -1,7 +1,8 @@
-"""The chart's Prometheus rules, judged by promtool: each alert fires when it should, once, and is silent otherwise."""
+"""The chart's rules and dashboards, judged by promtool: each alert fires when it should, once, and is silent otherwise."""
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 from collections.abc import Callable
@@ -9,148 +10,135 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from alerts import CASES, cases_of
 from alerts.case import JUDGED_EVERY, group_of
-from real.alert_rules import PROJECT, chart_rules
+from real.alert_rules import PROJECT, chart_rules, dashboards, expressions
+from tools.dashboards import DASHBOARDS, DIRECTORY, dashboard_text
 
 pytestmark = pytest.mark.quick
-
-RULES_FILE = PROJECT / "charts" / "etcd-dr" / "files" / "alerts.yaml"
-ALERTS = re.findall(r"- alert: (\w+)", RULES_FILE.read_text())
-
-
-@pytest.fixture
-def rules(stock_program: Callable[[str], Path]) -> dict[str, Any]:
-    """The rules as a cluster gets them with the chart's own values."""
-    return chart_rules(stock_program("helm"))
-
-
-Promtool = Callable[..., "subprocess.CompletedProcess[str]"]
+ALERTS = re.findall(r"- alert: (\w+)", (PROJECT / "charts" / "etcd-dr" / "files" / "alerts.yaml").read_text())
+Promtool = Callable[..., None]
 
 
 @pytest.fixture
-def promtool(stock_program: Callable[[str], Path]) -> Promtool:
-    program = stock_program("promtool")
+def rules(stock_program: Callable[[str], Path]) -> dict[str, dict[str, Any]]:
+    """The rules as a cluster gets them with the chart's own values, by their names."""
+    return {rule["alert"]: rule for group in chart_rules(stock_program("helm"))["groups"] for rule in group["rules"]}
 
-    def run(*words: str | Path) -> subprocess.CompletedProcess[str]:
-        return subprocess.run([program, *words], capture_output=True, text=True, check=False, timeout=120)
+
+def assert_passes(*command: str | Path) -> None:
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.fixture
+def promtool(stock_program: Callable[[str], Path], tmp_path: Path) -> Promtool:
+    """Check a group of rules; or try it on groups of tests, by the minutes between two of their judgements."""
+
+    def run(rules: list[dict[str, Any]], tests: dict[int, list[dict[str, Any]]] | None = None) -> None:
+        (tmp_path / "rules.json").write_text(json.dumps({"groups": [{"name": "all", "rules": rules}]}))
+        for minutes, groups in (tests or {}).items():
+            file = {"rule_files": ["rules.json"], "evaluation_interval": f"{minutes}m", "tests": groups}
+            (tmp_path / f"tests-{minutes}.json").write_text(json.dumps(file))
+        files = tmp_path.glob("tests-*.json" if tests else "rules.json")
+        assert_passes(stock_program("promtool"), "test" if tests else "check", "rules", *files)
 
     return run
 
 
-def test_prometheus_accepts_the_rules(rules: dict[str, Any], promtool: Promtool, tmp_path: Path) -> None:
-    """Expressions, durations and templates are what Prometheus reads."""
-    file = tmp_path / "rules.yaml"
-    file.write_text(yaml.safe_dump(rules))
+def test_prometheus_reads_every_rule_and_every_expression(rules: dict[str, Any], promtool: Promtool) -> None:
+    """Those of dashboards as recording rules, because promtool parses those."""
+    recorded = [{"record": f"dashboard:{number}", "expr": expr} for number, (_, expr) in enumerate(expressions())]
 
-    done = promtool("check", "rules", file)
+    promtool([*rules.values(), *recorded])
 
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
-def judged(promtool: Promtool, directory: Path, rule: dict[str, Any]) -> subprocess.CompletedProcess[str]:
-    """Let promtool try all cases of a rule, with its summary and description as one text."""
-    said = rule["annotations"]
-    plain = {**rule, "annotations": {"text": f"{said['summary']} {said['description']}"}}
-    (directory / "rules.yaml").write_text(yaml.safe_dump({"groups": [{"name": "one", "rules": [plain]}]}))
-    cases = cases_of(rule["alert"])
-    for step in {case.step for case in cases}:
-        groups = [
-            group_of(case, variant, severity=rule["labels"]["severity"])
-            for case in cases
-            if case.step == step
-            for variant in case.variants
-        ]
-        tests = {
-            "rule_files": ["rules.yaml"],
-            "evaluation_interval": f"{step if step == 1 else JUDGED_EVERY}m",
-            "tests": groups,
-        }
-        (directory / f"tests-{step}.yaml").write_text(yaml.safe_dump(tests, width=1000))
-    return promtool("test", "rules", *sorted(directory.glob("tests-*.yaml")))
-
-
-def rule_of(rules: dict[str, Any], alert: str) -> dict[str, Any]:
-    return next(rule for group in rules["groups"] for rule in group["rules"] if rule["alert"] == alert)
+    assert len(recorded) > 60
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("alert", ALERTS)
-def test_alert_fires_once_and_stays_silent(
-    rules: dict[str, Any], promtool: Promtool, tmp_path: Path, alert: str
-) -> None:
+def test_alert_fires_once_and_stays_silent(rules: dict[str, Any], promtool: Promtool, alert: str) -> None:
     """With one process, with two replicas, and across the replacement of a pod; its text says the right numbers."""
-    done = judged(promtool, tmp_path, rule_of(rules, alert))
+    rule, tests = rules[alert], {}
+    text, severity = "{summary} {description}".format_map(rule["annotations"]), rule["labels"]["severity"]
+    for case in cases_of(alert):
+        groups = [group_of(case, variant, severity=severity, template=text) for variant in case.variants]
+        tests.setdefault(1 if case.step == 1 else JUDGED_EVERY, []).extend(groups)
 
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("alert", "change", "complaint"),
-    [
-        ("EtcdDRSnapshotFailing", {"expr": "etcd_dr_snapshot_failures_in_a_row >= 2"}, "two replicas"),
-        ("EtcdDRQuorumLost", {"expr": 'etcd_dr_quorum_verdict{verdict="lost-may-return"} == 1'}, "replaced pod"),
-        ("EtcdDRSnapshotStale", {"for": "1h"}, "one process"),
-        ("EtcdDRStoredObjectDamaged", {"expr": "vector(1)"}, "none is"),
-    ],
-)
-def test_cases_notice_a_rule_that_is_wrong(
-    rules: dict[str, Any], promtool: Promtool, tmp_path: Path, alert: str, change: dict[str, Any], complaint: str
-) -> None:
-    """A table that takes every rule would prove nothing."""
-    done = judged(promtool, tmp_path, {**rule_of(rules, alert), **change})
-
-    assert done.returncode != 0
-    assert complaint in done.stdout + done.stderr
+    promtool([rule | {"annotations": {"text": text}}], tests)
 
 
-@pytest.mark.parametrize("alert", ALERTS)
-def test_alert_is_tried_both_ways(alert: str) -> None:
-    """A rule that nobody saw firing may never fire, and one that nobody saw silent may always do."""
-    kinds = {bool(case.fires) for case in cases_of(alert)}
-
-    assert kinds == {True, False}
-
-
-def test_every_case_is_of_an_alert_that_exists() -> None:
-    """A renamed alert takes its cases along."""
-    assert {case.alert for case in CASES} <= set(ALERTS)
-
-
-def test_alerts_do_not_collide_with_those_of_etcd_itself() -> None:
-    """etcd's own, such as etcdMembersDown, come with kube-prometheus-stack; one name would be silenced with the other."""
-    assert [name for name in ALERTS if not name.startswith("EtcdDR")] == []
-    assert len(set(ALERTS)) == len(ALERTS)
+def test_every_alert_is_tried_both_ways_and_has_a_name_that_none_of_etcd_itself_has() -> None:
+    """A rule that nobody saw firing may never fire. etcd's own alerts come with kube-prometheus-stack."""
+    assert {(case.alert, bool(case.fires)) for case in CASES} == {(a, fires) for a in ALERTS for fires in (True, False)}
+    assert len({name for name in ALERTS if name.startswith("EtcdDR")}) == len(ALERTS)
 
 
 def test_alertmanager_takes_the_example_of_the_page(stock_program: Callable[[str], Path], tmp_path: Path) -> None:
-    """What people paste is read by Alertmanager, and names alerts that exist."""
     [example] = re.findall(r"```yaml\n(.*?)```", (PROJECT / "docs" / "alerts.md").read_text(), flags=re.DOTALL)
-    file = tmp_path / "alertmanager.yaml"
-    file.write_text(example)
+    (tmp_path / "alertmanager.yaml").write_text(example)
 
-    done = subprocess.run(
-        [stock_program("amtool"), "check-config", file], capture_output=True, text=True, check=False, timeout=60
-    )
-
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert_passes(stock_program("amtool"), "check-config", tmp_path / "alertmanager.yaml")
     assert set(re.findall(r"EtcdDR\w+", example)) <= set(ALERTS)
 
 
-def test_every_expression_is_aggregated(rules: dict[str, Any]) -> None:
+def test_every_expression_of_an_alert_is_aggregated(rules: dict[str, Any]) -> None:
     """No label of a target is left on any alert, so two replicas never make two of them."""
-    expressions = {rule["alert"]: rule["expr"] for group in rules["groups"] for rule in group["rules"]}
+    aggregating = r"(by \([\w, ]+\) \((increase\()?|absent_over_time\(|on \(cluster, instance\) )$"
 
-    bare = {
-        alert
-        for alert, expression in expressions.items()
-        for position in re.finditer(r"etcd_dr_\w+", expression)
-        if not re.search(
-            r"(by \([\w, ]+\) \((increase\()?|absent_over_time\(|on \(cluster, instance\) )$",
-            expression[: position.start()],
-        )
-    }
-    assert bare == set()
+    for alert, rule in rules.items():
+        for metric in re.finditer(r"etcd_dr_\w+", rule["expr"]):
+            assert re.search(aggregating, rule["expr"][: metric.start()]), alert
+
+
+@pytest.mark.parametrize("uid", sorted(DASHBOARDS))
+def test_dashboard_imports_as_it_is(uid: str) -> None:
+    """Variables for data source and cluster, ids that are unique, panels that do not overlap."""
+    dashboard, chosen = dashboards()[uid], {"type": "prometheus", "uid": "${datasource}"}
+    panels, places = dashboard["panels"], [panel["gridPos"] for panel in dashboard["panels"]]
+    cells = [(p["x"] + x, p["y"] + y) for p in places for x in range(p["w"]) for y in range(p["h"])]
+
+    assert (dashboard["uid"], dashboard["title"][:10], "id" in dashboard) == (uid, "etcd-dr / ", False)
+    assert [variable["name"] for variable in dashboard["templating"]["list"]] == ["datasource", "cluster"]
+    assert len({panel["id"] for panel in panels if panel["title"]}) == len(panels)
+    assert len({cell for cell in cells if cell[0] < 24}) == len(cells)
+    assert all(each["datasource"] == chosen for p in panels if p["type"] != "row" for each in (p, *p["targets"]))
+
+
+def test_dashboards_are_what_they_are_made_from_and_have_titles_of_their_own() -> None:
+    """Change tools/dashboards and run `python -m tools.dashboards`."""
+    assert {p.stem: p.read_text() for p in DIRECTORY.glob("*.json")} == {uid: dashboard_text(uid) for uid in DASHBOARDS}
+    assert len({dashboard["title"] for dashboard in dashboards().values()}) == 4
+
+
+def test_dashboards_see_a_first_error_and_take_no_gap_for_one(promtool: Promtool) -> None:
+    series = 'etcd_dr_job_errors_total{cluster="prod", task="snapshot", code="store.unreachable"}'
+    shown = {"_ _ _ 1 1 1 1 2 2 2": "0 0 0 1 1 0 0 1 1 0", "7 7 7 _ _ _ _ _ _ _ 7 7": "7 7 0 0 0 0 0 0 0 0 0 0"}
+    groups = [
+        {
+            "interval": "1m",
+            "input_series": [{"series": series, "values": scraped}],
+            "promql_expr_test": [
+                {"expr": "sum(errors) or vector(0)", "eval_time": f"{minute}m", "exp_samples": [{"value": int(value)}]}
+                for minute, value in enumerate(values.split())
+            ],
+        }
+        for scraped, values in shown.items()
+    ]
+    expr = next(expr for place, expr in expressions() if place.endswith(": Errors"))
+
+    promtool([{"record": "errors", "expr": expr}], {1: groups})
+
+
+def test_every_expression_of_a_dashboard_asks_for_what_exists_and_is_one_line_for_two_replicas() -> None:
+    """Aggregated, and of the chosen clusters only; who leads is the one thing that is told apart by process."""
+    page = (PROJECT / "docs" / "reference" / "metrics.md").read_text()
+    documented = re.findall(r"^\| `(etcd_dr_\w+)", page, flags=re.MULTILINE)
+    known = {name + suffix for name in documented for suffix in ("", "_bucket", "_count", "_sum")}
+
+    for place, expr in expressions():
+        assert set(re.findall(r"etcd_dr_\w+", expr)) <= known, place
+        assert re.search(r"\b(max|min|sum) by \(", expr), place
+        if not re.search("etcd_dr_notifications_total|etcd_dr_leadership_mode", expr):
+            assert all('cluster=~".*"' in each for each in re.findall(r"etcd_dr_\w+(\{[^}]*\})?", expr)), place

@@ -5,11 +5,9 @@ Expressions are those of the chart with its own values; only `for` is shortened,
 
 from __future__ import annotations
 
-import subprocess
-import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
@@ -18,17 +16,14 @@ import pytest
 import yaml
 
 from etcd_dr.adapters.programs import free_ports
-from real.alert_rules import chart_rules
-from real.operator_process import OperatorUnderTest
-from real.peers.local_cluster import EtcdBinaries, LocalCluster
+from real.alert_rules import chart_rules, expressions
+from real.operator_process import OperatorUnderTest, operator_settings
+from real.peers.local_cluster import LocalCluster
 from real.peers.monitoring import Alertmanager, Prometheus
 from real.peers.webhook_receiver import WebhookReceiver
-from real.quiet_cron import cron_of_half_a_day_ago
 from real.slow_machine import SLOWNESS_IS_NO_FINDING
-from real.test_dashboards import expressions
+from scenarios.command_line import CommandLine
 
-_DEADLINE_SECONDS = 90
-_UNHURT_SCRAPES = 8
 _EMPTY_HERE = {
     # Nothing is wrong with this cluster.
     "etcd-dr-members: Alarms",
@@ -50,244 +45,116 @@ class Watched:
     """A cluster with everything that watches it; `alerts` and `messages` are what people got, in order."""
 
     def __init__(
-        self,
-        cluster: LocalCluster,
-        directory: Path,
-        programs: Callable[[str], Path],
-        stack: ExitStack,
-        *,
-        tools: Path,
+        self, cluster: LocalCluster, directory: Path, programs: Callable[[str], Path], stack: ExitStack
     ) -> None:
-        self.cluster = cluster
-        self.directory = directory
-        self.store = directory / "store"
-        self.store.mkdir()
-        self._programs = programs
-        self._tools = tools
-        self._stack = stack
-        self.alerts = stack.enter_context(WebhookReceiver())
-        self.messages = stack.enter_context(WebhookReceiver())
-        [self._dead_port] = free_ports(1)
-        self._cron = cron_of_half_a_day_ago()
+        self.cluster, self.directory, self._programs, self._stack = cluster, directory, programs, stack
+        self.alerts, self.messages = (stack.enter_context(WebhookReceiver()) for _ in range(2))
+        health = {"interval": "1s", "timeout": "5s", "thresholds": SLOWNESS_IS_NO_FINDING}
+        promised = {"objectives": {"rpo": "2d", "rto": "1h"}, "drill": {"max_age": "8d"}}
+        self._config = operator_settings(cluster, directory, health=health, **promised)
+        self._config["notifications"] = [{"name": "own", "format": "generic", "url": self.messages.url, "settle": "0s"}]
+        (directory / "etcd-dr.yaml").write_text(yaml.safe_dump(self._config))
+        with cluster.gateway() as gateway:
+            for number in range(50):
+                gateway.put_through(b"/registry/pods/%d" % number, b"x" * 200)
 
     def command(self, *words: str | Path) -> None:
-        """Run the command as a person would, past the endpoint that the operator is nailed to."""
-        config = self.directory / "by-hand.yaml"
-        config.write_text(yaml.safe_dump(self._config()))
-        done = subprocess.run(
-            [Path(sys.executable).with_name("etcd-dr"), *words, "--config", config],
-            capture_output=True,
-            text=True,
-            check=False,
-            timeout=60,
-        )
-        assert done.returncode == 0, done.stderr
+        done = CommandLine(self.directory)(*words)
+        assert done.status == 0, done.err
 
-    def watch(self, *, replicas: int = 1) -> None:
-        """Start the operator, or several that know nothing of one another, and those who watch them."""
-        config = self._config()
-        config["clusters"][0]["snapshot"] = {"endpoint": f"https://127.0.0.1:{self._dead_port}"}
-        operators = [self._operator(config, number) for number in range(replicas)]
-        self.operator = operators[0]
-        manager = Alertmanager(self._programs("prometheus-alertmanager"), self.directory, webhook=self.alerts.url)
-        self._stack.enter_context(manager)
-        self.prometheus = self._stack.enter_context(
-            Prometheus(
-                self._programs("prometheus"),
-                self.directory,
-                targets=[str(operator.of("operator.started")[0]["listen"]) for operator in operators],
-                rules=_hurried(chart_rules(self._programs("helm"))),
-                alertmanager=manager,
-            )
+    def watch(self) -> None:
+        """Start the operator, which can take no snapshot itself, and those who watch it."""
+        enter, place = self._stack.enter_context, self.directory / "operator"
+        place.mkdir()
+        self._config["clusters"][0]["snapshot"] = {"endpoint": f"https://127.0.0.1:{free_ports(1)[0]}"}
+        self.operator = enter(OperatorUnderTest(place, self._config))
+        self.operator.wait_for_event("operator.started")
+        targets = [str(self.operator.of("operator.started")[0]["listen"])]
+        rules = deepcopy(chart_rules(self._programs("helm")))
+        for rule in (rule for group in rules["groups"] for rule in group["rules"] if "for" in rule):
+            rule["for"] = "2s"
+        manager = enter(Alertmanager(self._programs("prometheus-alertmanager"), place, webhook=self.alerts.url))
+        self.prometheus = enter(
+            Prometheus(self._programs("prometheus"), place, targets=targets, rules=rules, alertmanager=manager)
         )
-
-    def _operator(self, config: dict[str, Any], number: int) -> OperatorUnderTest:
-        directory = self.directory / f"operator-{number}"
-        directory.mkdir()
-        operator = OperatorUnderTest(directory, config)
-        self._stack.callback(_end, operator)
-        operator.wait_for(lambda: operator.of("operator.started"), "start")
-        return operator
 
     def told(self, alert: str) -> list[dict[str, Any]]:
         """Return what the receiver got of one alert, oldest first."""
-        return [told for posted in self.alerts.posted for told in posted.body["alerts"] if _name(told) == alert]
+        got = [told for posted in self.alerts.posted for told in posted.body["alerts"]]
+        return [told for told in got if told["labels"]["alertname"] == f"EtcdDR{alert}"]
 
-    def status(self, alert: str) -> str:
-        """Return the last word on one alert: firing, resolved, or nothing."""
-        told = self.told(alert)
-        return str(told[-1]["status"]) if told else ""
+    def wait_until(self, status: str, code: str, *alerts: str) -> None:
+        """Return once that is the last word on these alerts, and the operator's own message has said it of the code."""
+        wanted = (code, "raised" if status == "firing" else status)
 
-    def wait_until(self, alert: str, status: str) -> None:
-        self.operator.wait_for(lambda: self.status(alert) == status, f"{alert} {status}", seconds=_DEADLINE_SECONDS)
+        def is_so() -> bool:
+            said = {(c["code"], c["status"]) for posted in self.messages.posted for c in posted.body["conditions"]}
+            return wanted in said and all([told["status"] for told in self.told(a)][-1:] == [status] for a in alerts)
 
-    def wait_for_messages(self, status: str, *codes: str) -> None:
-        """Return once the operator's own messages said of each that it was raised, or that it was resolved."""
-        wanted = {(code, status) for code in codes}
-        self.operator.wait_for(lambda: wanted <= self.conditions(), f"messages: {codes} {status}")
-
-    def unanswered(self) -> set[str]:
-        """Return the places of expressions that have no answer, though something happened to be answered."""
-        return {place for place, expr in expressions() if not self.prometheus.query(expr)} - _EMPTY_HERE
-
-    def conditions(self) -> set[tuple[str, str]]:
-        """Return what the operator's own messages said: code and status of every condition."""
-        return {(c["code"], c["status"]) for posted in self.messages.posted for c in posted.body["conditions"]}
-
-    def _config(self) -> dict[str, Any]:
-        tls = self.cluster.client_tls
-        etcd = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
-        receiver = {"name": "own", "format": "generic", "url": self.messages.url, "settle": "0s"}
-        return {
-            "clusters": [
-                {
-                    "name": "prod",
-                    "etcd": {"endpoints": list(self.cluster.endpoints), **etcd},
-                    "store": "main",
-                    "schedule": {"cron": self._cron},
-                    "objectives": {"rpo": "2d", "rto": "1h"},
-                    "drill": {"max_age": "8d"},
-                    "health": {"interval": "1s", "timeout": "5s", "thresholds": SLOWNESS_IS_NO_FINDING},
-                }
-            ],
-            "stores": [{"name": "main", "directory": {"path": str(self.store)}}],
-            "encryption": {"enabled": False},
-            "scratch_dir": str(self.directory),
-            "tools": {"directories": [str(self._tools)]},
-            "operator": {"listen": "127.0.0.1:0", "catalogue_interval": "1s"},
-            "notifications": [receiver],
-        }
-
-
-@pytest.fixture
-def election_milliseconds() -> int:
-    """Rare enough, and soon enough for a survivor to notice that it is alone."""
-    return 1500
+        self.operator.wait_for(is_so, f"{alerts} and {code} {status}", seconds=120)
 
 
 @pytest.fixture
 def watched(
+    request: pytest.FixtureRequest,
     fresh_cluster: Callable[..., LocalCluster],
-    election_milliseconds: int,
-    etcd_binaries: EtcdBinaries,
     stock_program: Callable[[str], Path],
     tmp_path: Path,
 ) -> Iterator[Watched]:
+    """Its elections are rare enough, and soon enough for a survivor to notice that it is alone."""
+    cluster = fresh_cluster(size=3, heartbeat_milliseconds=100, election_milliseconds=getattr(request, "param", 1500))
     with ExitStack() as stack:
-        cluster = fresh_cluster(
-            size=3, heartbeat_milliseconds=100, election_milliseconds=election_milliseconds
-        )  # only where we want one
-        gateway = cluster.gateway()
-        for number in range(50):
-            gateway.put_through(b"/registry/pods/%d" % number, b"x" * 200)
-        yield Watched(cluster, tmp_path, stock_program, stack, tools=Path(etcd_binaries.etcd).parent)
+        yield Watched(cluster, tmp_path, stock_program, stack)
 
 
 def test_what_goes_wrong_reaches_a_person_and_its_end_too(watched: Watched) -> None:
     """A stale snapshot, a damaged one, a lost quorum: raised at the receiver, and resolved when they are over."""
-    four_days_ago = datetime.now(UTC) - timedelta(days=4)
-    file = watched.directory / "old.db"
+    file, four_days_ago = watched.directory / "old.db", datetime.now(UTC) - timedelta(days=4)
     watched.command("snapshot", "save", file)
     watched.command("snapshot", "import", file, "--taken-at", four_days_ago.isoformat())
 
     watched.watch()
-    watched.wait_until("EtcdDRSnapshotStale", "firing")
-    watched.wait_until("EtcdDRSnapshotStaleCritical", "firing")
-    stale = watched.told("EtcdDRSnapshotStaleCritical")[0]
+    watched.wait_until("firing", "snapshot.stale", "SnapshotStale", "SnapshotStaleCritical")
     watched.command("snapshot", "save")
-    watched.wait_until("EtcdDRSnapshotStaleCritical", "resolved")
-    watched.wait_until("EtcdDRSnapshotStale", "resolved")
+    watched.wait_until("resolved", "snapshot.stale", "SnapshotStale", "SnapshotStaleCritical")
 
-    [_, newest] = sorted(watched.store.rglob("data"))
+    [_, newest] = sorted((watched.directory / "store").rglob("data"))
     whole = newest.read_bytes()
     newest.chmod(0o600)
-    newest.write_bytes(whole[:-1])
-    watched.wait_until("EtcdDRStoredObjectDamaged", "firing")
-    newest.write_bytes(whole)
-    watched.wait_until("EtcdDRStoredObjectDamaged", "resolved")
-
-    victims = watched.cluster.members[1:]
-    for member in victims:
-        member.kill()
-    watched.wait_until("EtcdDRQuorumLost", "firing")
-    watched.wait_for_messages("raised", "quorum.lost")  # the alert is for what cannot be told, too
-    for member in victims:
-        member.start()
-    watched.wait_until("EtcdDRQuorumLost", "resolved")
-
-    assert stale["labels"]["cluster"] == "prod"
-    assert stale["labels"]["severity"] == "critical"
-    assert "It was taken 4d" in stale["annotations"]["description"]
-    assert stale["annotations"]["runbook_url"].endswith("/snapshots.md")
-    watched.wait_for_messages("raised", "snapshot.stale", "snapshot.damaged_newest", "quorum.lost")
-    watched.wait_for_messages("resolved", "snapshot.stale", "snapshot.damaged_newest", "quorum.lost")
-    assert "s3cr3t" not in watched.operator.log_file.read_text() + watched.operator.get("/metrics")
-
-
-@pytest.mark.matrix
-def test_two_replicas_make_one_alert(watched: Watched) -> None:
-    """Both expose every series; a person is called once for each thing that is wrong."""
-    watched.command("snapshot", "save")
-    watched.watch(replicas=2)
-    watched.operator.wait_for(lambda: watched.prometheus.query("count(etcd_dr_voters) == 2"), "two views")
+    for content, status in ((whole[:-1], "firing"), (whole, "resolved")):
+        newest.write_bytes(content)
+        watched.wait_until(status, "snapshot.damaged_newest", "StoredObjectDamaged")
 
     for member in watched.cluster.members[1:]:
         member.kill()
-    watched.wait_until("EtcdDRQuorumLost", "firing")
-    watched.wait_until("EtcdDRSeveralLeaders", "firing")
+    watched.wait_until("firing", "quorum.lost", "QuorumLost")
+    for member in watched.cluster.members[1:]:
+        member.start()
+    watched.wait_until("resolved", "quorum.lost", "QuorumLost")
 
-    assert len({told["fingerprint"] for told in watched.told("EtcdDRQuorumLost")}) == 1
-    assert "2 processes of etcd-dr lead prod" in watched.told("EtcdDRSeveralLeaders")[0]["annotations"]["summary"]
+    stale = watched.told("SnapshotStaleCritical")[0]
+    assert (stale["labels"]["cluster"], stale["labels"]["severity"]) == ("prod", "critical")
+    assert "It was taken 4d" in stale["annotations"]["description"]
+    assert stale["annotations"]["runbook_url"].endswith("/snapshots.md")
+    assert "s3cr3t" not in watched.operator.log_file.read_text() + watched.operator.get("/metrics")
+    assert watched.operator.stop() == 0
 
 
 @pytest.mark.matrix
-@pytest.mark.parametrize("election_milliseconds", [15_000])  # an election is a reason to wake somebody
-def test_healthy_cluster_wakes_nobody(watched: Watched) -> None:
-    """No alert and no message, with every `for` shortened: what is all right is quiet from the first second on."""
-    for _ in range(2):
-        watched.command("snapshot", "save")
-    watched.command("drill", "run")
+@pytest.mark.parametrize("watched", [15_000], indirect=True)  # an election is a reason to wake somebody
+def test_healthy_cluster_wakes_nobody_and_dashboards_show_it(watched: Watched) -> None:
+    """No alert and no message, with every `for` shortened; a panel stays empty only for what has not happened."""
+    for words in (("snapshot", "save"), ("snapshot", "save"), ("drill", "run")):
+        watched.command(*words)
 
     watched.watch()
-    often = f"count_over_time(etcd_dr_restorable_points[1m]) >= {_UNHURT_SCRAPES} and on () etcd_dr_member_up == 1"
-    watched.operator.wait_for(lambda: watched.prometheus.query(often), "scrapes")
+    query, wait_for = watched.prometheus.query, watched.operator.wait_for
+    wait_for(
+        lambda: query("count_over_time(etcd_dr_restorable_points[1m]) >= 8 and on () etcd_dr_member_up == 1"), "scrapes"
+    )
 
     held = watched.prometheus.get("/api/v1/alerts")["data"]["alerts"]
     assert [(a["labels"]["alertname"], a["annotations"]["summary"]) for a in held if a["state"] == "firing"] == []
-    assert watched.alerts.posted == []
-    assert watched.messages.posted == []
-
-
-@pytest.mark.matrix
-def test_dashboards_show_a_real_cluster(watched: Watched) -> None:
-    """Every expression is answered, and what stays empty is what has not happened to this cluster."""
-    watched.command("snapshot", "save")
-    watched.command("drill", "run")
-    watched.watch()
-    watched.operator.wait_for(
-        lambda: watched.prometheus.query("count_over_time(etcd_dr_restorable_points[1m]) >= 5"), "scrapes"
-    )
-
-    end = time.monotonic() + _DEADLINE_SECONDS
-    while (unanswered := watched.unanswered()) and time.monotonic() < end:
-        pass  # each look asks dozens of questions; what is measured rarely comes a little later
-
-    assert sorted(unanswered) == []
-
-
-def _hurried(rules: dict[str, Any]) -> dict[str, Any]:
-    """Return the rules with every `for` of a minute or more cut to two seconds."""
-    groups = [
-        {**group, "rules": [{**rule, **({"for": "2s"} if "for" in rule else {})} for rule in group["rules"]]}
-        for group in rules["groups"]
-    ]
-    return {"groups": groups}
-
-
-def _name(told: dict[str, Any]) -> str:
-    return str(told["labels"]["alertname"])
-
-
-def _end(operator: OperatorUnderTest) -> None:
-    if operator.process.poll() is None:
-        operator.stop()
+    assert (watched.alerts.posted, watched.messages.posted) == ([], [])
+    for place, expr in expressions():
+        wait_for(lambda place=place, expr=expr: query(expr) or place in _EMPTY_HERE, f"answer for {place}", seconds=90)

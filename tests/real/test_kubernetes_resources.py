@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from itertools import product
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -22,14 +23,24 @@ NEEDED = [
 ]
 
 
-@pytest.fixture
-def site(
-    kube_apiserver: KubeApiserver, kube_namespace: str, stock_program: Callable[[str], Path]
-) -> Iterator[KubeSite]:
-    site = make_site(kube_apiserver, kube_namespace, stock_program=stock_program)
-    yield site
-    site.admin.close()
-    site.account.close()
+@pytest.fixture(scope="module")
+def site(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path]) -> Iterator[KubeSite]:
+    site = make_site(kube_apiserver, kube_apiserver.make_namespace("resources"), stock_program=stock_program)
+    with closing(site.admin), closing(site.account):
+        yield site
+
+
+def granted(site: KubeSite, namespace: str) -> set[tuple[str, ...]]:
+    """Return what the account may do there, as (group, resource, verb)."""
+    review = {
+        "apiVersion": "authorization.k8s.io/v1",
+        "kind": "SelfSubjectRulesReview",
+        "spec": {"namespace": namespace},
+    }
+    rules = site.account.create("/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", review)["status"][
+        "resourceRules"
+    ]
+    return {right for rule in rules for right in product(rule["apiGroups"], rule["resources"], rule["verbs"])}
 
 
 def test_the_account_may_do_what_the_operator_needs_and_nothing_else(site: KubeSite) -> None:
@@ -66,35 +77,17 @@ def test_people_who_edit_a_namespace_may_make_requests_and_not_their_status(site
     assert view[0]["verbs"] == ["get", "list", "watch"]
 
 
-@pytest.mark.parametrize(
-    ("spec", "named"),
-    [
-        ({"cluster": ""}, "spec.cluster"),
-        ({"cluster": "../other"}, "spec.cluster"),
-        ({"pin": "yes"}, "spec.pin"),
-        ({"note": "x" * 201}, "spec.note"),
-        ({"ttlSecondsAfterFinished": -1}, "spec.ttlSecondsAfterFinished"),
-    ],
-)
-def test_what_makes_no_sense_is_refused_with_its_field(site: KubeSite, spec: dict[str, Any], named: str) -> None:
-    """The schema answers at once, before any operator looks."""
-    with pytest.raises(ResourceInvalid, match=named.replace(".", r"\.")):
-        site.request("EtcdSnapshot", "bad", **spec)
-
-
-def test_a_status_cannot_be_made_up_at_creation(site: KubeSite) -> None:
-    """What a person writes into the status is dropped: it is a subresource."""
-    body = {
-        "apiVersion": "etcd-dr.io/v1alpha1",
-        "kind": "EtcdSnapshot",
-        "metadata": {"name": "bold"},
-        "spec": {"cluster": "prod", "unknown": 1},
-        "status": {"phase": "Completed"},
-    }
-    made = site.admin.create(site.path("etcdsnapshots"), body)
-
-    assert "status" not in made
-    assert made["spec"] == {"cluster": "prod", "pin": False}
+def test_what_makes_no_sense_is_refused_with_its_field(site: KubeSite) -> None:
+    wrong = [
+        ("cluster", ""),
+        ("cluster", "../other"),
+        ("pin", "yes"),
+        ("note", "x" * 201),
+        ("ttlSecondsAfterFinished", -1),
+    ]
+    for field, value in wrong:
+        with pytest.raises(ResourceInvalid, match=rf"spec\.{field}"):
+            site.request("EtcdSnapshot", "bad", **{field: value})
 
 
 def test_a_wish_cannot_be_changed_afterwards(site: KubeSite) -> None:
@@ -107,40 +100,17 @@ def test_a_wish_cannot_be_changed_afterwards(site: KubeSite) -> None:
         site.admin.merge(site.path("etcddrills", "firm"), {"spec": {"snapshot": "fresh"}})
 
 
-def test_kubectl_shows_them_by_short_name_and_category(site: KubeSite) -> None:
-    """Columns are the ones that people look for."""
-    site.request("EtcdSnapshot", "now")
-    status = {
-        "phase": "Completed",
-        "snapshotID": "20260820T030000Z-9f2c41d07b6a",
-        "revision": 4711,
-        "size": "12.5 MiB",
-        "proven": "consistent",
-        "store": "main",
-        "takenAt": "2026-08-20T03:00:00Z",
-    }
+def test_status_is_the_operators_and_kubectl_shows_it_by_short_name_and_category(site: KubeSite) -> None:
+    """What a person writes into the status is dropped: it is a subresource."""
+    status = {"phase": "Completed", "revision": 4711, "size": "12.5 MiB", "proven": "consistent", "store": "main"}
+    status |= {"snapshotID": "20260820T030000Z-9f2c41d07b6a", "takenAt": "2026-08-20T03:00:00Z"}
+    body = {"apiVersion": "etcd-dr.io/v1alpha1", "kind": "EtcdSnapshot", "metadata": {"name": "now"}, "status": status}
+    made = site.admin.create(site.path("etcdsnapshots"), body | {"spec": {"cluster": "prod", "unknown": 1}})
+    assert (made.get("status"), made["spec"]) == (None, {"cluster": "prod", "pin": False})
+
     site.account.merge(site.path("etcdsnapshots", "now") + "/status", {"status": status})
 
     header, line = site.kubectl("get", "esnap").splitlines()
-    wide = site.kubectl("get", "etcd-dr", "-o", "wide")
-
     assert header.split() == ["NAME", "CLUSTER", "PHASE", "REVISION", "SIZE", "PROVEN", "STORE", "TAKEN", "AGE"]
     assert line.split()[:8] == ["now", "prod", "Completed", "4711", "12.5", "MiB", "consistent", "main"]
-    assert "20260820T030000Z-9f2c41d07b6a" in wide
-
-
-def granted(site: KubeSite, namespace: str) -> set[tuple[str, str, str]]:
-    """Return what the account may do there, as (group, resource, verb)."""
-    review = {
-        "apiVersion": "authorization.k8s.io/v1",
-        "kind": "SelfSubjectRulesReview",
-        "spec": {"namespace": namespace},
-    }
-    answer = site.account.create("/apis/authorization.k8s.io/v1/selfsubjectrulesreviews", review)
-    return {
-        (group, resource, verb)
-        for rule in answer["status"]["resourceRules"]
-        for group in rule["apiGroups"]
-        for resource in rule["resources"]
-        for verb in rule["verbs"]
-    }
+    assert status["snapshotID"] in site.kubectl("get", "etcd-dr", "-o", "wide")

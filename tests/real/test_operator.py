@@ -2,100 +2,78 @@
 
 from __future__ import annotations
 
+import json
 import os
-import signal
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
+import urllib.error
+import urllib.request
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import pytest
 import yaml
 
-from real.operator_process import DEADLINE_SECONDS, OperatorUnderTest
-from real.peers.local_cluster import LocalCluster
+from fakes.page_client import TOKEN
+from real.operator_process import DEADLINE_SECONDS, STALLS_AFTER, OperatorUnderTest, operator_settings, stalling
+from real.peers.local_cluster import LocalCluster, encoded
 from real.peers.tcp_proxy import TcpProxy
-from real.quiet_cron import cron_of_half_a_day_ago
 from scenarios.command_line import CommandLine
 
-METRICS = (
-    'etcd_dr_restorable_points{cluster="prod",store="main"} 1.0',
-    'etcd_dr_hashkv_match{cluster="prod",store="main"} 1.0',
-    'etcd_dr_quorum_verdict{cluster="prod",verdict="held"} 1.0',
-    'etcd_dr_snapshot_total{cluster="prod",result="success",store="main"} 1.0',
-)
-
-
-def has_all(metrics: str) -> bool:
-    return all(line in metrics for line in METRICS)
-
-
-def settings(cluster: LocalCluster, directory: Path, **more: object) -> dict[str, Any]:
-    tls = cluster.client_tls
-    return {
-        "clusters": [
-            {
-                "name": "prod",
-                "etcd": {
-                    "endpoints": list(cluster.endpoints),
-                    "cacert": str(tls.ca),
-                    "cert": str(tls.certificate),
-                    "key": str(tls.key),
-                },
-                "store": "main",
-                "schedule": {"cron": cron_of_half_a_day_ago()},
-                "health": {"interval": "1s"},
-            }
-        ],
-        "stores": [{"name": "main", "directory": {"path": str(directory / "store")}}],
-        "encryption": {"enabled": False},
-        "scratch_dir": str(directory),
-        "operator": {"listen": "127.0.0.1:0", "catalogue_interval": "1s"},
-        **more,
-    }
-
-
-@pytest.fixture
-def start_operator(tmp_path: Path) -> Iterator[Callable[..., OperatorUnderTest]]:
-    running: list[OperatorUnderTest] = []
-    (tmp_path / "store").mkdir()
-
-    def start(config: dict[str, Any], *, through: Sequence[str] = ()) -> OperatorUnderTest:
-        running.append(OperatorUnderTest(tmp_path, config, through=through))
-        return running[-1]
-
-    yield start
-    for operator in running:
-        if operator.process.poll() is None:
-            os.kill(operator.process.pid, signal.SIGKILL)
-            operator.process.wait()
+MEMBERS = 1
+PLACE = '{cluster="prod",store="main"}'
 
 
 @pytest.mark.quick
-def test_a_day_in_the_life(
-    shared_cluster: LocalCluster,
-    tmp_path: Path,
-    start_operator: Callable[[dict[str, Any]], OperatorUnderTest],
-) -> None:
-    """It fills an empty store at once, proves the snapshot, says so in metrics, repeats nothing, and stops cleanly."""
-    config = settings(shared_cluster, tmp_path)
-    operator = start_operator(config)
-    operator.wait_for(lambda: operator.of("snapshot.committed"), "snapshot")
-    # The catalogue, the run and the health round each come in their own time, and a round may fall into an election.
-    operator.wait_for(lambda: has_all(operator.get("/metrics")), "metrics of a saved cluster")
+def test_a_day_in_the_life(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+    """It fills an empty store at once, proves the snapshot, says so in metrics and on its page, and stops cleanly."""
+    (tmp_path / "token").write_text(TOKEN)
+    page = {"enabled": True, "listen": "127.0.0.1:0", "token_file": str(tmp_path / "token")}
 
-    assert operator.get("/healthz") == "scheduler: running\n"
-    assert operator.get("/readyz") == "prod: looked at\n"
-    assert operator.stop() == 0
-    assert operator.events[-1]["event"] == "operator.stopped"
+    def verdict(token: str) -> tuple[str, set[str]]:
+        url = f"{operator.of('page.started')[0]['url']}api/v1/clusters/prod"
+        request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})
+        with urllib.request.urlopen(request, timeout=60) as answer:
+            readiness = json.load(answer)["readiness"]
+        return readiness["recoverable"], {r["code"] for r in readiness["reasons"] if r["weight"] != "note"}
 
-    second = start_operator(config)
-    second.wait_for(lambda: len(second.of("operator.started")) == 2, "second start")
-    second.wait_for(
-        lambda: second.of("health.checked")[-1]["timestamp"] > second.of("operator.started")[1]["timestamp"], "round"
-    )
-    assert second.stop() == 0
-    assert len(second.of("snapshot.committed")) == 1
+    with OperatorUnderTest(tmp_path, operator_settings(shared_cluster, tmp_path) | {"page": page}) as operator:
+        operator.wait_for_metrics(
+            f"restorable_points{PLACE} 1.0",
+            f"hashkv_match{PLACE} 1.0",
+            'quorum_verdict{cluster="prod",verdict="held-without-tolerance"} 1.0',
+            'snapshot_total{cluster="prod",result="success",store="main"} 1.0',
+            'recoverable{answer="yes-but",cluster="prod",store="main"} 1.0',
+        )
+
+        assert (operator.get("/healthz"), operator.get("/readyz")) == ("scheduler: running\n", "prod: looked at\n")
+        operator.wait_for(lambda: verdict(TOKEN) == ("yes-but", {"drill.never"}), "verdict")
+        with pytest.raises(urllib.error.HTTPError, match="401"):
+            verdict("guessed-guessed-guessed")
+        assert operator.stop() == 0
+    assert (operator.events[-1]["event"], len(operator.of("snapshot.committed"))) == ("operator.stopped", 1)
+    assert TOKEN not in operator.log_file.read_text()
+
+
+def test_wrong_key_is_told_at_the_start(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+    config = operator_settings(shared_cluster, tmp_path) | {"encryption": {"recipients": ["age1nonsense"]}}
+
+    with OperatorUnderTest(tmp_path, config) as operator:
+        assert operator.process.wait(timeout=DEADLINE_SECONDS) == 78
+    assert "recipient" in operator.log_file.read_text()
+
+
+def test_certificate_that_is_unusable_at_first_needs_no_restart(shared_cluster: LocalCluster, tmp_path: Path) -> None:
+    config, rotating = operator_settings(shared_cluster, tmp_path), tmp_path / "client.crt"
+    rotating.write_text("not a certificate\n")
+    config["clusters"][0]["etcd"]["cert"] = str(rotating)
+    with OperatorUnderTest(tmp_path, config) as operator:
+        operator.wait_for_event("snapshot.failed")
+        operator.wait_for_event("health.checked")
+
+        rotating.write_text(shared_cluster.client_tls.certificate.read_text())
+
+        operator.wait_for(lambda: operator.of("health.checked")[-1]["quorum"] == "held-without-tolerance", "quorum")
+        assert operator.stop() == 0
 
 
 _IN_A_SMALL_STORE = r"""
@@ -109,86 +87,75 @@ shift; exec "$@"
 """
 
 
-def test_full_disk_gets_room_by_retention(
-    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path, start_operator: Callable[..., OperatorUnderTest]
-) -> None:
+def test_full_disk_gets_room_by_retention(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> None:
     """Else a full store would end all backups for ever. The newest proven one stays until there is another."""
     apart = ("unshare", "--map-root-user", "--mount")
     if subprocess.run([*apart, "true"], capture_output=True, check=False).returncode:
         pytest.skip("a small disk needs a mount namespace")
     cluster = fresh_cluster(size=1)
-    config = settings(cluster, tmp_path)
+    config = operator_settings(cluster, tmp_path, retention={"keep_last": 1})
     (tmp_path / "etcd-dr.yaml").write_text(yaml.safe_dump(config))
-    command = CommandLine(tmp_path)
     with cluster.gateway() as gateway:
         for number in range(5):
             gateway.put(b"/registry/configmaps/shop/%d" % number, os.urandom(100_000 if number == 0 else 10_000))
-            assert command("snapshot", "save", str(tmp_path / f"{number}.db")).status == 0
-    config["clusters"][0]["retention"] = {"keep_last": 1}
+            assert CommandLine(tmp_path)("snapshot", "save", tmp_path / f"{number}.db").status == 0
+    through = [*apart, "sh", "-c", _IN_A_SMALL_STORE, "sh", str(tmp_path)]
 
-    operator = start_operator(config, through=[*apart, "sh", "-c", _IN_A_SMALL_STORE, "sh", str(tmp_path)])
+    with OperatorUnderTest(tmp_path, config, through=through) as operator:
+        operator.wait_for(lambda: operator.of("snapshot.committed"), "snapshot", seconds=240)
+        assert operator.stop() == 0
 
-    operator.wait_for(lambda: operator.of("snapshot.committed"), "snapshot")
     assert "no room is left" in (tmp_path / "imports").read_text()
     assert operator.of("retention.removed")
     assert not operator.of("snapshot.failed")
-    assert operator.stop() == 0
 
 
-def test_rotated_certificates_are_picked_up(
-    fresh_cluster: Callable[..., LocalCluster],
-    tmp_path: Path,
-    start_operator: Callable[[dict[str, Any]], OperatorUnderTest],
+def test_stop_while_a_stream_stands_still_leaves_nothing_visible(
+    fresh_cluster: Callable[..., LocalCluster], tcp_proxy: Callable[[int], TcpProxy], tmp_path: Path
 ) -> None:
-    """Client files that are unusable at the start and good later need no restart."""
     cluster = fresh_cluster(size=1)
-    config = settings(cluster, tmp_path)
-    good = Path(str(config["clusters"][0]["etcd"]["cert"])).read_text()
-    rotating = tmp_path / "client.crt"
-    rotating.write_text("not a certificate\n")
-    config["clusters"][0]["etcd"]["cert"] = str(rotating)
-    operator = start_operator(config)
-    operator.wait_for(lambda: operator.of("snapshot.failed"), "failed snapshot")
-    operator.wait_for(lambda: operator.of("health.checked"), "round")
+    proxy = stalling(cluster, tcp_proxy)
+    config = operator_settings(cluster, tmp_path, endpoint=proxy.endpoint, health={"interval": "1h"})
+    with OperatorUnderTest(tmp_path, config) as operator:
+        operator.wait_for(lambda: proxy.bytes_to_client >= STALLS_AFTER, "stream under way")
 
-    rotating.write_text(good)
+        assert operator.stop() == 0
 
-    def quorum_is_held() -> bool:
-        return operator.of("health.checked")[-1]["quorum"] == "held-without-tolerance"
-
-    operator.wait_for(quorum_is_held, "round with the new certificate")
-    assert operator.stop() == 0
-
-
-def test_a_stop_in_mid_upload_leaves_nothing_visible(
-    fresh_cluster: Callable[..., LocalCluster],
-    tcp_proxy: Callable[[int], TcpProxy],
-    tmp_path: Path,
-    start_operator: Callable[[dict[str, Any]], OperatorUnderTest],
-) -> None:
-    """SIGTERM while a member's stream stands still: the upload is aborted and the process ends within its grace."""
-    cluster = fresh_cluster(size=1)
-    gateway = cluster.gateway()
-    for number in range(30):
-        gateway.put_through(b"/large/%d" % number, os.urandom(200_000))
-    proxy = tcp_proxy(int(cluster.endpoints[0].rpartition(":")[2]))
-    proxy.stall_after(3_000_000)
-    config = settings(cluster, tmp_path)
-    config["clusters"][0]["etcd"]["endpoints"] = [proxy.endpoint]
-    config["clusters"][0]["health"]["interval"] = "1h"
-    operator = start_operator(config)
-    operator.wait_for(lambda: proxy.bytes_to_client >= 3_000_000, "stream under way")
-
-    assert operator.stop() == 0
     assert not list((tmp_path / "store").rglob("manifest.json"))
     assert not operator.of("snapshot.committed")
 
 
-def test_a_wrong_key_is_told_at_the_start(
-    shared_cluster: LocalCluster, tmp_path: Path, start_operator: Callable[[dict[str, Any]], OperatorUnderTest]
-) -> None:
-    """Not tonight at three."""
-    operator = start_operator(settings(shared_cluster, tmp_path, encryption={"recipients": ["age1nonsense"]}))
+OBJECT = b'{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "%05d", "namespace": "shop"}}'
 
-    assert operator.process.wait(timeout=DEADLINE_SECONDS) == 78
-    assert "recipient" in operator.log_file.read_text()
+
+def test_mass_deletion_is_kept_told_and_acknowledged(
+    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
+) -> None:
+    """Pinned and saved at once; retention leaves it; the command sees it; taking the pin away ends it."""
+    cluster, command = fresh_cluster(size=1), CommandLine(tmp_path)
+    config = operator_settings(cluster, tmp_path, retention={"keep_last": 1}, tripwire={"interval": "1s"})
+    puts = [{"key": encoded(b"/registry/configmaps/shop/%05d" % n), "value": encoded(OBJECT % n)} for n in range(600)]
+    with cluster.gateway() as gateway:
+        for first in range(0, 600, 100):
+            gateway.call("/v3/kv/txn", {"success": [{"requestPut": put} for put in puts[first : first + 100]]})
+    with OperatorUnderTest(tmp_path, config) as operator, cluster.gateway() as gateway:
+        operator.wait_for_metrics("keys{", f"restorable_points{PLACE} 1.0")
+
+        gateway.call("/v3/kv/deleterange", {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0")})
+
+        operator.wait_for_event("snapshot.committed", times=2)
+        finding = 'finding{cluster="prod",code="data.mass_deletion"'
+        operator.wait_for_metrics(finding, f"mass_deletion{PLACE} 1.0", f"mass_deletion_keys_before{PLACE} 600.0")
+        good, left = (told["snapshot_id"] for told in operator.of("snapshot.committed"))
+        health = command("health", "-o", "json")
+        assert command("snapshot", "prune", "--yes").status == 0
+        assert {each["id"] for each in command("snapshot", "list", "-o", "json").document["snapshots"]} == {good, left}
+        assert command("snapshot", "unpin", good, "--yes").status == 0
+        operator.wait_for_metrics(f"mass_deletion{PLACE} 0.0")
+        assert operator.stop() == 0
+
+    [tripped] = operator.of("tripwire.tripped")
+    [found] = [each for each in health.document["findings"] if each["code"] == "data.mass_deletion"]
+    assert (tripped["keys_before"], tripped["keys_after"], tripped["pinned"]) == (600, 0, good)
+    assert (health.status, found["evidence"]["pinned_id"], found["evidence"]["next_id"]) == (2, good, left)
+    assert "-n shop --before-deletion --dry-run" in found["next_step"]

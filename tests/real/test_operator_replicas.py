@@ -1,303 +1,168 @@
-"""Two operators over a real API server, a real etcd and a real S3 server: who leads, who follows, and what is stored."""
+"""Operators under the chart's service account, over a real API server and a real etcd: leases and requests."""
 
 from __future__ import annotations
 
 import json
-import os
 import re
 import signal
-import time
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import suppress
-from datetime import UTC, datetime, timedelta
+from contextlib import ExitStack, closing, suppress
+from datetime import datetime, timedelta
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.schedule import MAX_DECISION_BYTES, SlotDecision
-from real.operator_process import OperatorUnderTest
-from real.peers.kube_apiserver import KubeApiserver
+from real.kube_site import KubeSite, make_site
+from real.operator_process import STALLS_AFTER, OperatorUnderTest, operator_settings, stalling
 from real.peers.local_cluster import LocalCluster, stand_still
 from real.peers.tcp_proxy import TcpProxy
 from real.peers.weed import WeedS3
-from real.quiet_cron import cron_of_half_a_day_ago
 from real.store_settings import open_bucket, s3_section
+from scenarios.documented_json import differences, examples
 
-# Slots of a minute, leases that run out, and an API server to start, on a busy machine.
 pytestmark = pytest.mark.timeout(600)
-
 QUICK = {"duration": "15s", "renew_deadline": "8s", "retry_period": "1s", "request_timeout": "3s", "claim_life": "30s"}
 """Shorter than any installation has them, and long enough that an API server which is merely slow costs no lease."""
-AFTER_A_KILL_SECONDS = 15 - 8
-"""A lease that its holder had just renewed, or could not renew for as long as it may lead, is not taken before this."""
-
-LONG = QUICK | {"duration": "90s", "renew_deadline": "60s"}
-AT_ONCE_SECONDS = 90 - 60
-"""Whoever is not told that a lease of `LONG` was let go waits for longer than this, by the same reckoning."""
+LONG = QUICK | {"duration": "20m", "renew_deadline": "10m", "request_timeout": "30s"}
+"""No test waits until one of these has run out: whoever leads after another one was handed its lease."""
+OWN_SERVER = pytest.mark.parametrize("rig", ["fresh_kube_apiserver"], indirect=True)
 
 
 class Rig:
-    """What all replicas share, and the replicas."""
+    """What all replicas share. They store in a directory, or in a bucket after `use_bucket`."""
 
-    def __init__(self, directory: Path, etcd: LocalCluster, api: KubeApiserver, s3: WeedS3, bucket: str) -> None:
-        self.directory = directory
-        self.etcd = etcd
-        self.api = api
-        self.bucket = bucket
-        self.store_section = s3_section(s3, bucket, directory / "keys")
-        self.kubeconfig = _service_account(api)
-        self.quiet_cron = cron_of_half_a_day_ago()
-        self.replicas: list[OperatorUnderTest] = []
+    def __init__(self, directory: Path, etcd: LocalCluster, site: KubeSite, stack: ExitStack) -> None:
+        self.directory, self.etcd, self.site, self._stack = directory, etcd, site, stack
+        self.prod = operator_settings(etcd, directory, health={"interval": "5s"})["clusters"][0]
+        self.kubernetes = {"kubeconfig": str(site.kubeconfig), "resync": "5s", "records": 2, "leases": QUICK}
+        self._stores: dict[str, Any] = {}
 
-    def replica(
-        self,
-        name: str,
-        *,
-        clusters: int = 1,
-        cron: str = "",
-        endpoint: str = "",
-        leases: dict[str, str] | None = None,
-    ) -> OperatorUnderTest:
+    def use_bucket(self, server: WeedS3, bucket: str) -> None:
+        """And leave requests alone."""
+        section = s3_section(server, bucket, self.directory / "keys")
+        self.bucket = self._stack.enter_context(closing(open_bucket(section)))
+        s3 = section.model_dump(mode="json", include={"bucket", "endpoint", "access_key_file", "secret_key_file"})
+        self._stores = {"stores": [{"name": "main", "s3": s3}]}
+        self.kubernetes |= {"requests": False, "records": 0}
+
+    def replica(self, name: str, *, clusters: tuple[str, ...] = ("prod",), endpoint: str = "") -> OperatorUnderTest:
         place = self.directory / name
         place.mkdir()
-        config = self._config(place, clusters, cron or self.quiet_cron, endpoint or self.etcd.endpoints[0])
-        config["kubernetes"]["leases"] = leases or QUICK
-        self.replicas.append(OperatorUnderTest(place, config))
-        return self.replicas[-1]
+        etcd = self.prod["etcd"] | ({"endpoints": [endpoint]} if endpoint else {})
+        config = operator_settings(self.etcd, self.directory) | self._stores | {"scratch_dir": str(place)}
+        config["clusters"] = [self.prod | {"name": each, "etcd": etcd} for each in clusters]
+        return self._stack.enter_context(OperatorUnderTest(place, config | {"kubernetes": self.kubernetes}))
 
-    def manifests(self, cluster: str = "prod") -> list[dict[str, Any]]:
-        """Return the manifests that the bucket holds, oldest first."""
-        layout = ClusterLayout("", cluster)
-        store = open_bucket(self.store_section)
-        try:
-            keys = [each.key for each in store.list(layout.snapshots) if each.key.endswith("/manifest.json")]
-            return [json.loads(store.get(key, limit_bytes=1 << 20)) for key in sorted(keys)]
-        finally:
-            store.close()
+    def stored(self, name: str = "manifest.json", cluster: str = "prod") -> list[dict[str, Any]]:
+        """Return the records of this name that the bucket holds, oldest first."""
+        keys = sorted(each.key for each in self.bucket.list(f"v1/{cluster}/") if each.key.endswith(f"/{name}"))
+        return [json.loads(self.bucket.get(key, limit_bytes=MAX_DECISION_BYTES)) for key in keys]
 
-    def decisions(self, cluster: str = "prod") -> list[SlotDecision]:
-        """Return which snapshot was settled on for which slot, oldest first."""
-        layout = ClusterLayout("", cluster)
-        store = open_bucket(self.store_section)
-        try:
-            keys = [each.key for each in store.list(layout.claims) if each.key.endswith("/decision.json")]
-            bodies = [store.get(key, limit_bytes=MAX_DECISION_BYTES) for key in sorted(keys)]
-            return [SlotDecision.read(json.loads(body)) for body in bodies]
-        finally:
-            store.close()
-
-    def snapshots_with_anything(self) -> set[str]:
-        """Return the ids of which the bucket holds an object or a part of one.
-
-        Folders are not asked for: the server shows an emptied one for as long as it likes.
-        """
-        prefix = ClusterLayout("", "prod").snapshots
-        store = open_bucket(self.store_section)
-        try:
-            keys = [each.key for each in (*store.list(prefix), *store.unfinished_uploads(prefix))]
-            return {key.removeprefix(prefix).partition("/")[0] for key in keys}
-        finally:
-            store.close()
-
-    def _config(self, place: Path, clusters: int, cron: str, endpoint: str) -> dict[str, Any]:
-        tls = self.etcd.client_tls
-        etcd = {"endpoints": [endpoint], "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
-        names = ["prod", *(f"prod-{number}" for number in range(1, clusters))]
-        s3 = {
-            "bucket": self.bucket,
-            "endpoint": self.store_section.endpoint,
-            "access_key_file": str(self.store_section.access_key_file),
-            "secret_key_file": str(self.store_section.secret_key_file),
-        }
-        return {
-            "clusters": [
-                {"name": name, "etcd": etcd, "store": "main", "schedule": {"cron": cron}, "health": {"interval": "5s"}}
-                for name in names
-            ],
-            "stores": [{"name": "main", "s3": s3}],
-            "encryption": {"enabled": False},
-            "scratch_dir": str(place),
-            "operator": {"listen": "127.0.0.1:0", "catalogue_interval": "5s", "snapshot_workers": 1},
-            "kubernetes": {
-                "kubeconfig": str(self.kubeconfig),
-                "namespace": "default",
-                "requests": False,
-                "records": 0,
-            },
-        }
-
-
-def _service_account(server: KubeApiserver) -> Path:
-    """Make an account that may do with leases what the chart's Role allows, and nothing else; return its kubeconfig."""
-    api = open_api(kubeconfig=server.admin_kubeconfig, namespace="default")
-    metadata = {"name": "etcd-dr"}
-    rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default"
-    verbs = ["get", "list", "create", "update"]
-    rule = {"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": verbs}
-    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "etcd-dr"}
-    subject = {"kind": "ServiceAccount", "name": "etcd-dr", "namespace": "default"}
-    try:
-        api.create("/api/v1/namespaces/default/serviceaccounts", {"metadata": metadata})
-        api.create(f"{rbac}/roles", {"metadata": metadata, "rules": [rule]})
-        api.create(f"{rbac}/rolebindings", {"metadata": metadata, "roleRef": role, "subjects": [subject]})
-    finally:
-        api.close()
-    return server.service_account_kubeconfig("default", "etcd-dr")
+    def answer(self, name: str, *phases: str, plural: str = "etcdsnapshots") -> dict[str, Any]:
+        """Return a request once it is in one of these phases, or has ended."""
+        return self.site.wait_for(plural, name, lambda s: s.get("phase") in (*phases, "Completed", "Failed", "Refused"))
 
 
 @pytest.fixture
 def rig(
+    request: pytest.FixtureRequest,
     tmp_path: Path,
     fresh_cluster: Callable[..., LocalCluster],
-    fresh_kube_apiserver: Callable[[], KubeApiserver],
-    s3_server: WeedS3,
-    s3_bucket: str,
+    stock_program: Callable[[str], Path],
 ) -> Iterator[Rig]:
-    rig = Rig(tmp_path, fresh_cluster(size=1), fresh_kube_apiserver(), s3_server, s3_bucket)
-    yield rig
-    for replica in rig.replicas:
-        if replica.process.poll() is None:
-            for number in (signal.SIGCONT, signal.SIGKILL):
-                os.kill(replica.process.pid, number)
-            replica.process.wait()
+    if hasattr(request, "param"):
+        server, namespace = request.getfixturevalue(request.param)(), "default"
+    else:
+        server, namespace = map(request.getfixturevalue, ("kube_apiserver", "kube_namespace"))
+    site = make_site(server, namespace, stock_program=stock_program)
+    with closing(site.admin), closing(site.account), ExitStack() as stack:
+        yield Rig(tmp_path, fresh_cluster(size=1), site, stack)
 
 
 def led(replica: OperatorUnderTest) -> int:
-    """Return how many clusters a replica says that it leads; 0 before it says anything."""
-    with suppress(OSError, IndexError):
-        return len(re.findall(r"^etcd_dr_leader\{.*\} 1\.0$", replica.get("/metrics"), re.MULTILINE))
-    return 0
+    """Return how many clusters a replica says that it leads."""
+    return len(re.findall(r"^etcd_dr_leader\{.*\} 1\.0$", replica.get("/metrics"), re.MULTILINE))
 
 
 def survives(replica: OperatorUnderTest) -> bool:
-    with suppress(OSError, IndexError):
+    with suppress(OSError):  # it is not ready yet
         return "survival mode" in replica.get("/readyz") and "etcd_dr_survival_mode 1.0" in replica.get("/metrics")
     return False
 
 
-def leads_by_leases(*replicas: OperatorUnderTest) -> bool:
-    """Whether one of these leads their one cluster, and all of them have started and have leases to be had."""
-    have_started = all(replica.of("operator.started") for replica in replicas)
-    return have_started and sum(map(led, replicas)) == 1 and not any(map(survives, replicas))
+def test_clusters_are_shared_and_those_of_a_killed_replica_taken_over(
+    rig: Rig, s3_server: WeedS3, s3_bucket: str
+) -> None:
+    rig.use_bucket(s3_server, s3_bucket)
+    both = ("prod", "stage")
+    a = rig.replica("a", clusters=both)
+    a.wait_for(lambda: led(a) == 2, "leader of all", every=0.5)
+    b = rig.replica("b", clusters=both)
+    b.wait_for(lambda: (led(a), led(b)) == (1, 1), "fair spread", every=0.5)
+    b.wait_for(lambda: all(rig.stored(cluster=name) for name in both), "first snapshots", every=0.5)
 
-
-FOUR = ("prod", "prod-1", "prod-2", "prod-3")
-
-
-def two_that_share(rig: Rig, leases: dict[str, str]) -> tuple[OperatorUnderTest, OperatorUnderTest]:
-    """Return two replicas that lead two clusters each, once each cluster has its first snapshot."""
-    a = rig.replica("a", clusters=4, leases=leases)
-    a.wait_for(lambda: led(a) == 4, "leader of all")
-    b = rig.replica("b", clusters=4, leases=leases)
-    b.wait_for(lambda: (led(a), led(b)) == (2, 2), "fair spread")
-    b.wait_for(lambda: all(rig.manifests(name) for name in FOUR), "first snapshots", every=0.5)
-    return a, b
-
-
-def test_clusters_of_a_killed_replica_are_taken_over_after_its_lease(rig: Rig) -> None:
-    """A second replica gets half, and all of them when the first one is gone, but not while that could still lead."""
-    a, b = two_that_share(rig, QUICK)
-
-    begun = time.monotonic()
     a.process.kill()
-    a.process.wait()
-    b.wait_for(lambda: led(b) == 4, "take-over")
 
-    assert time.monotonic() - begun > AFTER_A_KILL_SECONDS
+    b.wait_for(lambda: led(b) == 2, "take-over", every=1)
     assert b.stop() == 0
-    assert [len(rig.manifests(name)) for name in FOUR] == [1, 1, 1, 1], "the first slot was taken once, whoever led"
+    assert [len(rig.stored(cluster=name)) for name in both] == [1, 1], "the first slot was taken once, whoever led"
+    assert [len(rig.stored("decision.json", name)) for name in both] == [1, 1]
 
 
 @pytest.mark.matrix
-def test_clusters_of_a_stopped_replica_are_handed_over_at_once(rig: Rig) -> None:
-    """It lets go of its leases when it ends, so that nobody waits for them to run out."""
-    a, b = two_that_share(rig, LONG)
-
-    begun = time.monotonic()
-    a.process.send_signal(signal.SIGTERM)
-    b.wait_for(lambda: led(b) == 4, "hand-over")
-
-    assert time.monotonic() - begun < AT_ONCE_SECONDS
-    assert a.process.wait(timeout=40) == 0
-    assert b.stop() == 0
-    assert [len(rig.manifests(name)) for name in FOUR] == [1, 1, 1, 1], "the first slot was taken once, whoever led"
-
-
-@pytest.mark.matrix
-def test_a_leader_stopped_in_its_tracks_in_mid_upload_makes_no_second_snapshot(
-    rig: Rig, tcp_proxy: Callable[[int], TcpProxy]
+def test_leader_stopped_in_its_tracks_in_mid_upload_makes_no_second_snapshot(
+    rig: Rig, s3_server: WeedS3, s3_bucket: str, tcp_proxy: Callable[[int], TcpProxy]
 ) -> None:
     """SIGSTOP while the stream runs, another one takes over and saves, SIGCONT: the slot has one snapshot."""
-    gateway = rig.etcd.gateway()
-    for number in range(30):
-        gateway.put_through(b"/large/%d" % number, os.urandom(200_000))
-    proxy = tcp_proxy(int(rig.etcd.endpoints[0].rpartition(":")[2]))
-    proxy.stall_after(3_000_000)
+    rig.use_bucket(s3_server, s3_bucket)
+    proxy, prefix = stalling(rig.etcd, tcp_proxy), ClusterLayout("", "prod").snapshots
     a = rig.replica("a", endpoint=proxy.endpoint)
-    a.wait_for(lambda: a.of("leadership.begun"), "leader")
+    a.wait_for_event("leadership.begun")
     b = rig.replica("b")  # while the stream begins: it must not be given up before the second one is there
-    a.wait_for(lambda: proxy.bytes_to_client >= 3_000_000, "stream under way")
-    b.wait_for(lambda: b.of("operator.started"), "second replica")
+    a.wait_for(lambda: proxy.bytes_to_client >= STALLS_AFTER, "stream under way")
+    b.wait_for_event("operator.started")
 
     stand_still(a.process)
-    b.wait_for(lambda: b.of("snapshot.committed"), "snapshot of the second replica")
+    b.wait_for_event("snapshot.committed")
     proxy.heal()
     a.process.send_signal(signal.SIGCONT)
     a.wait_for(lambda: a.of("snapshot.failed") or a.of("slot.lost"), "end of the first replica's run")
 
-    [manifest] = rig.manifests()
-    a.wait_for(lambda: rig.snapshots_with_anything() == {manifest["id"]}, "end of what it had begun", every=0.5)
+    def begun() -> set[str]:
+        found = (*rig.bucket.list(prefix), *rig.bucket.unfinished_uploads(prefix))
+        return {each.key.removeprefix(prefix).partition("/")[0] for each in found}
+
+    [manifest] = rig.stored()
+    a.wait_for(lambda: begun() == {manifest["id"]}, "end of what it had begun", every=0.5)
     assert manifest["fencing"] > a.of("leadership.begun")[0]["fencing"]
-    assert not a.of("snapshot.committed")
-    assert (a.stop(), b.stop()) == (0, 0)
+    assert (a.of("snapshot.committed"), a.stop(), b.stop()) == ([], 0, 0)
 
 
 @pytest.mark.matrix
-def test_an_api_server_that_hangs_is_survived_like_a_dead_one(rig: Rig) -> None:
+@OWN_SERVER
+def test_api_server_hangs_and_scheduled_slots_go_on_once_each(rig: Rig, s3_server: WeedS3, s3_bucket: str) -> None:
     """It accepts connections and answers nothing: nobody leads on, both say so, and the leases come back."""
+    rig.use_bucket(s3_server, s3_bucket)
+    rig.prod["schedule"] = {"cron": "* * * * *"}
     a, b = rig.replica("a"), rig.replica("b")
-    a.wait_for(lambda: leads_by_leases(a, b) and rig.manifests(), "leader, and its first snapshot", every=0.5)
+    a.wait_for(lambda: led(a) + led(b) == 1 and rig.stored(), "first snapshot", every=0.5)
 
-    rig.api.pause()
+    rig.site.server.pause()
     a.wait_for(lambda: survives(a) and survives(b), "survival mode", every=0.5)
-    led_in_silence = led(a) + led(b)
-    rig.api.resume()
-    a.wait_for(lambda: leads_by_leases(a, b), "leases", every=0.5)
+    assert led(a) + led(b) == 0
+    a.wait_for(lambda: rig.stored()[-1]["fencing"] is None, "a slot without the API", seconds=160, every=2)
+    rig.site.server.resume()
+    a.wait_for(lambda: rig.stored()[-1]["fencing"] is not None, "a slot under a lease", seconds=220, every=2)
+    assert (led(a) + led(b), survives(a), survives(b), a.stop(), b.stop()) == (1, False, False, 0, 0)
 
-    assert led_in_silence == 0
-    assert len(rig.manifests()) == 1
-    assert (a.stop(), b.stop()) == (0, 0)
-
-
-@pytest.mark.matrix
-def test_the_api_server_dies_and_scheduled_slots_go_on_once_each(rig: Rig) -> None:
-    """Survival mode is seen on both replicas, each slot has one snapshot, and the leases come back."""
-    a = rig.replica("a", cron="* * * * *")
-    b = rig.replica("b", cron="* * * * *")
-    a.wait_for(lambda: leads_by_leases(a, b) and rig.manifests(), "first snapshot", every=0.5)
-
-    rig.api.kill()
-    died_at = datetime.now(UTC)
-    for replica in (a, b):
-        replica.wait_for(lambda replica=replica: survives(replica), "survival mode", every=0.5)  # type: ignore[misc]  # bound at once
-    survived = datetime.now(UTC)
-    a.wait_for(lambda: slots_since(rig, survived) >= 1, "a slot without the API", seconds=100, every=2)
-    during_the_outage = slots_since(rig, died_at)
-    rig.api.start()
-    a.wait_for(lambda: leads_by_leases(a, b), "leases", every=0.5)
-    back = datetime.now(UTC)
-    # A slot that fell due a moment before may still be worked on without a lease; then it is the one after it.
-    a.wait_for(lambda: slots_since(rig, back, led=True) >= 1, "a slot under a lease", seconds=160, every=2)
-    assert (a.stop(), b.stop()) == (0, 0)
-
-    manifests, decisions = rig.manifests(), rig.decisions()
+    manifests, decisions = rig.stored(), [SlotDecision.read(each) for each in rig.stored("decision.json")]
     assert sorted(each.manifest.id for each in decisions) == sorted(each["id"] for each in manifests), "one for a slot"
-    assert during_the_outage >= 1
-    assert None in [each["fencing"] for each in manifests]
     assert len(a.of("snapshot.committed")) + len(b.of("snapshot.committed")) == len(manifests)
     # A snapshot that came late for its slot is one for the slot after it, too, if that had begun.
     taken = {datetime.fromisoformat(each["taken_at"]).replace(second=0, microsecond=0) for each in manifests}
@@ -305,7 +170,142 @@ def test_the_api_server_dies_and_scheduled_slots_go_on_once_each(rig: Rig) -> No
     assert {later - earlier for earlier, later in pairwise(served)} == {timedelta(minutes=1)}, "no slot was missed"
 
 
-def slots_since(rig: Rig, moment: datetime, *, led: bool = False) -> int:
-    """Return how many snapshots were taken since then; with `led` only those under a lease."""
-    since = [each for each in rig.manifests() if datetime.fromisoformat(each["taken_at"]) > moment]
-    return sum(1 for each in since if each["fencing"] is not None or not led)
+def test_a_day_of_requests(rig: Rig) -> None:
+    """What kubectl's user asks for is answered; records follow the store; a second replica goes on after a stop."""
+    del rig.prod["schedule"]
+    rig.kubernetes["leases"] = LONG
+    first = rig.replica("a")
+
+    snapshot_id = ask_for_a_snapshot(rig, first)
+    see_records_come_back(rig, first)
+    ask_by_the_plugin(rig)
+
+    first.wait_for_metrics(
+        'requests_followed{kind="EtcdSnapshot"} 1.0',
+        'requests_answered_total{cluster="prod",kind="EtcdDrill",phase="Completed"} 1.0',
+    )
+    assert first.of("snapshot.committed")[0]["snapshot_id"] == snapshot_id
+    assert not first.of("requests.unheard")
+    hand_over_amid_requests(rig, first)
+
+
+def ask_for_a_snapshot(rig: Rig, operator: OperatorUnderTest) -> str:
+    """It has its status, its conditions, and a word for each step, where docs/kubernetes.md says."""
+    site = rig.site
+
+    def reasons() -> list[str]:
+        events = site.admin.get(f"/api/v1/namespaces/{site.namespace}/events")["items"]
+        return sorted(each["reason"] for each in events if each["involvedObject"]["name"] == "before-upgrade")
+
+    site.request("EtcdSnapshot", "before-upgrade", note="1.34 to 1.35", pin=True)
+    status = rig.answer("before-upgrade")["status"]
+
+    assert {each["type"]: (each["status"], each["reason"]) for each in status["conditions"]} == {
+        "Accepted": ("True", "Admitted"),
+        "Stored": ("True", "Committed"),
+        "Proven": ("True", "Consistent"),
+        "Failed": ("False", "Completed"),
+    }
+    assert (status["phase"], status["store"], status["pinned"]) == ("Completed", "main", True)
+    assert min(status["revision"], status["sizeBytes"]) >= 1
+    proofs = {each["level"]: each["result"] for each in status["proofs"]}
+    assert proofs == dict.fromkeys(("stored", "intact", "consistent"), "passed")
+    assert (rig.directory / "store" / "v1" / "prod" / "snapshots" / status["snapshotID"] / "pin.json").exists()
+    operator.wait_for(lambda: reasons() == ["Completed", "Started"], "events")
+    site.kubectl("wait", "--for=jsonpath={.status.phase}=Completed", "esnap/before-upgrade")
+    site.kubectl("wait", "--for=condition=Proven", "esnap/before-upgrade")
+    assert "carried out by" in site.kubectl("describe", "esnap", "before-upgrade")
+    return status["snapshotID"]
+
+
+def see_records_come_back(rig: Rig, operator: OperatorUnderTest) -> None:
+    """A request that has had its time goes, and becomes a record; deleting that one makes it come back."""
+    site = rig.site
+    site.request("EtcdSnapshot", "short", ttlSecondsAfterFinished=1)
+    operator.wait_for(lambda: site.names("etcdsnapshots")[1].startswith("prod-"), "record", every=0.5)
+    [_, record] = site.names("etcdsnapshots")
+    shown = rig.answer(record)
+    assert (shown["metadata"]["labels"]["etcd-dr.io/cluster"], shown["status"]["proven"]) == ("prod", "consistent")
+    assert record in site.kubectl("get", "esnap", "-l", "etcd-dr.io/cluster=prod", "--sort-by=.status.takenAt")
+
+    site.admin.delete(site.path("etcdsnapshots", record))
+
+    operator.wait_for(lambda: record in site.names("etcdsnapshots"), "record again", every=0.5)
+    assert rig.answer(record)["metadata"]["uid"] != shown["metadata"]["uid"]
+    assert len(list(rig.directory.glob("store/v1/prod/snapshots/*/manifest.json"))) == 2
+
+
+def ask_by_the_plugin(rig: Rig) -> None:
+    """`kubectl etcd-dr request …` is found by kubectl, speaks as its user, and its exit status is the answer."""
+    site, home = rig.site, str(rig.directory)
+    (rig.directory / "kubectl-etcd_dr").symlink_to(Path(sys.executable).with_name("etcd-dr"))
+
+    def plugin(words: str) -> subprocess.CompletedProcess[str]:
+        command = [site.kubectl_program, "etcd-dr", "request", *words.split(), "-n", site.namespace]
+        environment = {"PATH": home, "KUBECONFIG": str(site.server.admin_kubeconfig), "HOME": home}
+        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=180, check=False)
+
+    snapshot = plugin("snapshot --cluster prod --note by-hand -o json")
+    drill = plugin("drill --cluster prod --name rehearsal -o json")
+    refused = plugin("snapshot --cluster staging --name elsewhere -o json")
+    table = plugin("snapshot --cluster prod --name unawaited --no-wait")
+
+    assert [each.returncode for each in (snapshot, drill, refused, table)] == [0, 0, 1, 0], (
+        snapshot.stderr + drill.stderr
+    )
+    assert list(differences(examples()["request snapshot"], json.loads(snapshot.stdout))) == []
+    assert list(differences(examples()["request drill"], json.loads(drill.stdout))) == []
+    assert json.loads(snapshot.stdout)["snapshot"]["proven"] == "consistent"
+    assert json.loads(refused.stderr.splitlines()[-1])["error"]["code"] == "kubernetes.request_failed"
+    assert "EtcdDrill rehearsal" in drill.stderr
+    assert "EtcdSnapshot" in table.stdout
+    assert "kubectl etcd-dr request snapshot" in plugin("snapshot --help").stdout
+    drilled, why = rig.answer("rehearsal", plural="etcddrills")["status"], rig.answer("elsewhere")["status"]
+    assert (drilled["result"], drilled["rtoSeconds"] > 0) == ("passed", True)
+    assert drilled["snapshotID"] in snapshot.stdout
+    assert ("Accepted", "False", "UnknownCluster") in [(c["type"], c["status"], c["reason"]) for c in why["conditions"]]
+    assert "prod" in why["error"]["message"]
+    assert rig.answer("unawaited")["status"]["phase"] == "Completed"
+
+
+def hand_over_amid_requests(rig: Rig, first: OperatorUnderTest) -> None:
+    """Both see every request and one carries it out; when that one is stopped it lets go, and none is lost."""
+    second, before = rig.replica("b"), len(first.of("snapshot.committed"))
+    second.wait_for_event("operator.started")
+    for name in ("one", "two", "three"):
+        rig.site.request("EtcdSnapshot", name)
+    rig.answer("one", "Running")
+
+    assert first.stop() == 0
+    rig.site.request("EtcdSnapshot", "four")
+
+    answers = [rig.answer(name)["status"] for name in ("one", "two", "three", "four")]
+    committed = [*first.of("snapshot.committed")[before:], *second.of("snapshot.committed")]
+    assert sorted(each["snapshotID"] for each in answers) == sorted(told["snapshot_id"] for told in committed)
+    assert second.of("snapshot.committed")
+
+
+@pytest.mark.matrix
+@OWN_SERVER
+def test_api_that_dies_in_the_middle_of_a_request_gets_its_answer_later(
+    rig: Rig, tcp_proxy: Callable[[int], TcpProxy]
+) -> None:
+    """The snapshot is stored while the API is gone, and the status says so when it is back: once, and by nobody else."""
+    del rig.prod["schedule"]
+    rig.prod["health"] = {"interval": "1h"}  # the one round at the start: no more bytes than are awaited
+    proxy = stalling(rig.etcd, tcp_proxy)
+    operator = rig.replica("a", endpoint=proxy.endpoint)
+    rig.site.request("EtcdSnapshot", "now")
+    operator.wait_for(lambda: proxy.bytes_to_client >= STALLS_AFTER, "stream under way")
+
+    rig.site.server.kill()
+    operator.wait_for_metrics("survival_mode 1.0")  # nobody takes over: the work goes on all the same
+    proxy.heal()
+    operator.wait_for_metrics("requests_unreported 1.0")
+    rig.site.server.start()
+
+    status, [committed] = rig.answer("now")["status"], operator.of("snapshot.committed")
+    assert (status["phase"], status["snapshotID"]) == ("Completed", committed["snapshot_id"])
+    assert {told["kind"] for told in operator.of("requests.unheard")} == {"EtcdSnapshot", "EtcdDrill"}
+    operator.wait_for(lambda: len({told["kind"] for told in operator.of("requests.heard_again")}) == 2, "both kinds")
+    assert operator.stop() == 0

@@ -1,13 +1,22 @@
-"""The status page in a real browser: it loads without a complaint, renews itself, and serves who cannot see or script."""
+"""Status page and monthly report in a real browser: no complaint, renewal, and service to who cannot see or script."""
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 
+from etcd_dr.domain.readiness.objectives import Objectives
+from etcd_dr.domain.readiness.report import Month, MonthFacts, ReportOrigin, ReportSigner, ReportTerms
+from etcd_dr.domain.readiness.report_rules import judge_month
+from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.errors import Failure
+from etcd_dr.web.rendering import render_report
+from fakes.catalogue import catalogue_of, snapshot
+from fakes.objectives import drilled
 from fakes.observations import healthy, silent, without_quorum
 from fakes.page_client import TOKEN, PageClient, served
 from fakes.status_board import kept, report_of
@@ -46,31 +55,47 @@ def renewed(tab: Tab) -> Tab:
     return tab
 
 
-@pytest.mark.parametrize("path", ["/", "/clusters/prod", "/clusters/edge-berlin", "/clusters/edge-oslo"])
-def test_it_loads_and_renews_without_a_complaint(browser: Chromium, client: PageClient, path: str) -> None:
-    """Nothing on the console, nothing refused by its own policy, nothing thrown."""
-    tab = renewed(browser.open(address(client, path)))
+_FAINT_TEXTS = """
+(() => {
+  const parse = (text) => text.match(/[\\d.]+/g).map(Number);
+  const light = ([r, g, b]) => [r, g, b].map((v) => v / 255)
+    .map((v) => v <= 0.03928 ? v / 12.92 : ((v + 0.055) / 1.055) ** 2.4)
+    .reduce((sum, v, i) => sum + v * [0.2126, 0.7152, 0.0722][i], 0);
+  const ground = (element) => {
+    for (let at = element; at; at = at.parentElement) {
+      const colour = parse(getComputedStyle(at).backgroundColor);
+      if (colour.length === 3 || colour[3] > 0) return colour;
+    }
+    return [255, 255, 255];
+  };
+  const faint = [];
+  const walker = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+  while (walker.nextNode()) {
+    const element = walker.currentNode.parentElement;
+    if (!walker.currentNode.textContent.trim() || element.closest(".unseen, .skip, .store, noscript, title")) continue;
+    const style = getComputedStyle(element);
+    const ink = element.closest("svg") ? style.fill : style.color;
+    const [a, b] = [light(parse(ink)), light(ground(element))].sort((x, y) => y - x);
+    if ((a + 0.05) / (b + 0.05) < 4.5) faint.push(element.textContent.trim() + " " + ink);
+  }
+  return faint;
+})()
+"""
+
+
+@pytest.mark.parametrize("path", ["/", *(f"/clusters/{name}" for name in ("prod", "edge-berlin", "edge-oslo", "lab"))])
+def test_page_renews_without_a_complaint_on_a_phone_and_is_legible(
+    browser: Chromium, client: PageClient, path: str
+) -> None:
+    """360 pixels are enough; all text stands out 4.5 to 1 (WCAG 2.2, AA), in light and in dark."""
+    tab = renewed(browser.open(address(client, path), width=360, height=740))
 
     assert tab.complaints == []
     assert tab.value("getComputedStyle(document.querySelector('main')).maxWidth") != "none"
-
-
-def test_what_happens_is_on_the_page_without_a_reload(browser: Chromium, client: PageClient) -> None:
-    """A damaged snapshot, then a lost quorum: the verdict follows, and a screen reader is told."""
-    tab = renewed(browser.open(address(client, "/clusters/prod")))
-    tab.value("window.stays = true")
-
-    client.board.update("prod", catalogue=kept(newest="stored"))
-    renewed(tab)
-    tab.wait_for("document.querySelector('#verdict.yes-but') !== null")
-    client.board.update("prod", report=report_of(without_quorum(silent(healthy(3), "m2", "m3")), "prod"))
-    renewed(tab)
-    tab.wait_for("document.querySelector('#verdict .quorum.no') !== null")
-
-    assert tab.value("window.stays") is True
-    assert tab.value("document.title").startswith("yes, but: prod")
-    assert tab.value("document.getElementById('said').textContent") == "prod, recoverable now: yes, but; quorum lost"
-    assert "etcd-dr recover assess --cluster prod" in tab.value("document.querySelector('#verdict').innerText")
+    assert tab.value("document.documentElement.scrollWidth") <= 360
+    assert tab.value(_FAINT_TEXTS) == []
+    tab.ask("Emulation.setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": "dark"}])
+    assert tab.value(_FAINT_TEXTS) == []
 
 
 _ASK_AND_KEEP_WAITING = """
@@ -84,32 +109,31 @@ _ASK_AND_KEEP_WAITING = """
 """
 
 
-def test_an_answer_that_was_overtaken_undoes_nothing(browser: Chromium, client: PageClient) -> None:
-    """What is shown comes from the latest question, in whatever order the answers arrive."""
-    tab = renewed(browser.open(address(client, "/clusters/prod")))
-    tab.value(_ASK_AND_KEEP_WAITING)
-    client.board.update("prod", catalogue=kept(newest="stored"))
-    renewed(tab)
-    tab.wait_for("document.querySelector('#verdict.yes-but') !== null")
-
-    tab.value("window.letGo(), new Promise((go) => setTimeout(go, 100))")
-
-    assert tab.value("document.querySelector('#verdict.yes-but') !== null") is True
-    assert tab.value("document.title").startswith("yes, but: prod")
-
-
-def test_a_page_that_is_not_renewed_says_so(browser: Chromium) -> None:
-    """A verdict from before the connection was lost must not look like one of now."""
+def test_what_happens_is_on_the_page_without_a_reload_and_so_is_a_lost_connection(browser: Chromium) -> None:
+    """The verdict follows, and a screen reader is told; an answer that was overtaken undoes nothing."""
     with served() as client:
         tab = renewed(browser.open(address(client, "/clusters/prod")))
+        tab.value(_ASK_AND_KEEP_WAITING)
+
+        client.board.update("prod", catalogue=kept(newest="stored"))
+        renewed(tab).wait_for("document.querySelector('#verdict.yes-but') !== null")
+        tab.value("window.letGo(), new Promise((go) => setTimeout(go, 100))")
+        assert tab.value("document.querySelector('#verdict.yes-but') && document.title").startswith("yes, but: prod")
+
+        client.board.update("prod", report=report_of(without_quorum(silent(healthy(3), "m2", "m3")), "prod"))
+        renewed(tab).wait_for("document.querySelector('#verdict .quorum.no') !== null")
+        assert tab.value("typeof window.letGo") == "function", "the page was not loaded anew"
+        assert (
+            tab.value("document.getElementById('said').textContent") == "prod, recoverable now: yes, but; quorum lost"
+        )
+        assert "etcd-dr recover assess --cluster prod" in tab.value("document.querySelector('#verdict').innerText")
+
     for _ in range(2):
         tab.value("document.dispatchEvent(new Event('visibilitychange'))")
-    tab.wait_for("!document.getElementById('lost').hidden")
-
+    tab.wait_for("!document.getElementById('lost').hidden && document.body.classList.contains('stopped')")
     assert "Connection lost. What you see is as of 03:12:40 UTC" in tab.value(
         "document.getElementById('lost').innerText"
     )
-    assert tab.value("document.body.classList.contains('stopped')") is True
 
 
 def test_without_scripts_everything_is_there(browser: Chromium, client: PageClient) -> None:
@@ -171,50 +195,6 @@ def test_a_command_can_be_copied(browser: Chromium, client: PageClient) -> None:
     tab.wait_for("/copied|selected/.test(document.querySelector('#verdict .copy').textContent)")
 
 
-@pytest.mark.parametrize("path", ["/", "/clusters/prod", "/clusters/edge-berlin"])
-def test_a_phone_shows_it_without_scrolling_sideways(browser: Chromium, client: PageClient, path: str) -> None:
-    """360 pixels are enough for everything."""
-    tab = renewed(browser.open(address(client, path), width=360, height=740))
-
-    assert tab.value("document.documentElement.scrollWidth") <= 360
-
-
-@pytest.mark.parametrize("dark", [False, True])
-def test_every_text_stands_out_from_its_ground(browser: Chromium, client: PageClient, *, dark: bool) -> None:
-    """At least 4.5 to 1 for all text (WCAG 2.2, AA), in light and in dark."""
-    for path in ("/", "/clusters/edge-berlin", "/clusters/prod", "/clusters/lab"):
-        tab = renewed(browser.open(address(client, path), dark=dark))
-        assert tab.value(_FAINT_TEXTS) == []
-
-
-_FAINT_TEXTS = """
-(() => {
-  const parse = (text) => text.match(/[\\d.]+/g).map(Number);
-  const light = ([r, g, b]) => [r, g, b].map((v) => v / 255)
-    .map((v) => v <= 0.03928 ? v / 12.92 : ((v + 0.055) / 1.055) ** 2.4)
-    .reduce((sum, v, i) => sum + v * [0.2126, 0.7152, 0.0722][i], 0);
-  const ground = (element) => {
-    for (let at = element; at; at = at.parentElement) {
-      const colour = parse(getComputedStyle(at).backgroundColor);
-      if (colour.length === 3 || colour[3] > 0) return colour;
-    }
-    return [255, 255, 255];
-  };
-  const faint = [];
-  const walker = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
-  while (walker.nextNode()) {
-    const element = walker.currentNode.parentElement;
-    if (!walker.currentNode.textContent.trim() || element.closest(".unseen, .skip, .store, noscript, title")) continue;
-    const style = getComputedStyle(element);
-    const ink = element.closest("svg") ? style.fill : style.color;
-    const [a, b] = [light(parse(ink)), light(ground(element))].sort((x, y) => y - x);
-    if ((a + 0.05) / (b + 0.05) < 4.5) faint.push(element.textContent.trim() + " " + ink);
-  }
-  return faint;
-})()
-"""
-
-
 def test_a_person_signs_in_and_out(browser: Chromium, tmp_path: Path) -> None:
     """The form, a session in a cookie that scripts cannot read, live renewal with it, and the way out."""
     token_file = tmp_path / "token"
@@ -238,3 +218,31 @@ def test_the_pictures_of_the_documentation_can_be_drawn(tmp_path: Path) -> None:
 
     assert [path.name for path in written] == list(PICTURES)
     assert all(path.read_bytes().startswith(b"\x89PNG") and path.stat().st_size < MOST_BYTES for path in written)
+
+
+def test_report_of_a_troubled_month_fits_a_phone_and_two_sheets_of_paper(browser: Chromium, tmp_path: Path) -> None:
+    """A gap and a damaged backup on every other day, and a drill on each, some of which failed."""
+    month, hour, page = (
+        Month(2026, 10, "Europe/Berlin"),
+        timedelta(hours=1),
+        tmp_path / "etcd-backups-2026-10-prod.html",
+    )
+    hours = [n for n in range(745) if n % 48 not in range(5, 12)]
+    taken = [snapshot(month.begin + n * hour, state="damaged" if n % 48 == 30 else "proven") for n in hours]
+    passed = drilled(taken[0], seconds=1000).proofs[-1]
+    failed = passed.but(result=ProofResult.FAILED, detail="etcd 3.5.30 does not run on it: panic: freepages " * 5)
+    drills = tuple(
+        (str(taken[0].id), (passed if n % 6 else failed).but(at=month.begin + 24 * n * hour)) for n in range(31)
+    )
+    facts = MonthFacts(month=month, now=month.end, catalogue=catalogue_of(*taken), drills=drills)
+    report = judge_month(facts, ReportTerms(objectives=Objectives(rpo=2 * hour, rto=hour / 4)))
+    key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAILjAMXVl7RN40auRBwxz06qo8gbUXFmDJp6bTilsHhIv"
+    signer = ReportSigner("operator@prod", key)
+    origin = ReportOrigin("root@node-1", "0.1.0", "s3://backups/v1/prod/", "one of each of 24 hours", signer)
+    page.write_text(render_report(report, origin, file=page.name), encoding="utf-8")
+
+    phone = browser.open(page.as_uri(), width=390, height=844)
+
+    printed = phone.ask("Page.printToPDF", preferCSSPageSize=True)["data"]
+    assert (phone.value("document.documentElement.scrollWidth"), phone.complaints) == (390, [])
+    assert base64.b64decode(printed).count(b"/Type /Page\n") == 2
