@@ -1,20 +1,32 @@
-"""The Kubernetes API and the fake keep the contract of the port."""
+"""The Kubernetes API and the fake keep the contract of the port; the definitions of our kinds have room for all of it."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import reduce
+from itertools import islice
+from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
-from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
+from etcd_dr.adapters.kubernetes.requests import (
+    GROUP_VERSION,
+    PLURALS,
+    KubernetesRequestApi,
+    compose_request,
+    compose_status,
+)
 from etcd_dr.domain.requests import (
     Request,
     RequestKind,
     RequestOrder,
     RequestPhase,
+    RequestStatus,
     drill_completed,
     failed,
     recorded,
@@ -23,150 +35,110 @@ from etcd_dr.domain.requests import (
     snapshot_answer,
     snapshot_completed,
 )
-from etcd_dr.domain.snapshots.proof import DrillCheck, DrillRecord, Proof, ProofLevel, ProofOrigin, ProofResult
-from etcd_dr.errors import Failure, KubernetesError, ResourceConflict, ResourceMissing
+from etcd_dr.domain.snapshots.proof import DrillCheck, DrillRecord, ProofLevel, ProofResult
+from etcd_dr.errors import Failure, ResourceConflict, ResourceMissing
 from etcd_dr.ports.operator import RequestApi
-from fakes.catalogue import snapshot
+from fakes.catalogue import snapshot, with_proof
 from fakes.clock import MORNING, FakeClock
 from fakes.request_api import FakeRequestApi
 from real.kube_site import make_site
 
-Create = Callable[..., Request]
 SNAPSHOT = snapshot("2026-08-20 03:00")
-SECONDS = 5
-"""For a server on a busy machine to tell what it knows already; it ends the listening after them."""
+NOW, DRILL = RequestKind.SNAPSHOT, RequestKind.DRILL
+FAILURE = Failure("etcd.no_usable_member", "none answers", "Look at them with: etcd-dr health")
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The API as the operator has it, and how a user creates a request there."""
+    """The API as the operator has it, and as a user has."""
 
     api: RequestApi
-    create: Create
+    by_hand: RequestApi
+
+    def create(self, name: str = "now", kind: RequestKind = NOW, **options: Any) -> Request:
+        return self.by_hand.create(RequestOrder(kind, "prod", name, **options))
 
 
-@pytest.fixture(
-    params=[pytest.param("fake"), pytest.param("kubernetes", marks=pytest.mark.slow)],
-)
-def place(request: pytest.FixtureRequest) -> Iterator[Place]:
+@pytest.fixture(scope="module", params=["fake", pytest.param("kubernetes", marks=pytest.mark.slow)])
+def shared_place(request: pytest.FixtureRequest) -> Iterator[Place]:
     if request.param == "fake":
-        fake = FakeRequestApi(FakeClock())
-        yield Place(fake, _creator(fake))
+        yield Place(fake := FakeRequestApi(FakeClock()), fake)
         return
-    site = make_site(
-        request.getfixturevalue("kube_apiserver"),
-        request.getfixturevalue("kube_namespace"),
-        stock_program=request.getfixturevalue("stock_program"),
-    )
-    # As the operator would: under the account that the chart makes.
-    api = KubernetesRequestApi(site.account, now=lambda: MORNING, holder="here")
-    by_hand = KubernetesRequestApi(site.admin, now=lambda: MORNING, holder="user")
-    yield Place(api, _creator(by_hand))
-    site.admin.close()
-    site.account.close()
+    server, stock_program = map(request.getfixturevalue, ("kube_apiserver", "stock_program"))
+    site = make_site(server, server.make_namespace("contract-of-requests"), stock_program=stock_program)
+    with closing(site.admin), closing(site.account):
+        yield Place(
+            *(KubernetesRequestApi(api, now=lambda: MORNING, holder="here") for api in (site.account, site.admin))
+        )
 
 
-def test_a_request_is_seen_as_it_was_left(place: Place) -> None:
-    """No option is lost on the way."""
-    left = place.create(RequestKind.SNAPSHOT, "now", note="before the upgrade", wants_pin=True, ttl=timedelta(hours=1))
-    [seen] = place.api.list(RequestKind.SNAPSHOT).requests
-
-    assert seen == left
-    assert (seen.cluster, seen.note, seen.wants_pin, seen.ttl) == (
-        "prod",
-        "before the upgrade",
-        True,
-        timedelta(hours=1),
-    )
-    assert seen.phase is None
-    assert not seen.is_record
-    assert not seen.malformed
-    assert place.api.list(RequestKind.DRILL).requests == ()
+@pytest.fixture
+def place(shared_place: Place) -> Place:
+    for each in (*shared_place.api.list(NOW).requests, *shared_place.api.list(DRILL).requests):
+        shared_place.by_hand.delete(each)
+    return shared_place
 
 
-def test_a_name_is_found_for_a_request_without_one_and_none_is_given_twice(place: Place) -> None:
-    """Two people who ask at once get two answers; one who names what is there is told."""
-    first, second = place.create(RequestKind.SNAPSHOT, ""), place.create(RequestKind.SNAPSHOT, "")
+def drill_answer(request: Request) -> RequestStatus:
+    proof = with_proof(SNAPSHOT, ProofLevel.RESTORABLE, ProofResult.FAILED, detail="hash differs").proofs[-1]
+    checks = (DrillCheck("hash", "1 is not 2", passed=False), DrillCheck("keys", "same", passed=True))
+    record = DrillRecord(phases={}, rto_seconds=12.5, objective_seconds=20.0)
+    return drill_completed(request, SNAPSHOT, proof=proof, record=record, checks=checks, at=MORNING)
+
+
+def test_request_is_seen_as_it_was_left_and_takes_a_long_word_beside_it(place: Place) -> None:
+    left = place.create(note="why", wants_pin=True, ttl=timedelta(hours=1))
+
+    assert (place.api.list(NOW).requests, place.api.list(DRILL).requests) == ((left,), ())
+    assert (left.cluster, left.note, left.wants_pin, left.ttl) == ("prod", "why", True, timedelta(hours=1))
+    assert (left.phase, left.is_record, bool(left.malformed)) == (None, False, False)
+    place.api.create_event(left, severity="Warning", reason="Failed", message="x" * 5000)
+
+
+def test_name_is_found_for_a_request_without_one_and_none_is_given_twice(place: Place) -> None:
+    first, second = place.create(""), place.create("")
 
     assert first.name != second.name
     with pytest.raises(ResourceConflict):
-        place.create(RequestKind.SNAPSHOT, first.name)
+        place.create(first.name)
 
 
-def test_who_comes_second_with_a_claim_is_told(place: Place) -> None:
-    """Two processes that saw the same request do not both carry it out."""
-    left = place.create(RequestKind.SNAPSHOT, "now")
+def test_of_two_claims_one_stands_and_each_status_is_read_back_and_takes_the_earlier_away(place: Place) -> None:
+    left = place.create()
     claimed = place.api.update_status(left, running(claimed_by="first", at=MORNING))
-
     with pytest.raises(ResourceConflict):
         place.api.update_status(left, running(claimed_by="second", at=MORNING))
-
-    assert (claimed.phase, claimed.claimed_by, claimed.started_at) == (RequestPhase.RUNNING, "first", MORNING)
     assert place.api.get(left) == claimed
 
-
-def test_an_answer_is_read_back_as_it_was_written(place: Place) -> None:
-    """What is shown can be compared with what should be shown."""
-    left = place.create(RequestKind.SNAPSHOT, "now")
-    claimed = place.api.update_status(left, running(claimed_by="here", at=MORNING))
     done = place.api.update_status(claimed, snapshot_completed(claimed, SNAPSHOT, store="main", at=MORNING))
+    after = place.api.update_status(done, failed(done, FAILURE, at=MORNING))
 
-    assert done.phase is RequestPhase.COMPLETED
+    assert (claimed.phase, claimed.claimed_by, claimed.started_at) == (RequestPhase.RUNNING, "first", MORNING)
+    assert (done.phase, done.claimed_by, done.finished_at) == (RequestPhase.COMPLETED, "first", MORNING)
     assert done.answer == snapshot_answer(SNAPSHOT, store="main")
-    assert done.finished_at == MORNING
-    assert done.claimed_by == "here"
+    assert (after.phase, after.answer, after.failure) == (RequestPhase.FAILED, None, FAILURE)
 
 
-def test_the_answer_of_a_drill_is_read_back_as_it_was_written(place: Place) -> None:
-    """Its checks and its RTO stand beside the result."""
-    left = place.create(RequestKind.DRILL, "rehearsal", selector="latest-verified")
-    proof = Proof(
-        level=ProofLevel.RESTORABLE,
-        result=ProofResult.FAILED,
-        at=MORNING,
-        made_from=ProofOrigin.STORED_OBJECT,
-        detail="hash differs",
-        tool_version="0",
-    )
-    checks = (DrillCheck("hash", "1 is not 2", passed=False), DrillCheck("keys", "same", passed=True))
-    status = drill_completed(
-        left, SNAPSHOT, proof=proof, record=DrillRecord(phases={}, rto_seconds=12.5), checks=checks, at=MORNING
-    )
-    done = place.api.update_status(left, status)
+def test_answer_of_a_drill_is_read_back_as_it_was_written(place: Place) -> None:
+    left = place.create("rehearsal", DRILL, selector="latest-verified")
 
-    assert left.selector == "latest-verified"
-    assert done.answer == status.answer
-    assert done.phase is RequestPhase.COMPLETED
+    done = place.api.update_status(left, status := drill_answer(left))
 
-
-def test_a_later_status_takes_the_earlier_away(place: Place) -> None:
-    """A failed request does not still say what a running one said, and its reasons are kept."""
-    left = place.create(RequestKind.SNAPSHOT, "now")
-    first = place.api.update_status(left, snapshot_completed(left, SNAPSHOT, store="main", at=MORNING))
-    failure = Failure("etcd.no_usable_member", "none answers", "Look at them with: etcd-dr health")
-    after = place.api.update_status(first, failed(first, failure, at=MORNING))
-
-    assert after.phase is RequestPhase.FAILED
-    assert after.answer is None
-    assert after.failure == failure
+    assert (left.selector, done.answer, done.phase) == ("latest-verified", status.answer, RequestPhase.COMPLETED)
 
 
 def test_only_the_object_that_was_seen_is_removed(place: Place) -> None:
     """One that was deleted and left anew under the same name stays."""
-    left = place.create(RequestKind.SNAPSHOT, "now")
-    place.api.delete(left)
-    again = place.create(RequestKind.SNAPSHOT, "now")
+    place.api.delete(left := place.create())
+    again, claim = place.create(), running(claimed_by="here", at=MORNING)
 
     with pytest.raises(ResourceConflict):
         place.api.delete(left)
     assert place.api.get(again) == again
     place.api.delete(again)
-    with pytest.raises(ResourceMissing):
-        place.api.delete(again)
-    with pytest.raises(ResourceMissing):
-        place.api.get(again)
-    with pytest.raises(ResourceMissing):
-        place.api.update_status(again, running(claimed_by="here", at=MORNING))
+    for use in (place.api.delete, place.api.get, lambda gone: place.api.update_status(gone, claim)):
+        with pytest.raises(ResourceMissing):
+            use(again)
 
 
 def test_a_record_is_made_corrected_and_otherwise_left_alone(place: Place) -> None:
@@ -189,43 +161,61 @@ def test_a_record_is_made_corrected_and_otherwise_left_alone(place: Place) -> No
 
 def test_what_happens_is_told_in_order_from_a_version_on(place: Place) -> None:
     """Nothing between a listing and its following is lost, and versions go on from there."""
-    place.create(RequestKind.SNAPSHOT, "before")
-    since = place.api.list(RequestKind.SNAPSHOT).version
-    left = place.create(RequestKind.SNAPSHOT, "now")
-    written = place.api.update_status(left, refused(reason="UnknownCluster", message="no", at=MORNING))
-    place.create(RequestKind.DRILL, "other-kind")
+    place.create("before")
+    since = place.api.list(NOW).version
+    written = place.api.update_status(place.create(), refused(reason="UnknownCluster", message="no", at=MORNING))
+    place.create("other-kind", DRILL)
     place.api.delete(written)
 
-    with place.api.watch(RequestKind.SNAPSHOT, since=since, seconds=SECONDS) as watch:
-        told = [each for each in watch.changes if each.request is not None]
-    with place.api.watch(RequestKind.SNAPSHOT, since=told[0].version, seconds=SECONDS) as watch:
-        rest = [each for each in watch.changes if each.request is not None]
+    def first(count: int, since: str) -> list[Any]:
+        with place.api.watch(NOW, since=since, seconds=60) as watch:
+            return list(islice((each for each in watch.changes if each.request is not None), count))
 
-    assert [(each.request.name, each.request.phase, each.is_deleted) for each in told if each.request] == [
-        ("now", None, False),
-        ("now", RequestPhase.REFUSED, False),
-        ("now", RequestPhase.REFUSED, True),
-    ]
-    assert rest == told[1:]
+    told = first(3, since)
 
-
-def test_words_beside_a_request_are_taken(place: Place) -> None:
-    """A long one is cut rather than refused."""
-    left = place.create(RequestKind.SNAPSHOT, "now")
-
-    place.api.create_event(left, severity="Warning", reason="Failed", message="x" * 5000)
+    assert {each.request.name for each in told} == {"now"}
+    phases = [(None, False), (RequestPhase.REFUSED, False), (RequestPhase.REFUSED, True)]
+    assert [(each.request.phase, each.is_deleted) for each in told] == phases
+    assert first(2, told[0].version) == told[1:]
 
 
-def test_a_fake_that_is_down_fails_every_call() -> None:
-    """Tests that bend the fake see what the real one would raise."""
-    fake = FakeRequestApi(FakeClock(), failure=KubernetesError("gone"))
+def unknown(value: Any, field: dict[str, Any], *, at: str) -> Iterator[str]:
+    """Yield what a value has and its schema has not, and values that its enumerations do not know."""
+    if isinstance(value, dict):
+        for key, each in value.items():
+            if key not in field.get("properties", {}):
+                yield f"{at}.{key}"
+            elif each is not None:
+                yield from unknown(each, field["properties"][key], at=f"{at}.{key}")
+    elif isinstance(value, list):
+        for each in value:
+            yield from unknown(each, field["items"], at=f"{at}[]")
+    elif "enum" in field and value not in field["enum"]:
+        yield f"{at}: {value} is none of {field['enum']}"
 
-    with pytest.raises(KubernetesError):
-        fake.list(RequestKind.DRILL)
 
+@pytest.mark.parametrize("kind", RequestKind)
+def test_definition_bounds_what_people_write_and_drops_nothing_that_we_write(kind: RequestKind) -> None:
+    """The API drops unknown fields without a word, and a column with a typo is empty for ever."""
+    file = Path(__file__).parents[2] / "charts" / "etcd-dr" / "files" / "crds" / f"{PLURALS[kind]}.yaml"
+    definition = yaml.safe_load(file.read_text())["spec"]
+    [version] = definition["versions"]
+    spec, status = (version["schema"]["openAPIV3Schema"]["properties"][name] for name in ("spec", "status"))
+    seen = Request(kind, "prod", "now", uid="u", version="1", created_at=MORNING, claimed_by="here", started_at=MORNING)
+    wish = {"selector": "fresh"} if kind is DRILL else {"note": "why", "wants_pin": True}
 
-def _creator(api: RequestApi) -> Create:
-    def create(kind: RequestKind, name: str, **options: Any) -> Request:
-        return api.create(RequestOrder(kind, "prod", name, **options))
-
-    return create
+    assert (f"{definition['group']}/v1alpha1", spec["required"]) == (GROUP_VERSION, ["cluster"])
+    assert [rule["rule"] for rule in spec["x-kubernetes-validations"]] == ["self == oldSelf"]
+    assert all("maxLength" in field for field in spec["properties"].values() if field["type"] == "string")
+    assert list(unknown(compose_request(RequestOrder(kind, "prod", **wish))["spec"], spec, at="spec")) == []
+    for each in (
+        RequestStatus(RequestPhase.PENDING),
+        running(claimed_by="here", at=MORNING),
+        refused(reason="UnknownCluster", message="no", at=MORNING),
+        failed(seen, FAILURE, at=MORNING),
+        drill_answer(seen) if kind is DRILL else snapshot_completed(seen, SNAPSHOT, store="main", at=MORNING),
+    ):
+        assert list(unknown(compose_status(kind, each, seen=(1, ()), now=MORNING), status, at="status")) == []
+    for _, part, name in (column["jsonPath"].split(".", 2) for column in version["additionalPrinterColumns"]):
+        fields = {"spec": spec, "status": status}.get(part)
+        assert part == "metadata" or reduce(lambda field, step: field["properties"][step], name.split("."), fields)

@@ -26,7 +26,3 @@ class FakeNotifier:
         if self.faults:
             raise self.faults.pop(0)
         self.delivered.append(notification)
-
-    @property
-    def titles(self) -> list[str]:
-        return [notification.title for notification in self.delivered]

@@ -6,6 +6,7 @@ import http.client
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from urllib.parse import urlencode
 
@@ -27,6 +28,23 @@ class Answered:
     headers: Mapping[str, str]
     body: str
 
+    @property
+    def cookie(self) -> str:
+        """As a browser would send it back."""
+        return self.headers["set-cookie"].partition(";")[0]
+
+
+def ask(port: int, path: str, *, method: str = "GET", body: str | None = None, **headers: str) -> Answered:
+    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
+    try:
+        named = {name.replace("_", "-"): value for name, value in headers.items()}
+        connection.request(method, path, body=body, headers=named)
+        answer = connection.getresponse()
+        told = {name.lower(): value for name, value in answer.getheaders()}
+        return Answered(answer.status, told, answer.read().decode())
+    finally:
+        connection.close()
+
 
 class PageClient:
     """Asks one page. `headers` of a call replace nothing but add."""
@@ -34,17 +52,7 @@ class PageClient:
     def __init__(self, page: StatusPage, clock: FakeClock, board: StatusBoard, events: RecordingEvents) -> None:
         self.clock, self.board, self.events = clock, board, events
         self.port = int(page.url.split(":")[2].partition("/")[0])
-
-    def ask(self, path: str, *, method: str = "GET", body: str | None = None, **headers: str) -> Answered:
-        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=10)
-        try:
-            named = {name.replace("_", "-"): value for name, value in headers.items()}
-            connection.request(method, path, body=body, headers=named)
-            answer = connection.getresponse()
-            told = {name.lower(): value for name, value in answer.getheaders()}
-            return Answered(answer.status, told, answer.read().decode())
-        finally:
-            connection.close()
+        self.ask = partial(ask, self.port)
 
     def sign_in(self, token: str, **headers: str) -> Answered:
         form = {"Content_Type": "application/x-www-form-urlencoded"}

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from itertools import count
-from threading import Condition, RLock
+from threading import RLock
 from typing import Literal
 
 from etcd_dr.domain.requests import Request, RequestKind, RequestOrder, RequestStatus
@@ -49,7 +49,6 @@ class FakeRequestApi:
         self._uids = count(1)
         self._version = 0
         self._mutex = RLock()
-        self._failed = Condition()
         self.failures_met = 0
         self._floor = 0
 
@@ -63,19 +62,6 @@ class FakeRequestApi:
             return self._keep(
                 replace(request, note=order.note, wants_pin=order.wants_pin, selector=order.selector, ttl=order.ttl)
             )
-
-    def wait_for_failures(self, count: int, *, seconds: float) -> None:
-        """Return when so many calls have failed."""
-        with self._failed:
-            assert self._failed.wait_for(lambda: self.failures_met >= count, timeout=seconds)
-
-    def touch(self, request: Request) -> Request:
-        """Change something of no meaning in it, as a person who adds a label."""
-        return self._keep(self._kept[request.kind, request.name])
-
-    def fail(self, failure: EtcdDrError) -> None:
-        """Fail every call from now on."""
-        self.failure = failure
 
     def replace_as_it_is(self, request: Request) -> Request:
         """Let a request be what no schema would let in."""
@@ -98,13 +84,7 @@ class FakeRequestApi:
         return self._find(request)
 
     @contextmanager
-    def watch(
-        self,
-        kind: RequestKind,
-        *,
-        since: str,
-        seconds: int,
-    ) -> Iterator[RequestChanges]:
+    def watch(self, kind: RequestKind, *, since: str, seconds: int) -> Iterator[RequestChanges]:
         self._answer()
         yield RequestChanges(self._changes(kind, int(since)), lambda: None)
 
@@ -186,7 +166,5 @@ class FakeRequestApi:
     def _answer(self) -> None:
         failure = self.failure
         if failure is not None:
-            with self._failed:
-                self.failures_met += 1
-                self._failed.notify_all()
+            self.failures_met += 1
             raise failure

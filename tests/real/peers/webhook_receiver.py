@@ -35,6 +35,9 @@ class Answering:
     body: bytes = b"ok"
 
 
+_SEVERITIES = {"critical", "error", "warning", "info"}
+
+
 def pagerduty(event: Any) -> Answering:
     """Return what the Events API v2 says of an event (developer.pagerduty.com: Overview, Send an Alert Event)."""
     errors = []
@@ -47,12 +50,7 @@ def pagerduty(event: Any) -> Answering:
     if event["event_action"] == "trigger":
         about = event.get("payload", {})
         errors += [f"'payload.{name}' is missing" for name in ("summary", "source", "severity") if not about.get(name)]
-        if len(about.get("summary", "")) > 1024 or about.get("severity") not in {
-            "critical",
-            "error",
-            "warning",
-            "info",
-        }:
+        if len(about.get("summary", "")) > 1024 or about.get("severity") not in _SEVERITIES:
             errors.append("'payload' is invalid")
     if not errors:
         taken = {"status": "success", "message": "Event processed", "dedup_key": event.get("dedup_key")}
@@ -87,7 +85,9 @@ class WebhookReceiver:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.posted: list[Posted] = []
-        self._answers = [Answering(answer) if isinstance(answer, int) else answer for answer in answers]
+        self.judge = judge
+        self._answers: list[Answering] = []
+        self.answer(*answers)
         receiver = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -95,7 +95,7 @@ class WebhookReceiver:
                 length = int(self.headers.get("Content-Length") or 0)
                 body = json.loads(self.rfile.read(length))
                 receiver.posted.append(Posted(self.path, dict(self.headers), body))
-                answer = receiver._answers.pop(0) if receiver._answers else judge(body)
+                answer = receiver._answers.pop(0) if receiver._answers else receiver.judge(body)
                 self.send_response(answer.status)
                 for name, value in {"Content-Length": str(len(answer.body)), **answer.headers}.items():
                     self.send_header(name, value)
@@ -111,6 +111,9 @@ class WebhookReceiver:
             self._server.socket = tls.wrap_socket(self._server.socket, server_side=True)
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self._server.server_port}/services/s3cr3t"
         self._thread = Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.05}, daemon=True)
+
+    def answer(self, *answers: Answering | int) -> None:
+        self._answers += [Answering(answer) if isinstance(answer, int) else answer for answer in answers]
 
     def __enter__(self) -> Self:
         self._thread.start()

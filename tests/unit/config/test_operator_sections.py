@@ -68,7 +68,7 @@ def test_every_cluster_has_a_lease_of_its_own(cluster: str) -> None:
 @pytest.mark.parametrize("listen", ["0.0.0.0:9380", "[::]:9380", "10.0.0.5:9380", "node1:9380"])
 def test_nobody_is_served_from_elsewhere_without_being_asked(listen: str) -> None:
     """The configuration is refused, so that the mistake is found at the start and not by a stranger."""
-    with pytest.raises(ValidationError, match="without authentication"):
+    with pytest.raises(ValidationError, match=r"without authentication.*token_file or proxy"):
         PageSection(enabled=True, listen=listen)
 
     assert not PageSection(enabled=True, listen=listen, token_file="/run/token").is_on_loopback

@@ -3,300 +3,196 @@
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
 from datetime import timedelta
 
 import pytest
 
-from etcd_dr.domain.notifications import Notification, Preferences
+from etcd_dr.domain.notifications import Preferences
 from etcd_dr.errors import Failure, FileUnreadable, NotificationFailed
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.notifications import NotificationSender, Outbox, Receiver, may_notify
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.operator import LeadershipMode, LeadershipStatus
-from fakes.clock import FakeClock
 from fakes.conditions import message
-from fakes.context import fake_context
-from fakes.events import RecordingEvents
 from fakes.leadership import FakeLeadership
 from fakes.notifier import FakeNotifier
+from fakes.until import until
+from scenarios.world import World
 
 FAILING = {"failures": 2, "last_failure": Failure("store.denied", "the key is expired", "Renew it.")}
-WELL = {"failures": 0, "last_failure": None}
+AT_ONCE = Preferences(settle=timedelta(0))
 
 
-@dataclass
-class Office:
-    """A sender over a board of two clusters, with one receiver; `look` does by hand what its thread does."""
+class SenderWorld(World):
+    """A board of two clusters, and a receiver; `speaks_of` are the clusters that are led here."""
 
-    preferences: Preferences = field(default_factory=lambda: Preferences(settle=timedelta(0)))
-    may_notify_of: Callable[[str], bool] = lambda _cluster: True
-
-    def __post_init__(self) -> None:
-        self.clock, self.events, self.notifier = FakeClock(), RecordingEvents(), FakeNotifier()
+    def __init__(self) -> None:
+        super().__init__()
+        self.notifier = FakeNotifier()
+        self.speaks_of: set[str] | None = {"prod", "stage"}
         self.board = StatusBoard([ClusterState("prod", "main"), ClusterState("stage", "main")])
-        self.metrics = OperatorMetrics(self.board, leadership=FakeLeadership(), clock=FakeClock())
-        self.sender = NotificationSender(
-            [Receiver(self.notifier, self.preferences, "https://example.com/runbooks/")],
+        self.metrics = OperatorMetrics(self.board, leadership=FakeLeadership(), clock=self.clock)
+
+    def sender(self, notifiers: list[FakeNotifier] | None = None, wishes: Preferences = AT_ONCE) -> NotificationSender:
+        told = [self.notifier] if notifiers is None else notifiers
+        return NotificationSender(
+            [Receiver(each, wishes, "https://example.com/runbooks/") for each in told],
             board=self.board,
             metrics=self.metrics,
-            context=fake_context(clock=self.clock, events=self.events),
-            may_notify_of=self.may_notify_of,
+            context=self.context,
+            may_notify_of=lambda cluster: cluster in self.speaks_of,
         )
 
-    def count(self, result: str) -> float | None:
-        labels = {"receiver": "oncall", "result": result}
-        return self.metrics.registry.get_sample_value("etcd_dr_notifications_total", labels)
+    def outbox(self) -> Outbox:
+        return Outbox(self.notifier, metrics=self.metrics, events=self.events, ends_within=60)
+
+    def told(self, event: str) -> list[tuple[object, ...]]:
+        return [(each.level, each.fields["error_code"], each.fields["receiver"]) for each in self.events.of(event)]
+
+    @property
+    def counts(self) -> list[float | None]:
+        """Messages that were delivered, that failed, and that were dropped."""
+        labels = ({"receiver": "oncall", "result": result} for result in ("delivered", "failed", "dropped"))
+        return [self.metrics.registry.get_sample_value("etcd_dr_notifications_total", each) for each in labels]
 
 
 @pytest.fixture
-def office() -> Office:
-    return Office()
+def world() -> SenderWorld:
+    return SenderWorld()
 
 
-def wait_for(condition: Callable[[], object]) -> None:
-    """Look again until it holds; a minute at most."""
-    turn = threading.Event()
-    for _ in range(6000):
-        if condition():
-            return
-        turn.wait(0.01)
-    raise AssertionError("it never came")
+def test_listener_hears_of_each_update_with_the_state_before_and_after() -> None:
+    """A change is what a listener acts on, so it is told both sides of it, and may look at the board meanwhile."""
+    board = StatusBoard([ClusterState(cluster="a", store="main"), ClusterState(cluster="b", store="main")])
+    heard: list[tuple[str, int, int, int]] = []
+    board.on_change(lambda was, now: heard.append((now.cluster, was.failures, now.failures, board.of("a").failures)))
+
+    board.update("a", failures=1)
+    board.update("a", failures=3)
+    board.update("b", failures=2)
+
+    assert heard == [("a", 0, 1, 1), ("a", 1, 3, 3), ("b", 0, 2, 3)]
 
 
-def test_change_on_the_board_becomes_a_message_and_its_end_another(office: Office) -> None:
-    """Through the sender's own threads."""
-    office.sender.start()
-    office.board.update("prod", **FAILING)
-    wait_for(lambda: len(office.notifier.delivered) == 1)
-    office.board.update("prod", **WELL)
-    wait_for(lambda: len(office.notifier.delivered) == 2)
-    office.sender.stop()
+def test_change_on_the_board_becomes_a_message_and_its_end_another(world: SenderWorld) -> None:
+    sender = world.sender()
+    assert world.counts == [0, 0, 0], "Prometheus sees no increase from nothing"
+    sender.start()
 
-    [raised] = office.notifier.delivered[0].items
-    assert raised.condition.next_step == "Renew it."
-    assert raised.runbook_url == "https://example.com/runbooks/snapshots.md"
-    assert not office.notifier.delivered[1].is_firing
-    assert office.count("delivered") == 2
+    world.board.update("prod", **FAILING)
+    until(lambda: world.counts == [1, 0, 0])
+    world.board.update("prod", failures=0, last_failure=None)
+    until(lambda: world.counts == [2, 0, 0])
 
-
-def test_same_state_is_one_message(office: Office) -> None:
-    """Rounds come every half minute."""
-    sent: list[Notification] = []
-    office.sender._outboxes = dict.fromkeys(office.sender._outboxes, _Kept(sent))  # type: ignore[arg-type]  # keeps instead of sending
-    office.board.update("prod", **FAILING)
-
-    for _ in range(5):
-        office.sender.look()
-        office.clock.advance(30)
-
-    assert len(sent) == 1
+    sender.stop()
+    first, second = world.notifier.delivered
+    told = [(item.condition.next_step, item.runbook_url) for item in first.items]
+    assert (told, second.is_firing) == ([("Renew it.", "https://example.com/runbooks/snapshots.md")], False)
 
 
-def test_what_changes_nothing_wakes_nobody(office: Office) -> None:
-    """Fifty clusters begin and end a round every half minute; only what conditions are made of is looked at."""
-    office.board.on_change(office.sender.on_change)
-
-    office.board.update("prod", round_begun_at=1.0)
-    quiet = office.sender._loop.woken.is_set()
-    office.board.update("prod", **FAILING)
-
-    assert not quiet
-    assert office.sender._loop.woken.is_set()
-
-
-def test_only_the_leader_of_a_cluster_speaks_of_it() -> None:
-    """And whoever takes over says once more what is still wrong."""
-    leads = {"prod"}
-    office = Office(may_notify_of=lambda cluster: cluster in leads)
-    sent: list[Notification] = []
-    office.sender._outboxes = dict.fromkeys(office.sender._outboxes, _Kept(sent))  # type: ignore[arg-type]  # keeps instead of sending
+def test_only_the_leader_speaks_and_once_and_whoever_takes_over_says_it_once_more(world: SenderWorld) -> None:
+    sender, sent = world.sender(), []
+    for outbox in sender._outboxes.values():
+        outbox.put = sent.append
     for cluster in ("prod", "stage"):
-        office.board.update(cluster, **FAILING)
+        world.board.update(cluster, **FAILING)
 
-    office.sender.look()
-    spoke_of = [notification.cluster for notification in sent]
-    leads.clear()
-    office.sender.look()
-    leads.add("prod")
-    office.sender.look()
+    for world.speaks_of, count in (({"prod"}, 1), ({"prod"}, 1), (set(), 1), ({"prod"}, 2)):
+        sender.look()
+        world.clock.advance(30)
 
-    assert spoke_of == ["prod"]
-    assert [notification.cluster for notification in sent] == ["prod", "prod"]
+        assert [notification.cluster for notification in sent] == ["prod"] * count
 
 
-@pytest.mark.parametrize(
-    ("mode", "leads", "is_ours"),
-    [
-        (LeadershipMode.SOLE, True, True),
-        (LeadershipMode.LEASES, True, True),
-        (LeadershipMode.LEASES, False, False),
-        (LeadershipMode.SURVIVAL, False, True),
-    ],
-)
-def test_who_speaks(mode: LeadershipMode, leads: bool, is_ours: bool) -> None:
-    """The night on which the API server is gone is the one on which somebody has to."""
-    leadership = FakeLeadership(
-        mode, held=(LeadershipStatus("prod", leads=leads), LeadershipStatus("stage", leads=False))
+def test_sender_is_woken_only_by_what_matters_and_looks_again_when_it_has_settled(world: SenderWorld) -> None:
+    sender = world.sender(wishes=Preferences(settle=timedelta(minutes=5)))
+    world.board.on_change(sender.on_change)
+
+    world.board.update("prod", round_begun_at=1.0)
+    assert not sender._loop.woken.is_set()
+    world.board.update("prod", **FAILING)
+
+    assert sender._loop.woken.is_set()
+    assert sender.look() == world.clock.now() + timedelta(minutes=5)
+
+
+def test_who_leads_speaks_and_everybody_on_the_night_on_which_the_api_is_gone() -> None:
+    for mode, leads in (("sole", True), ("leases", True), ("leases", False), ("survival", False)):
+        held = (LeadershipStatus("prod", leads=leads), LeadershipStatus("stage", leads=False))
+
+        assert may_notify(FakeLeadership(LeadershipMode(mode), held=held), "prod") is (leads or mode == "survival")
+
+
+def test_failure_is_counted_and_told_a_bug_without_its_text_and_the_next_message_is_sent(world: SenderWorld) -> None:
+    outbox, trouble = (
+        world.outbox(),
+        NotificationFailed("it answered 503", subject="receiver oncall", next_step="Look."),
     )
+    world.notifier.faults = [trouble, RuntimeError("https://hooks.example.com/s3cr3t")]
 
-    assert may_notify(leadership, "prod") is is_ours
+    for _ in range(3):
+        outbox.send(message())
 
-
-def test_sender_looks_again_when_something_has_settled() -> None:
-    """Without anything happening on the board."""
-    office = Office(preferences=Preferences(settle=timedelta(minutes=5)))
-    office.board.update("prod", **FAILING)
-
-    assert office.sender.look() == office.clock.now() + timedelta(minutes=5)
+    assert (world.told("notification.failed")[0], world.counts) == (("error", trouble.code, "oncall"), [1, 2, 0])
+    assert "s3cr3t" not in str(world.events.told)
 
 
-def test_failure_is_counted_and_told_and_the_next_message_is_sent(office: Office) -> None:
-    """Its text names the receiver and no address."""
-    office.notifier.faults.append(NotificationFailed("it answered 503", subject="receiver oncall", next_step="Look."))
-    outbox = Outbox(office.notifier, metrics=office.metrics, events=office.events, ends_within=60)
-
-    outbox.send(message())
-    outbox.send(message())
-
-    [told] = office.events.of("notification.failed")
-    assert (told.level, told.fields["error_code"], told.fields["receiver"]) == (
-        "error",
-        "notification.failed",
-        "oncall",
-    )
-    assert (office.count("failed"), office.count("delivered")) == (1, 1)
-
-
-def test_bug_in_a_receiver_is_told_without_its_text(office: Office) -> None:
-    """Nobody knows what a text that nobody foresaw holds."""
-
-    class Broken(FakeNotifier):
-        def deliver(self, notification: Notification) -> None:
-            raise RuntimeError("https://hooks.example.com/s3cr3t")
-
-    Outbox(Broken(), metrics=office.metrics, events=office.events, ends_within=60).send(message())
-
-    assert "s3cr3t" not in str(office.events.told)
-    assert office.count("failed") == 1
-
-
-def test_bug_in_a_look_is_told_once_and_the_sender_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bug_in_a_look_is_told_once_and_the_sender_goes_on(world: SenderWorld) -> None:
     """A sender whose thread has ended looks like a cluster in good order."""
-    monkeypatch.setattr(threading, "excepthook", lambda _: None)
-    broken = [True]
+    sender, world.speaks_of = world.sender(), None
+    sender.start()
+    world.board.update("prod", failures=1)
+    until(lambda: world.events.of("notifications.failed"))
 
-    def may_notify_of(_cluster: str) -> bool:
-        if broken:
-            raise ZeroDivisionError("not ours")
-        return True
+    world.board.update("stage", failures=1)
+    world.speaks_of = {"prod"}
+    world.board.update("prod", **FAILING)
 
-    office = Office(may_notify_of=may_notify_of)
-    office.sender.start()
-    office.board.update("prod", failures=1)
-    wait_for(lambda: office.events.of("notifications.failed"))
-    office.board.update("stage", failures=1)
-    broken.clear()
-
-    office.board.update("prod", **FAILING)
-    wait_for(lambda: office.notifier.delivered)
-    office.sender.stop()
-
-    [told] = office.events.of("notifications.failed")
+    until(lambda: world.notifier.delivered)
+    sender.stop()
+    [told] = world.events.of("notifications.failed")
     assert "bug" in str(told.fields["next_step"])
 
 
-def test_receiver_that_hangs_holds_up_nobody_and_its_overflow_is_counted(office: Office) -> None:
-    """A hundred messages wait, the rest is dropped; jobs and other receivers go on."""
-    begun, released = threading.Event(), threading.Event()
-
-    class Hanging(FakeNotifier):
-        def deliver(self, notification: Notification) -> None:
-            begun.set()
-            released.wait(60)
-
-    outbox = Outbox(Hanging(), metrics=office.metrics, events=office.events, ends_within=60)
+def test_receiver_that_hangs_holds_up_nobody_and_what_exceeds_a_hundred_is_dropped(world: SenderWorld) -> None:
+    """That its file is missing is told at the start, and not in the first outage."""
+    begun, released, outbox = threading.Event(), threading.Event(), world.outbox()
+    world.notifier.deliver = lambda _: (begun.set(), released.wait(60))
+    world.notifier.mistake = FileUnreadable("No such file", subject="/etc/notify/url", next_step="Put it there.")
     outbox.start()
     outbox.put(message())
     assert begun.wait(60)
+
     for _ in range(105):
         outbox.put(message())
     released.set()
     outbox.stop()
 
-    assert office.count("dropped") == 5
-    assert office.events.of("notification.dropped")
+    assert (world.counts[2], bool(world.events.of("notification.dropped"))) == (5, True)
+    assert world.told("notification.unready") == [("error", "file.unreadable", "oncall")]
 
 
-def test_receivers_that_hang_hold_a_stop_up_for_two_seconds_together(office: Office) -> None:
+def test_receivers_that_hang_hold_a_stop_up_for_two_seconds_together(world: SenderWorld) -> None:
     """A pod has seconds to end, and some of them are for work."""
     begun, released = threading.Semaphore(0), threading.Event()
-
-    class Hanging(FakeNotifier):
-        def deliver(self, notification: Notification) -> None:
-            begun.release()
-            released.wait(60)
-
-    receivers = [Receiver(Hanging(name=f"r{n}"), office.preferences) for n in range(20)]
-    sender = NotificationSender(
-        receivers,
-        board=office.board,
-        metrics=office.metrics,
-        context=fake_context(clock=office.clock, events=office.events),
-    )
+    hanging = [FakeNotifier(f"r{number}") for number in range(4)]
+    for each in hanging:
+        each.deliver = lambda _: (begun.release(), released.wait())
+    sender = world.sender(hanging)
     sender.start()
-    office.board.update("prod", **FAILING)
-    assert all(begun.acquire(timeout=60) for _ in receivers)
-    stopping_since = time.monotonic()
+    world.board.update("prod", **FAILING)
+    assert all(begun.acquire(timeout=60) for _ in range(4))
 
-    sender.stop()
+    sender.stop()  # returns though they never do
 
-    assert time.monotonic() - stopping_since < 20  # two seconds for each would be forty
     released.set()
+    assert [outbox._ends_within for outbox in sender._outboxes.values()] == [0.5] * 4
 
 
-def test_receiver_that_cannot_be_told_anything_is_named_at_the_start(office: Office) -> None:
-    """A missing file of a receiver would otherwise be noticed in the first outage."""
-    gone = FileUnreadable("No such file or directory", subject="/etc/notify/url", next_step="Put it there.")
-    outbox = Outbox(FakeNotifier(mistake=gone), metrics=office.metrics, events=office.events, ends_within=60)
-
-    outbox.start()
-    outbox.put(message())
-    outbox.stop()
-
-    [told] = office.events.of("notification.unready")
-    assert (told.level, told.fields["error_code"], told.fields["receiver"]) == ("error", "file.unreadable", "oncall")
-
-
-def test_counters_are_there_before_the_first_message(office: Office) -> None:
-    """An increase from nothing is one that Prometheus does not see."""
-    assert [office.count(result) for result in ("delivered", "failed", "dropped")] == [0, 0, 0]
-
-
-def test_without_receivers_nothing_runs() -> None:
-    """Those who have Alertmanager pay nothing."""
-    board = StatusBoard([ClusterState("prod", "main")])
-    before = set(threading.enumerate())
-    sender = NotificationSender(
-        [],
-        board=board,
-        metrics=OperatorMetrics(board, leadership=FakeLeadership(), clock=FakeClock()),
-        context=fake_context(),
-    )
+def test_without_receivers_nothing_runs(world: SenderWorld) -> None:
+    sender, before = world.sender([]), set(threading.enumerate())
 
     sender.start()
-    sender.stop()
 
     assert set(threading.enumerate()) <= before
-
-
-class _Kept:
-    """An outbox that keeps."""
-
-    def __init__(self, sent: list[Notification]) -> None:
-        self._sent = sent
-
-    def put(self, notification: Notification) -> None:
-        self._sent.append(notification)
+    sender.stop()

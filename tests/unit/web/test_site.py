@@ -5,18 +5,18 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import timedelta
 from html.parser import HTMLParser
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from etcd_dr.domain.changes.recording import Gap, RecordingState, RecordingTerms
+from etcd_dr.domain.changes.recording import Gap, RecordingState
 from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.health.report import Finding, MemberHealth, MemberRole, Severity
 from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
-from etcd_dr.domain.readiness.verdict import ReadinessTerms
 from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
 from etcd_dr.domain.snapshots.catalogue import Catalogue, RecoveredSnapshot
 from etcd_dr.domain.snapshots.proof import ProofResult
@@ -27,10 +27,12 @@ from fakes.catalogue import catalogue_of, snapshot
 from fakes.leadership import FakeLeadership
 from fakes.observations import healthy, silent
 from fakes.page_client import PageClient, served
-from fakes.status_board import HOUR, NOW, busy, made_up_board, objects, outlook, report_of
+from fakes.status_board import HOUR, NOW, busy, kept, objects, outlook, report_of
+from rows import rows
 
 PAGES = ["/", *(f"/clusters/{name}" for name in ("prod", "staging", "edge-berlin", "lab", "edge-oslo"))]
 HOSTILE = "<script>alert(1)</script>\x1b[2J\u202e'\"><img src=x onerror=alert(2)>"
+ROOT, PROD, API = Path(__file__).parents[3], "/clusters/prod", "/api/v1/clusters"
 
 
 class Outline(HTMLParser):
@@ -61,14 +63,31 @@ class Outline(HTMLParser):
 
 
 @pytest.fixture(scope="module")
-def client() -> Iterator[PageClient]:
-    """One site for all who only read."""
+def site() -> Iterator[PageClient]:
     with served() as client:
         yield client
 
 
+@pytest.fixture
+def client(site: PageClient) -> Iterator[PageClient]:
+    """The made-up site; what a test changes of `prod` is taken back."""
+    before = site.board.of("prod")
+    yield site
+    site.board.update("prod", **{field.name: getattr(before, field.name) for field in fields(before)[1:]})
+
+
+def page_with(client: PageClient, **changes: object) -> str:
+    client.board.update("prod", **changes)
+    return client.ask(PROD).body
+
+
+def document(client: PageClient, cluster: str = "") -> dict[str, Any]:
+    return json.loads(client.ask(f"{API}/{cluster}".rstrip("/")).body)
+
+
 def text_of(page: str) -> str:
-    return re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", page))
+    """Return its words, and its commands without the cluster."""
+    return re.sub(r"\s+", " ", re.sub(r"<[^>]*>", " ", page)).replace(" --cluster prod", "")
 
 
 @pytest.mark.parametrize("path", PAGES)
@@ -92,18 +111,14 @@ def test_every_page_is_well_formed_and_needs_nothing_from_elsewhere(client: Page
     assert '<noscript><meta http-equiv="refresh"' in answer.body
 
 
-@pytest.mark.parametrize("path", [*PAGES, "/nowhere", "/static/page.css", "/api/v1/clusters", "/login"])
-def test_every_answer_forbids_what_the_page_does_not_need(client: PageClient, path: str) -> None:
-    """Also those that say no."""
-    headers = client.ask(path).headers
+def test_every_answer_forbids_what_the_page_does_not_need(client: PageClient) -> None:
+    for path in ("/", PROD, "/nowhere", "/static/page.css", API, "/login"):
+        headers = client.ask(path).headers
 
-    policy = headers["content-security-policy"]
-    assert "default-src 'none'" in policy
-    assert "unsafe" not in policy
-    assert "frame-ancestors 'none'" in policy
-    assert headers["x-content-type-options"] == "nosniff"
-    assert "server" not in headers
-    assert ("no-store" in headers["cache-control"]) is not path.startswith("/static/")
+        policy = headers["content-security-policy"]
+        assert {"default-src 'none'", "frame-ancestors 'none'"} <= set(policy.split("; "))
+        assert ("unsafe" in policy, "server" in headers, headers["x-content-type-options"]) == (False, False, "nosniff")
+        assert ("no-store" in headers["cache-control"]) is not path.startswith("/static/")
 
 
 def test_the_verdict_is_the_first_thing_that_is_said(client: PageClient) -> None:
@@ -116,178 +131,142 @@ def test_the_verdict_is_the_first_thing_that_is_said(client: PageClient) -> None
     assert "etcd-dr drill run --cluster staging" in page
 
 
-def test_the_worst_cluster_is_the_first_of_all(client: PageClient) -> None:
-    """Of fifty, one is looked for."""
+def test_worst_cluster_is_the_first_of_all(client: PageClient) -> None:
     page = client.ask("/").body
 
     assert re.findall(r'id="to-([a-z-]+)"', page) == ["edge-berlin", "edge-oslo", "lab", "staging", "prod"]
     assert re.findall(r"\d+", page.partition("<title>")[2].partition("</title>")[0]) == ["1", "1", "1", "2", "1"]
-    assert re.findall(r'<li class="([\w-]+)(?: alarm)?">.*?<b>(\d+)</b>', page) == [
-        ("no", "1"),
-        ("no", "1"),
-        ("unknown", "1"),
-        ("yes-but", "2"),
-        ("yes", "1"),
-    ]
+    counts = re.findall(r'<li class="([\w-]+)(?: alarm)?">.*?<b>(\d+)</b>', page)
+    assert counts == [("no", "1"), ("no", "1"), ("unknown", "1"), ("yes-but", "2"), ("yes", "1")]
 
 
-def test_a_change_on_the_board_is_on_the_page() -> None:
-    """The next look shows it."""
-    with served() as client:
-        before = client.ask("/clusters/prod").body
-
-        client.board.update("prod", store_failure=Failure("store.unreachable", "connection refused"))
-
-        assert "<title>yes: prod" in before
-        assert "<title>unknown: prod" in client.ask("/clusters/prod").body
+def test_change_on_the_board_is_on_the_page(client: PageClient) -> None:
+    assert "<title>yes: prod" in page_with(client)
+    assert "<title>unknown: prod" in page_with(client, store_failure=Failure("store.unreachable", "connection refused"))
 
 
-def hostile_board() -> StatusBoard:
-    """Everything that comes from elsewhere says something hostile."""
-    report = report_of(healthy(3), "prod")
+def test_hostile_names_are_harmless(client: PageClient) -> None:
+    """Names of a bucket or a member are text on the page, and control characters are seen as what they are."""
+    report, failure = report_of(healthy(3), "prod"), Failure(HOSTILE, HOSTILE, f"See: etcd-dr snapshot list; {HOSTILE}")
     member = MemberHealth(
-        label=HOSTILE, role=MemberRole.VOTER, answers=False, failure=HOSTILE, version=HOSTILE, alarms=(HOSTILE,)
+        HOSTILE, role=MemberRole.VOTER, answers=False, failure=HOSTILE, version=HOSTILE, alarms=(HOSTILE,)
     )
     finding = Finding(HOSTILE, Severity.CRITICAL, HOSTILE, f"Run: etcd-dr snapshot show {HOSTILE}", member=HOSTILE)
-    report = replace(
-        report,
-        members=(member,),
-        findings=(finding,),
-        quorum=replace(report.quorum, reason=HOSTILE, would_tell=HOSTILE),
-    )
+    quorum = replace(report.quorum, reason=HOSTILE, would_tell=HOSTILE)
     damaged = snapshot("2026-08-20 03:00", state="damaged", cluster=HOSTILE)
     proofs = tuple(p.but(detail=HOSTILE, result=ProofResult.FAILED) for p in damaged.proofs)
-    failure = Failure(HOSTILE, HOSTILE, f"See: etcd-dr snapshot list; {HOSTILE}")
-    return StatusBoard(
-        [
-            ClusterState(
-                cluster="prod",
-                store=HOSTILE,
-                report=report,
-                catalogue=catalogue_of(replace(damaged, proofs=proofs)),
-                catalogue_read_at=NOW,
-                store_failure=failure,
-                failures=1,
-                last_failure=failure,
-                terms=ReadinessTerms(changes=RecordingTerms(is_enabled=True)),
-                recording=RecordingState(failure=failure, gap=Gap(NOW - HOUR, None, HOSTILE)),
-                objects=objects(Vanished(HOSTILE, ((HOSTILE, 1),)), Vanished("shop; id", (("Secret", 1),))),
-                recovery=Answer(
-                    WatchedRecovery(HOSTILE, WatchedState.FAILED, NOW, by=HOSTILE, step=HOSTILE, detail=HOSTILE)
-                ),
-            )
-        ]
+
+    page = page_with(
+        client,
+        store=HOSTILE,
+        report=replace(report, members=(member,), findings=(finding,), quorum=quorum),
+        catalogue=catalogue_of(replace(damaged, proofs=proofs)),
+        store_failure=failure,
+        failures=1,
+        last_failure=failure,
+        changes=None,
+        recording=RecordingState(failure=failure, gap=Gap(NOW - HOUR, None, HOSTILE)),
+        objects=objects(Vanished(HOSTILE, ((HOSTILE, 1),)), Vanished("shop; id", (("Secret", 1),))),
+        recovery=Answer(WatchedRecovery(HOSTILE, WatchedState.FAILED, NOW, by=HOSTILE, step=HOSTILE, detail=HOSTILE)),
     )
 
-
-@pytest.mark.parametrize("path", ["/", "/clusters/prod"])
-def test_hostile_names_are_harmless(path: str) -> None:
-    """Names of a bucket or a member are text on the page, and control characters are seen as what they are."""
-    with served(hostile_board()) as client:
-        page = client.ask(path).body
-    outline = Outline(page)
-
-    assert "alert(1)" in page or path == "/"
-    assert (len(outline.all("script")), outline.all("img")) == (1, [])
-    assert "\x1b" not in page
-    assert "\u202e" not in page
-    assert "\\u202e" in page or path == "/"
+    assert ("alert(1)" in page, "\\u202e" in page) == (True, True)
+    for each in (page, client.ask("/").body):
+        assert (len(Outline(each).all("script")), Outline(each).all("img"), re.findall("[\x1b\u202e]", each)) == (
+            1,
+            [],
+            [],
+        )
 
 
-def test_recovery_that_failed_is_told_with_the_ways_on_and_back() -> None:
+def test_recovery_that_failed_is_told_with_the_ways_on_and_back(client: PageClient) -> None:
     """On the page of the cluster, on the overview, and in JSON; without one there is no line."""
-    board, _ = made_up_board()
+    assert 'id="recovery"' not in page_with(client)
     failed = WatchedRecovery("r1", WatchedState.FAILED, NOW, by="alice@home", step="start-m2", detail="it exited")
-    quiet, bent = board.of("staging"), replace(board.of("prod"), recovery=Answer(failed))
-    with served(StatusBoard([bent, quiet])) as client:
-        page, overview, other = (client.ask(path).body for path in ("/clusters/prod", "/", "/clusters/staging"))
-        document = json.loads(client.ask("/api/v1/clusters/prod").body)
 
-    assert all(value in text_of(page) for value in ("start-m2", "it exited"))
-    assert "etcd-dr recover resume r1" in text_of(page).replace(" --cluster prod", "")
-    assert "etcd-dr recover abort r1" in text_of(page).replace(" --cluster prod", "")
-    assert "start-m2" in text_of(overview)
-    assert (document["recovery"]["state"], document["recovery"]["step"]) == ("failed", "start-m2")
-    assert 'id="recovery"' not in other
+    told, said = text_of(page_with(client, recovery=Answer(failed))), document(client, "prod")["recovery"]
+
+    assert all(
+        each in told for each in ("start-m2", "it exited", "etcd-dr recover resume r1", "etcd-dr recover abort r1")
+    )
+    assert "start-m2" in text_of(client.ask("/").body)
+    assert (said["state"], said["step"]) == ("failed", "start-m2")
 
 
 def test_recovery_is_told_where_drills_are() -> None:
     """Nobody who has just recovered a cluster wants to read that nothing was ever restored."""
-    taken = snapshot(NOW - timedelta(hours=2))
-    catalogue = Catalogue("prod", (taken,), recovered=RecoveredSnapshot(taken.manifest.id, NOW - timedelta(hours=1)))
+    taken = snapshot(NOW - 2 * HOUR)
+    catalogue = Catalogue("prod", (taken,), recovered=RecoveredSnapshot(taken.manifest.id, NOW - HOUR))
 
-    page = served_page(StatusBoard([ClusterState("prod", "s3://b/", catalogue=catalogue, catalogue_read_at=NOW)]))
+    with served(StatusBoard([ClusterState("prod", "s3://b/", catalogue=catalogue, catalogue_read_at=NOW)])) as client:
+        page = page_with(client)
 
     assert f"The cluster was recovered from {taken.manifest.id} 60m ago" in text_of(page)
     assert "no snapshot was ever restored" not in page
 
 
-def test_snapshot_of_a_time_still_to_come_has_no_age() -> None:
-    """Other ages, and the next run, are told as ever."""
-    board, _ = made_up_board()
-    state = board.of("prod")
-    assert state.catalogue is not None
-    *others, newest = state.catalogue.snapshots
-    later = newest.manifest.but(taken_at=NOW + timedelta(days=1500))
-    bent = replace(state.catalogue, snapshots=(*others, replace(newest, manifest=later)))
+def test_snapshot_of_a_time_still_to_come_has_no_age(client: PageClient) -> None:
+    assert "age unknown" not in page_with(client)
+    *others, newest = kept().snapshots
+    later = replace(newest, manifest=newest.manifest.but(taken_at=NOW + timedelta(days=1500)))
 
-    page = served_page(StatusBoard([replace(state, catalogue=bent)]))
+    page = page_with(client, catalogue=catalogue_of(*others, later))
 
-    assert page.count("age unknown") == 1
-    assert "in 1500d" not in page
-    assert "age unknown" not in served_page(board)
+    assert (page.count("age unknown"), "in 1500d" in page) == (1, False)
 
 
-def served_page(board: StatusBoard) -> str:
-    """Return the page of the cluster `prod`."""
-    with served(board) as client:
-        return client.ask("/clusters/prod").body
-
-
-def vanished_card(board_objects: SnapshotObjects | None) -> str:
-    """Return the section of what vanished, with its tags."""
-    board, _ = made_up_board()
-    with served(StatusBoard([replace(board.of("prod"), objects=board_objects)])) as client:
-        page = client.ask("/clusters/prod").body
+def vanished_card(client: PageClient, counted: SnapshotObjects | None) -> str:
+    page = page_with(client, objects=counted)
     return page[page.index('<section id="vanished"') : page.index('<section id="points"')]
 
 
-def test_what_vanished_is_told_with_the_command_that_brings_it_back() -> None:
+def test_what_vanished_is_told_with_the_command_that_brings_it_back(client: PageClient) -> None:
     """Ten namespaces are shown, and how many more there are; what belongs to none is listed."""
-    rows = [Vanished("", (("ClusterRole", 2),)), *(Vanished(f"team-{n}", (("Secret", 1),)) for n in range(11))]
+    teams = [Vanished(f"team-{n}", (("Secret", 1),)) for n in range(11)]
     shop = Vanished("shop", tuple((f"Kind{n}", 9 - n) for n in range(9)), is_gone=True)
 
-    card = vanished_card(objects(shop, *rows))
+    card = vanished_card(client, objects(shop, Vanished("", (("ClusterRole", 2),)), *teams))
 
-    told = text_of(card).replace(" --cluster prod", "")
-    assert "shop : 9 Kind0, 8 Kind1" in told
-    assert "1 more" in told
-    assert card.count('class="chip"') == 1
+    told = text_of(card)
+    assert all(each in told for each in ("shop : 9 Kind0, 8 Kind1", "1 more", "2 ClusterRole", "3 more"))
     assert "etcd-dr objects restore -n shop --before-deletion --dry-run" in told
-    assert "2 ClusterRole" in told
-    assert "3 more" in told
-    assert (told.count("objects restore"), told.count("objects list --deleted")) == (9, 2)
+    assert (card.count('class="chip"'), told.count("objects restore"), told.count("objects list --deleted")) == (
+        1,
+        9,
+        2,
+    )
 
 
-def test_where_nothing_vanished_the_page_is_calm() -> None:
-    """And it says so where it cannot know; etcd without Kubernetes has no objects to speak of."""
-    counted = objects()
-
-    assert "None between the snapshots of" in vanished_card(counted)
-    assert "Known after the next two snapshots" in vanished_card(None)
-    assert "Known after the next snapshot" in vanished_card(replace(counted, since=None))
-    assert "objects.not_counted" in vanished_card(replace(counted, since=None, counts=None))
-    assert "taken elsewhere" not in vanished_card(counted)
-    assert "taken elsewhere" in vanished_card(replace(counted, taken_at=counted.taken_at - timedelta(hours=1)))
-    assert " hidden>" in vanished_card(replace(counted, counts={})).partition("\n")[0]
+CARDS = {
+    "nothing vanished": (objects(), "None between the snapshots of", "taken elsewhere"),
+    "nothing was counted yet": (None, "Known after the next two snapshots", "None between"),
+    "one was": (replace(objects(), since=None), "Known after the next snapshot", "None between"),
+    "one could not be": (replace(objects(), since=None, counts=None), "objects.not_counted", "None between"),
+    "a newer one was not": (replace(objects(), taken_at=NOW - 2 * HOUR), "taken elsewhere", "Known after"),
+    "etcd without Kubernetes": (replace(objects(), counts={}), " hidden>\n", "Known after"),
+    "a name that is no namespace is in no command": (objects(Vanished("a; id", (("Secret", 1),))), "a; id", "etcd-dr"),
+}
 
 
-def test_a_name_that_can_be_no_namespace_is_in_no_command() -> None:
-    """It is pasted into a shell."""
-    card = vanished_card(objects(Vanished("shop; id", (("Secret", 1),))))
+@rows("counted, said, unsaid", CARDS)
+def test_card_of_vanished_objects(client: PageClient, counted: SnapshotObjects | None, said: str, unsaid: str) -> None:
+    card = vanished_card(client, counted)
 
-    assert "shop; id" in card
-    assert "etcd-dr" not in card
+    assert (said in card, unsaid in card) == (True, False)
+
+
+def test_json_says_the_same_with_the_documented_keys(client: PageClient) -> None:
+    """In short for all, and everything about one; programs are written against docs/status-page.md."""
+    short, berlin, prod = document(client)["clusters"], document(client, "edge-berlin"), document(client, "prod")
+    table = re.findall(r"^\| `(\w+)` \|", (ROOT / "docs" / "status-page.md").read_text().partition("## JSON")[2], re.M)
+
+    assert set(prod) == {*table, *short[0], "version", "at"}
+    answers = {"prod": "yes", "staging": "yes-but", "edge-berlin": "yes-but", "lab": "unknown", "edge-oslo": "no"}
+    assert {each["cluster"]: each["recoverable"] for each in short} == answers
+    assert berlin["readiness"]["reasons"][0]["code"] == "quorum.lost"
+    assert berlin["health"]["quorum"]["verdict"] == "lost-may-return"
+    assert (len(berlin["snapshots"]), berlin["schedule"]["next_start_at"]) == (54, "2026-08-20T04:00:00Z")
+    assert document(client, "nobody")["error"]["code"] == "page.404"
 
 
 def test_json_says_what_vanished(client: PageClient) -> None:
@@ -305,131 +284,60 @@ def test_json_says_what_vanished(client: PageClient) -> None:
     assert edge["vanished"] is None
 
 
-def test_json_says_the_same(client: PageClient) -> None:
-    """In short for all, and everything about one."""
-    all_of_them = json.loads(client.ask("/api/v1/clusters").body)
-    one = json.loads(client.ask("/api/v1/clusters/edge-berlin").body)
+def test_there_is_nothing_else_and_no_file_of_the_machine(client: PageClient) -> None:
+    clusters = [f"/clusters/{name}" for name in ("", "nobody", "prod/", "..%2f..%2fetc")]
+    files = [
+        f"/static/{name}" for name in ("", "no.css", "../site.py", "..%2fsite.py", "%2e%2e/site.py", "/etc/passwd")
+    ]
 
-    answers = {each["cluster"]: each["recoverable"] for each in all_of_them["clusters"]}
-    assert answers == {
-        "prod": "yes",
-        "staging": "yes-but",
-        "edge-berlin": "yes-but",
-        "lab": "unknown",
-        "edge-oslo": "no",
-    }
-    assert one["readiness"]["reasons"][0]["code"] == "quorum.lost"
-    assert one["health"]["quorum"]["verdict"] == "lost-may-return"
-    assert len(one["snapshots"]) == 54
-    assert one["schedule"]["next_start_at"] == "2026-08-20T04:00:00Z"
+    for path in ("/nowhere", "/templates/frame.html", "/api/v1", "/metrics", *clusters, *files):
+        answer = client.ask(path)
 
-
-@pytest.mark.parametrize(
-    "path",
-    [
-        "/nowhere",
-        "/clusters/",
-        "/clusters/nobody",
-        "/clusters/prod/",
-        "/clusters/..%2f..%2fetc",
-        "/static/",
-        "/static/nothing.css",
-        "/static/../site.py",
-        "/static/..%2fsite.py",
-        "/static/%2e%2e/site.py",
-        "/static//etc/passwd",
-        "/templates/frame.html",
-        "/api/v1",
-        "/metrics",
-    ],
-)
-def test_there_is_nothing_else(client: PageClient, path: str) -> None:
-    """A page that says so, and no file of the machine."""
-    answer = client.ask(path)
-
-    assert answer.status == 404
-    assert 'id="message-title"' in answer.body or '"page.404"' in answer.body
-
-
-def test_json_of_one_cluster_has_the_documented_keys(client: PageClient) -> None:
-    """Programs are written against docs/status-page.md."""
-    told = (Path(__file__).parents[3] / "docs" / "status-page.md").read_text()
-    table = set(re.findall(r"^\| `(\w+)` \|", told.partition("## JSON")[2], re.MULTILINE))
-    short = set(json.loads(client.ask("/api/v1/clusters").body)["clusters"][0])
-
-    document = set(json.loads(client.ask("/api/v1/clusters/prod").body))
-
-    assert document == table | short | {"version", "at"}
+        assert answer.status == 404, path
+        assert 'id="message-title"' in answer.body or '"page.404"' in answer.body
 
 
 def test_every_reason_is_explained() -> None:
-    """Whoever meets a code finds it on the page."""
-    root = Path(__file__).parents[3]
-    told = (root / "docs" / "status-page.md").read_text()
-    source = (root / "operator" / "etcd_dr" / "domain" / "readiness" / "verdict.py").read_text()
+    told = (ROOT / "docs" / "status-page.md").read_text()
+    codes = set(re.findall(r'"(\w+\.\w+)"', (ROOT / "operator/etcd_dr/domain/readiness/verdict.py").read_text()))
 
-    codes = set(re.findall(r'"((?:\w+)\.(?:\w+))"', source))
-
-    assert len(codes) > 15
-    assert {code for code in codes if f"`{code}`" not in told} == set()
+    assert (len(codes) > 15, {code for code in codes if f"`{code}`" not in told}) == (True, set())
 
 
-def test_next_version_is_told_with_the_command_that_looks_at_all() -> None:
+def test_next_version_is_told_with_the_command_that_looks_at_all_and_with_what_it_brings_out(
+    client: PageClient,
+) -> None:
     """Most clusters are `unproven` from inside Kubernetes, and that is no alarm."""
-    page = served_page(made_up_board()[0])
-    told = page[page.index('<div id="next-version"') : page.index('<section id="vanished"')]
+    calm = page_with(client).partition('<div id="next-version"')[2].partition('<section id="vanished"')[0]
+    page, said = page_with(client, outlook=outlook(**{"enable-v2": "false"})), document(client, "prod")["next_version"]
 
-    assert "<b>unproven</b>" in told
-    assert '<code class="command">etcd-dr upgrade check --cluster prod --to 3.6</code>' in told
-    assert 'class="findings"' not in told
-
-
-def test_what_the_next_version_would_bring_out_is_listed() -> None:
-    """On the page and for programs."""
-    board, _ = made_up_board()
-    board.update("prod", outlook=outlook(**{"enable-v2": "false"}))
-    with served(board) as client:
-        page = client.ask("/clusters/prod").body
-        document = json.loads(client.ask("/api/v1/clusters/prod").body)["next_version"]
-
+    assert ("<b>unproven</b>" in calm, 'class="findings"' in calm) == (True, False)
+    assert '<code class="command">etcd-dr upgrade check --cluster prod --to 3.6</code>' in calm
     assert '<span class="code">upgrade.setting_gone</span>' in page
-    assert (document["etcd"], document["running"], document["verdict"]) == ("3.6", "3.5.30", "unsound")
-    assert [finding["code"] for finding in document["findings"]] == ["upgrade.setting_gone"]
-    assert document["not_looked_at"] == [{"member": "m1", "what": "log", "reason": "it lies on its node"}]
+    assert (said["etcd"], said["running"], said["verdict"]) == ("3.6", "3.5.30", "unsound")
+    assert [finding["code"] for finding in said["findings"]] == ["upgrade.setting_gone"]
+    assert said["not_looked_at"] == [{"member": "m1", "what": "log", "reason": "it lies on its node"}]
 
 
-def test_an_api_that_is_not_there_says_so_in_json(client: PageClient) -> None:
-    """Programs read JSON."""
-    assert json.loads(client.ask("/api/v1/clusters/nobody").body)["error"]["code"] == "page.404"
+def test_it_can_only_be_read(client: PageClient) -> None:
+    for method in ("POST", "PUT", "DELETE", "PATCH", "OPTIONS"):
+        for answer in (client.ask(path, method=method) for path in ("/", PROD, API)):
+            assert (answer.status, set(answer.headers["allow"].split(", "))) == (405, {"GET", "HEAD"})
 
+    head = client.ask(PROD, method="HEAD")
 
-@pytest.mark.parametrize("method", ["POST", "PUT", "DELETE", "PATCH", "OPTIONS"])
-@pytest.mark.parametrize("path", ["/", "/clusters/prod", "/api/v1/clusters"])
-def test_it_can_only_be_read(client: PageClient, method: str, path: str) -> None:
-    """Nothing can be changed from here."""
-    answer = client.ask(path, method=method)
-
-    assert answer.status == 405
-    assert set(answer.headers["allow"].split(", ")) == {"GET", "HEAD"}
-
-
-def test_head_is_get_without_a_body(client: PageClient) -> None:
-    """Whoever watches that the page is up asks so."""
-    answer = client.ask("/clusters/prod", method="HEAD")
-
-    assert (answer.status, answer.body) == (200, "")
+    assert (head.status, head.body) == (200, "")
 
 
 def test_pages_and_ranges_of_restore_points(client: PageClient) -> None:
     """Fifty-four points on six pages; what makes no sense is answered all the same."""
-    first, last = client.ask("/clusters/prod").body, client.ask("/clusters/prod?page=6&range=all").body
+    first, last = client.ask(PROD).body, client.ask(f"{PROD}?page=6&range=all").body
 
     assert ("1 of 6" in first, 'id="page-newer"' in first, 'id="page-older"' in first) == (True, False, True)
     assert ("6 of 6" in last, 'id="page-newer"' in last, 'id="page-older"' in last) == (True, True, False)
     assert "20260805T030000Z-" in last
-    for odd in ("?page=99", "?page=-1", "?page=x", "?page=9999999999999", "?range=%3Cscript%3E", "?page=٣"):
-        sent = f"/clusters/prod{odd}".encode().decode("latin-1") if odd.isascii() else "/clusters/prod?page=%D9%A3"
-        assert client.ask(sent).status == 200
+    for odd in ("page=99", "page=-1", "page=x", "page=9999999999999", "range=%3Cscript%3E", "page=%D9%A3"):
+        assert client.ask(f"{PROD}?{odd}").status == 200
 
 
 def test_assets_are_kept_for_ever_under_their_own_address(client: PageClient) -> None:
@@ -442,56 +350,51 @@ def test_assets_are_kept_for_ever_under_their_own_address(client: PageClient) ->
         assert client.ask(address.partition("?")[0]).headers["cache-control"] == "no-cache"
 
 
-@pytest.mark.parametrize("path", ["/etcd-dr/clusters/prod", "/clusters/prod"])
-def test_a_base_path_is_in_every_address(path: str) -> None:
-    """Whether the proxy takes it away or not."""
+def test_base_path_is_in_every_address_whether_the_proxy_takes_it_away_or_not() -> None:
     with served(base_path="/etcd-dr") as client:
-        answer = client.ask(path)
-    addresses = re.findall(r'(?:href|src|action)="([^"#?][^"]*)"', answer.body)
+        for answer in (client.ask(f"/etcd-dr{PROD}"), client.ask(PROD)):
+            addresses = re.findall(r'(?:href|src|action)="([^"#?][^"]*)"', answer.body)
 
-    assert answer.status == 200
-    assert [a for a in addresses if not a.startswith("/etcd-dr/")] == []
-
-
-def test_an_error_of_ours_is_told_and_ends_with_the_request() -> None:
-    """The log has it, the visitor is told what to ask instead, and the next request is answered."""
-    board, _ = made_up_board()
-    broken = replace(board.of("prod"), report=replace(report_of(healthy(3), "prod"), members=(None,)))  # type: ignore[arg-type]
-    with served(StatusBoard([broken])) as client:
-        answer = client.ask("/clusters/prod")
-
-        assert answer.status == 500
-        assert "etcd-dr readiness" in answer.body
-        assert client.events.of("page.failed")
-        assert client.ask("/static/page.css").status == 200
+            assert (answer.status, [a for a in addresses if not a.startswith("/etcd-dr/")]) == (200, [])
 
 
-@pytest.mark.parametrize(
-    ("leadership", "words"),
-    [
-        (FakeLeadership(), ""),
-        (FakeLeadership(LeadershipMode.LEASES, "", (LeadershipStatus("prod", True, 7, "pod-a"),)), "this replica leads, term 7"),
-        (FakeLeadership(LeadershipMode.LEASES, "", (LeadershipStatus("prod", False, 7, "pod-b"),)), "pod-b leads; this replica watches"),
-        (FakeLeadership(LeadershipMode.LEASES), "no replica leads just now"),
-        (FakeLeadership(LeadershipMode.SURVIVAL, "the API is silent"), "survival mode: the API is silent; scheduled snapshots go on"),
-    ],
-)  # fmt: skip
-def test_who_leads_is_told(leadership: FakeLeadership, words: str) -> None:
-    """Of two replicas either page says which of them works, and what survival mode means."""
-    with served(leadership=leadership) as client:
-        page, document = client.ask("/clusters/prod").body, json.loads(client.ask("/api/v1/clusters/prod").body)
+def test_error_of_ours_is_told_and_ends_with_the_request(client: PageClient) -> None:
+    client.board.update("prod", report=replace(report_of(healthy(3), "prod"), members=(None,)))
 
-    assert ("Replicas" in page) is bool(words)
-    assert words in page
-    assert document["replicas"]["mode"] == leadership.mode.value
+    answer = client.ask(PROD)
+
+    assert (answer.status, "etcd-dr readiness" in answer.body, client.ask("/static/page.css").status) == (
+        500,
+        True,
+        200,
+    )
+    assert client.events.of("page.failed")
 
 
-def test_a_cluster_whose_members_are_all_silent_comes_first_with_what_to_do() -> None:
+LEADERS = {
+    "": FakeLeadership(),
+    "this replica leads, term 7": FakeLeadership(LeadershipMode.LEASES, held=(LeadershipStatus("prod", True, 7, "a"),)),
+    "b leads; this replica watches": FakeLeadership(
+        LeadershipMode.LEASES, held=(LeadershipStatus("prod", False, 7, "b"),)
+    ),
+    "no replica leads just now": FakeLeadership(LeadershipMode.LEASES),
+    "survival mode: no API; scheduled snapshots go on": FakeLeadership(LeadershipMode.SURVIVAL, "no API"),
+}
+
+
+def test_who_leads_is_told() -> None:
+    with served(leadership=(leadership := FakeLeadership())) as client:
+        for words, now in LEADERS.items():
+            vars(leadership).update(vars(now))
+            page = page_with(client)
+
+            assert ("Replicas" in page, words in page) == (bool(words), True)
+            assert document(client, "prod")["replicas"]["mode"] == now.mode.value
+
+
+def test_cluster_whose_members_are_all_silent_comes_first_with_what_to_do(client: PageClient) -> None:
     """Whoever opens the page that night must not read "cannot tell" beside "yes, but"."""
-    board, _ = made_up_board()
-    board.update("prod", report=report_of(silent(busy(), "m1", "m2", "m3"), "prod"))
-    with served(board) as client:
-        overview, one = client.ask("/").body, client.ask("/clusters/prod").body
+    one, overview = page_with(client, report=report_of(silent(busy(), "m1", "m2", "m3"), "prod")), client.ask("/").body
 
     told = text_of(overview.partition("<main")[2])
     assert re.findall(r'id="to-([a-z-]+)"', overview)[:2] == ["prod", "edge-berlin"]

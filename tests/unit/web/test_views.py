@@ -1,0 +1,101 @@
+"""How values become words, which pieces of a sentence are commands, and where restore points lie on the line."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+
+from etcd_dr.domain.changes.change_log import ChangeLog
+from etcd_dr.web.rendering import commands, length, number
+from etcd_dr.web.views import RANGES, timeline_of
+from fakes.catalogue import snapshot
+from fakes.change_log import changes_known, segment
+from fakes.clock import MORNING
+
+HOUR = timedelta(hours=1)
+SENTENCES = [
+    "Take one now: `etcd-dr snapshot save --cluster prod`; then see: `etcd-dr snapshot list --cluster prod`",
+    "Where the key is kept: `etcd-dr snapshot verify --cluster prod --identity KEYFILE`",
+    "Start it there: `timeout 60 systemctl restart kubelet`; `journalctl -u kubelet -n 50`",
+    "See why it stopped: `journalctl -u etcd --since -15min` (kubeadm: `crictl ps -a --name etcd`; `crictl logs ID`)",
+    "Ask it: `etcdctl endpoint status --cluster -w table`. Then wait.",
+    "Wait; etcd-dr says more in its log.",
+    "etcdctl's own words are the same",
+    "",
+]
+
+
+@pytest.mark.parametrize("marked", SENTENCES)
+def test_commands_stand_apart_and_are_complete(marked: str) -> None:
+    """The sentence comes without the marks and without the cluster; nothing of it is lost."""
+    pieces = commands(marked.replace("`", "").replace(" --cluster prod", ""), "prod")
+
+    assert "".join(f"`{piece}`" if kind else piece for piece, kind in pieces).strip() == marked
+    assert all(kind == ("command" if piece.startswith("etcd-dr") else "stock") for piece, kind in pieces if kind)
+
+
+def test_what_is_not_known_is_a_dash() -> None:
+    """An empty cell would look like a mistake."""
+    assert (length(None), number(None)) == ("\N{EN DASH}", "\N{EN DASH}")
+    assert (length(timedelta(seconds=90)), length(90.0), number(0)) == ("1m 30s", "1m 30s", "0")
+
+
+def test_now_is_on_the_right_and_the_beginning_on_the_left() -> None:
+    """Half a day before now is in the middle of a day."""
+    points = [snapshot(MORNING - n * 12 * HOUR) for n in (0, 1, 2)]
+
+    line = timeline_of(points, now=MORNING, range_name="24h")
+
+    (lane,) = [lane for lane in line.lanes if lane.marks]
+    assert (lane.kind, [mark.x for mark in lane.marks]) == ("intact", [100.0, 50.0, 0.0])
+
+
+def test_every_kind_has_its_lane() -> None:
+    """Shape and place tell what colour repeats; the three levels that count are there even when empty."""
+    points = [snapshot(MORNING - n * HOUR, state=state) for n, state in enumerate(("damaged", "unproven", "stored"))]
+
+    line = timeline_of(points, now=MORNING, range_name="24h")
+
+    assert [lane.kind for lane in line.lanes] == ["restorable", "consistent", "intact", "stored", "unproven", "damaged"]
+    assert [len(lane.marks) for lane in line.lanes] == [0, 0, 0, 1, 1, 1]
+
+
+def test_the_range_is_the_shortest_that_has_enough_to_show() -> None:
+    """Hourly snapshots fill a day; daily ones a month."""
+    hourly = [snapshot(MORNING - n * HOUR) for n in range(100)]
+    daily = [snapshot(MORNING - n * 24 * HOUR) for n in range(20)]
+
+    assert timeline_of(hourly, now=MORNING, range_name="").range_name == "24h"
+    assert timeline_of(daily, now=MORNING, range_name="nonsense").range_name == "30d"
+    assert timeline_of(daily, now=MORNING, range_name="7d").hidden == 12
+
+
+@pytest.mark.parametrize("range_name", RANGES)
+@pytest.mark.parametrize("count", [0, 1, 3])
+def test_ticks_are_few_and_within(range_name: str, count: int) -> None:
+    """Also for a store that is empty or has just begun, and for a clock that was off."""
+    points = [snapshot(MORNING + HOUR - n * HOUR) for n in range(count)]
+
+    line = timeline_of(points, now=MORNING, range_name=range_name)
+
+    assert len(line.ticks) <= 7
+    assert all(0 <= tick.x <= 96.1 for tick in line.ticks)
+    assert all(0 <= mark.x <= 100 for lane in line.lanes for mark in lane.marks)
+
+
+def test_time_that_the_log_covers_is_a_bar_with_its_gaps() -> None:
+    """A gap of a second is seen, too; what is older than the range is cut off."""
+    first, second = snapshot(MORNING - 48 * HOUR), snapshot(MORNING - 12 * HOUR)
+    ended = second.taken_at - timedelta(seconds=2)
+    log = ChangeLog.of([segment(first, until=ended), segment(second, until=MORNING)])
+
+    line = timeline_of(
+        [first, second], now=MORNING, range_name="24h", changes=changes_known(log, first, second, now=MORNING)
+    )
+
+    assert [(bar.kind, bar.x, bar.width) for bar in line.bars] == [
+        ("covered", 0.0, 50.0),
+        ("covered", 50.0, 50.0),
+        ("gap", 50.0, 1.2),
+    ]
