@@ -8,11 +8,9 @@ assert rig.visible == []
 from __future__ import annotations
 
 import random
-import threading
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any
 
 import pyrage
 
@@ -20,14 +18,15 @@ from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recip
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.local_files import DirectoryScratch, PartFiles
-from etcd_dr.domain.database import HashKv
+from etcd_dr.adapters.stores.directory import DirectoryObjectStore
+from etcd_dr.config.stores import DirectorySection
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.etcd import EtcdConnector, EtcdMember
+from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, MemberGuard, SnapshotHooks
@@ -55,46 +54,6 @@ class TriggeredProgress(RecordingProgress):
         if self._trigger is not None and self.count_bytes >= self._after_bytes:
             trigger, self._trigger = self._trigger, None
             trigger()
-
-
-class TriggeredPhase(RecordingProgress):
-    """Calls `trigger` when a phase begins, before anything of it is done."""
-
-    def __init__(self, phase: str, trigger: Callable[[], object]) -> None:
-        super().__init__()
-        self._phase = phase
-        self._trigger = trigger
-
-    def begin(self, phase: str, *, total_bytes: int | None) -> None:
-        super().begin(phase, total_bytes=total_bytes)
-        if phase == self._phase:
-            self._trigger()
-
-
-class HashListener:
-    """A connector whose `has_answered` is set once any member has answered HashKV."""
-
-    def __init__(self, connector: EtcdConnector) -> None:
-        self._connector = connector
-        self.endpoints = connector.endpoints
-        self.has_answered = threading.Event()
-
-    def connect(self, endpoint: str) -> EtcdMember:
-        return _HeardMember(self._connector.connect(endpoint), self.has_answered)
-
-
-class _HeardMember:
-    def __init__(self, member: EtcdMember, has_answered: threading.Event) -> None:
-        self._member = member
-        self._has_answered = has_answered
-
-    def hash_kv(self, *, revision: int, deadline: float) -> HashKv:
-        answer = self._member.hash_kv(revision=revision, deadline=deadline)
-        self._has_answered.set()
-        return answer
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._member, name)
 
 
 class SnapshotRig:
@@ -127,11 +86,7 @@ class SnapshotRig:
         self.limits = SnapshotLimits(call_deadline=15.0)  # a busy machine is no silent member
 
     def take(
-        self,
-        *,
-        endpoint: str | None = None,
-        companions: CompanionOrder | None = None,
-        hooks: SnapshotHooks = NO_HOOKS,
+        self, *, endpoint: str | None = None, companions: CompanionOrder | None = None, hooks: SnapshotHooks = NO_HOOKS
     ) -> SnapshotOutcome:
         order = SnapshotOrder(reason="on-demand", taken_by="test", endpoint=endpoint)
         ports = GivenToolset(
@@ -161,13 +116,7 @@ class SnapshotRig:
         return verify_snapshot(snapshot, up_to=up_to, ports=ports)
 
     def fetch(self, snapshot: Snapshot, destination: Path) -> FetchedSnapshot:
-        return fetch_snapshot(
-            self.archive,
-            snapshot.manifest,
-            destination,
-            decoder=self.decoder,
-            files=PartFiles(),
-        )
+        return fetch_snapshot(self.archive, snapshot.manifest, destination, decoder=self.decoder, files=PartFiles())
 
     @property
     def catalogue(self) -> Catalogue:
@@ -224,3 +173,8 @@ def fill(cluster: LocalCluster, *, megabytes: int) -> None:
     with cluster.gateway() as gateway:
         for number in range(megabytes * 2):
             gateway.put_through(b"/fill/%06d" % number, randomness.randbytes(500_000))
+
+
+def open_directory(path: Path) -> ObjectStore:
+    path.mkdir()
+    return DirectoryObjectStore(DirectorySection(path=path), clock=SystemClock(), tokens=SystemTokens())

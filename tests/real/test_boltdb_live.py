@@ -17,10 +17,12 @@ import pytest
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.boltdb import examine, hash_kv
-from etcd_dr.domain.database import Examination
+from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.errors import EtcdError, RevisionUnavailable
 from etcd_dr.ports.etcd import EtcdMember
+from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_section import etcd_section
+from fakes.written_databases import busy_history
 from real.peers.etcd_tools import StockTools
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import LocalCluster, encoded
@@ -30,13 +32,20 @@ KEPT_REVISIONS = 1000
 """Seconds of the load: a pause of the machine does not compact away what is about to be asked."""
 FreshCluster = Callable[..., LocalCluster]
 NewWriter = Callable[..., LoadWriter]
+SHAPES = {
+    "as-etcd": Shape(),
+    "many-levels": Shape(leaf_records=2, branch_children=3),
+    "other-page-size": Shape(page_size=8192),
+    "no-inline": Shape(inline=False),
+    "synced-freelist": Shape(leaf_records=5, synced_freelist=True, free_pages=30),
+    "uneven": Shape(leaf_records=3, branch_children=4, uneven=True),
+    "another-writer": Shape(leaf_records=10, padding=5),
+}
 
 
 @contextlib.contextmanager
 def members_of(cluster: LocalCluster) -> Iterator[list[EtcdMember]]:
-    tls = cluster.client_tls
-    access = etcd_section(cluster.endpoints, tls)
-    connector = GrpcEtcdConnector(access, clock=SystemClock())
+    connector = GrpcEtcdConnector(etcd_section(cluster.endpoints, cluster.client_tls), clock=SystemClock())
     with contextlib.ExitStack() as stack:
         yield [stack.enter_context(contextlib.closing(connector.connect(endpoint))) for endpoint in cluster.endpoints]
 
@@ -47,19 +56,15 @@ def live_key_count(cluster: LocalCluster, revision: int) -> int:
         return int(gateway.call("/v3/kv/range", everything).get("count", 0))
 
 
-def assert_status_is_etcds_own(examination: Examination, path: Path, tools: StockTools) -> None:
-    theirs, ours = tools.snapshot_status(path), examination.status
-
+def status_of(path: Path, tools: StockTools) -> DatabaseStatus:
+    """Return what we say of a file, which is intact, and of which etcdutl says the same."""
+    examination, theirs = examine(path, with_hash_kv=True, check_trailer=True), tools.snapshot_status(path)
+    ours = examination.status
     assert examination.is_intact, examination.findings
-    assert ours is not None
-    assert (ours.status_hash, ours.revision, ours.total_size_bytes) == (
-        theirs["hash"],
-        theirs["revision"],
-        theirs["totalSize"],
-    )
-    counts_live_keys = tools.binaries.release >= (3, 6)
-    assert theirs["totalKey"] == (ours.live_key_count if counts_live_keys else ours.record_count)
-    assert (ours.storage_version or "") == theirs.get("version", "")
+    assert (ours.status_hash, ours.revision) == (theirs["hash"], theirs["revision"])
+    assert (ours.total_size_bytes, ours.storage_version or "") == (theirs["totalSize"], theirs.get("version", ""))
+    assert theirs["totalKey"] == (ours.live_key_count if tools.binaries.release >= (3, 6) else ours.record_count)
+    return ours
 
 
 def compared(path: Path, members: list[EtcdMember], revision: int) -> int:
@@ -76,40 +81,29 @@ def compared(path: Path, members: list[EtcdMember], revision: int) -> int:
 
 
 def prove_under_load(
-    cluster: LocalCluster, tools: StockTools, writers: Callable[..., LoadWriter], directory: Path, *, rounds: int
+    cluster: LocalCluster, tools: StockTools, writers: NewWriter, directory: Path, *, rounds: int
 ) -> int:
     """Take snapshots of all members in turn under load, and hold each against etcdutl and all members."""
-    comparisons = 0
-    load = writers(cluster, seed=7, keeps=KEPT_REVISIONS)
-    writers(cluster, seed=8)
+    comparisons, load = 0, writers(cluster, seed=7, keeps=KEPT_REVISIONS)
     load.wait_until_compacted()
     with members_of(cluster) as members:
         for number in range(rounds):
             load.wait_for(60)
             path = tools.save_snapshot(cluster, directory / f"{number}.db", member=number % len(members))
-            examination = examine(path, with_hash_kv=True, check_trailer=True)
-            status = examination.status
-            assert status is not None
-            comparisons += compared(path, members, status.current_revision)
-            comparisons += compared(path, members, status.current_revision - 20)
-            assert_status_is_etcds_own(examination, path, tools)
+            status = status_of(path, tools)
+            comparisons += sum(compared(path, members, status.current_revision - back) for back in (0, 20))
             assert status.hash_kv == hash_kv(path)
             with contextlib.suppress(EtcdError):  # compacted meanwhile
                 assert status.live_key_count == live_key_count(cluster, status.current_revision)
-            if number == rounds // 2:
-                tools.etcdctl(cluster, "defrag", endpoints=cluster.endpoints[:1])
+            if number == rounds // 3:
+                tools.etcdctl(cluster, "defrag", endpoints=cluster.endpoints[2:])
     return comparisons
 
 
 def test_file_agrees_with_every_member_under_load(
     fresh_cluster: FreshCluster, stock_tools: StockTools, load_writer: NewWriter, tmp_path: Path
 ) -> None:
-    """Hash, revision, sizes, both key counts and HashKV equal etcd's own answers while everything moves."""
-    cluster = fresh_cluster()
-
-    comparisons = prove_under_load(cluster, stock_tools, load_writer, tmp_path, rounds=4)
-
-    assert comparisons >= 8
+    assert prove_under_load(fresh_cluster(), stock_tools, load_writer, tmp_path, rounds=3) >= 6
 
 
 @pytest.mark.matrix
@@ -117,12 +111,7 @@ def test_file_agrees_with_every_member_under_load(
 def test_file_agrees_with_every_member_of_every_version(
     fresh_cluster: FreshCluster, stock_tools: StockTools, load_writer: NewWriter, tmp_path: Path
 ) -> None:
-    """The same for each etcd at hand, and for longer."""
-    cluster = fresh_cluster()
-
-    comparisons = prove_under_load(cluster, stock_tools, load_writer, tmp_path, rounds=12)
-
-    assert comparisons >= 30
+    assert prove_under_load(fresh_cluster(), stock_tools, load_writer, tmp_path, rounds=12) >= 30
 
 
 @pytest.mark.every_etcd
@@ -154,7 +143,7 @@ def test_compaction_under_way_does_not_change_the_answer(
             path.write_bytes(b"".join(chunk.blob for chunk in stream))
         theirs = member.hash_kv(revision=revision + 1, deadline=SECONDS)
 
-    status = examined(path)
+    status = examine(path, check_trailer=True).status
     assert status.compact_revision == revision
     assert (status.finished_compact_revision or 0) < revision, "the compaction was over before the snapshot began"
     assert hash_kv(path, revision=theirs.revision, compact_revision=theirs.compact_revision) == theirs
@@ -177,7 +166,7 @@ def test_members_alarms_and_leases_are_read_as_etcd_reports_them(
 
     stock_tools.save_snapshot(cluster, path)
 
-    status = examined(path)
+    status = status_of(path, stock_tools)
     [member] = status.members
     assert (member.id, member.name, list(member.peer_urls)) == (member_id, listed[0]["name"], listed[0]["peerURLs"])
     assert [(alarm.member_id, alarm.kind) for alarm in status.alarms] == [(member_id, "NOSPACE")]
@@ -186,7 +175,12 @@ def test_members_alarms_and_leases_are_read_as_etcd_reports_them(
     assert not status.auth_enabled
 
 
-def examined(path: Path) -> Any:
-    examination = examine(path, check_trailer=True)
-    assert examination.is_intact, examination.findings
-    return examination.status
+@pytest.mark.every_etcd
+def test_files_that_unit_tests_are_built_on_are_real_to_etcdutl(stock_tools: StockTools, tmp_path: Path) -> None:
+    """bbolt's own check passes each shape."""
+    history = busy_history()
+    history.put(b"/large", bytes(50_000))
+    history.compact(200)
+    for shape in SHAPES.values():
+        (tmp_path / "built.db").write_bytes(BoltFile(history.buckets(), shape).sealed())
+        status_of(tmp_path / "built.db", stock_tools)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import subprocess
 import sys
 from collections.abc import Callable
@@ -12,6 +11,7 @@ from typing import Any
 
 import psutil
 import pytest
+import yaml
 
 from etcd_dr.errors import EtcdError
 from real.etcd_command_line import command_line
@@ -21,7 +21,17 @@ from real.peers.local_cluster import EtcdBinaries, LocalCluster, encoded
 from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
 
-FreshCluster = Callable[..., LocalCluster]
+
+@pytest.fixture
+def cluster(fresh_cluster: Callable[..., LocalCluster]) -> LocalCluster:
+    """One member with a history, a compaction and a deletion."""
+    made = fresh_cluster(size=1, quota_bytes=2 << 20)
+    with made.gateway() as gateway:
+        for number in range(90):
+            gateway.put_through(b"/registry/%d" % (number % 60), os.urandom(100))
+        gateway.call("/v3/kv/compaction", {"revision": "45", "physical": True})
+        gateway.call("/v3/kv/deleterange", {"key": encoded(b"/registry/7")})
+    return made
 
 
 @pytest.fixture
@@ -32,76 +42,54 @@ def rooms(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def command(etcd_binaries: EtcdBinaries, tmp_path: Path, rooms: Path) -> Callable[[LocalCluster], CommandLine]:
-    """Return a command line that finds only the programs of this test's version."""
-
-    def make(cluster: LocalCluster) -> CommandLine:
-        cli = command_line(cluster, tmp_path)
-        cli.environment |= {
-            "ETCD_DR_TEST_ETCD_DIRS": str(etcd_binaries.etcd.parent),
-            "ETCD_DR_SCRATCH_DIR": str(rooms),
-            "PATH": "",
-        }
-        return cli
-
-    return make
+def cli(cluster: LocalCluster, tmp_path: Path, rooms: Path) -> CommandLine:
+    """A command line that finds only the programs of this test's version."""
+    made = command_line(cluster, tmp_path)
+    programs = str(cluster.binaries.etcd.parent)
+    made.environment |= {"ETCD_DR_TEST_ETCD_DIRS": programs, "ETCD_DR_SCRATCH_DIR": str(rooms), "PATH": ""}
+    return made
 
 
-def write(cluster: LocalCluster, *, keys: int = 300) -> None:
-    with cluster.gateway() as gateway:
-        for number in range(keys):
-            gateway.put_through(b"/registry/%d" % (number % 200), os.urandom(100))
-        gateway.call("/v3/kv/compaction", {"revision": str(keys // 2), "physical": True})
-        gateway.call("/v3/kv/deleterange", {"key": encoded(b"/registry/7")})
+def drilled(cli: CommandLine) -> dict[str, Any]:
+    done = cli("drill", "run", "-o", "json")
+    assert done.status == 0, done.err + done.out
+    assert {check["passed"] for check in done.document["checks"]} == {True}
+    return done.document
 
 
 @pytest.mark.quick
 @pytest.mark.every_etcd
-def test_snapshot_is_restored_started_and_compared(
-    fresh_cluster: FreshCluster, command: Callable[[LocalCluster], CommandLine], rooms: Path
-) -> None:
-    """Every version, with its own tool and server; afterwards only the proof is there."""
-    cluster = fresh_cluster(size=1)
-    write(cluster)
-    cli = command(cluster)
+def test_snapshot_is_restored_started_and_compared(cluster: LocalCluster, cli: CommandLine, rooms: Path) -> None:
+    """Every version, with its own tool and server; without them no proof is made, and it is said where they were sought."""
     assert cli("snapshot", "save").status == 0
+    lacking = cli("drill", "run", "-o", "json", environment={"ETCD_DR_TEST_ETCD_DIRS": str(rooms)})
+    assert (lacking.status, lacking.error["code"], str(rooms) in lacking.error["message"]) == (69, "tool.missing", True)
+    assert cli("drill", "list", "-o", "json").document["drills"] == []
 
-    done = cli("drill", "run", "-o", "json")
+    done, listing = drilled(cli), cli("drill", "list", "-o", "json").document
 
-    assert done.status == 0, done.err + done.out
-    assert {check["passed"] for check in done.document["checks"]} == {True}
-    assert done.document["proof"]["drill"]["started_with"] == cluster.binaries.version
-    [listed] = cli("drill", "list", "-o", "json").document["drills"]
-    assert listed["proof"] == done.document["proof"]
-    assert listed["snapshot"]["level"] == "restorable"
-    assert list(rooms.iterdir()) == []
+    [listed] = listing["drills"]
+    assert done["proof"]["drill"]["started_with"] == cluster.binaries.version
+    assert (listed["proof"], listed["snapshot"]["level"], list(rooms.iterdir())) == (done["proof"], "restorable", [])
+    assert [*differences(examples()["drill run"], done), *differences(examples()["drill list"], listing)] == []
 
 
-def test_answers_have_the_documented_keys(
-    fresh_cluster: FreshCluster, command: Callable[[LocalCluster], CommandLine]
+def test_short_leases_a_full_database_and_users_do_no_harm(
+    cluster: LocalCluster, cli: CommandLine, stock_tools: StockTools
 ) -> None:
-    """Programs are written against docs/reference/json-output.md."""
-    cluster = fresh_cluster(size=1)
-    write(cluster)
-    cli = command(cluster)
-    assert cli("snapshot", "save").status == 0
-
-    for words in ("drill run", "drill list"):
-        printed = cli(*words.split(), "-o", "json").document
-        assert list(differences(examples()[words], printed)) == []
-
-
-def test_leases_that_run_out_meanwhile_do_no_harm(
-    fresh_cluster: FreshCluster, command: Callable[[LocalCluster], CommandLine]
-) -> None:
-    """Kubernetes has leases of seconds; everything is compared at the revision of the snapshot."""
-    cluster = fresh_cluster(size=1)
-    write(cluster)
+    """All is compared at the snapshot's revision; the alarm comes along and a drill only reads; its certificate is root's."""
+    for words in ("user add root --new-user-password=secret", "user grant-role root root"):
+        stock_tools.etcdctl(cluster, *words.split())
     write_leased(cluster, keys=50)
-    cli = command(cluster)
     assert cli("snapshot", "save").status == 0
+    drilled(cli)
 
-    assert cli("drill", "run").status == 0
+    with cluster.gateway() as gateway:
+        while has_room(gateway, b"/big", os.urandom(50_000)):
+            pass
+    stock_tools.etcdctl(cluster, "auth", "enable")
+    assert cli("snapshot", "save").status == 0
+    drilled(cli)
 
 
 def write_leased(cluster: LocalCluster, *, keys: int) -> None:
@@ -120,76 +108,16 @@ def write_leased(cluster: LocalCluster, *, keys: int) -> None:
                 return
 
 
-def test_cluster_with_users_is_drilled_as_root(
-    fresh_cluster: FreshCluster, command: Callable[[LocalCluster], CommandLine], stock_tools: StockTools
+def test_snapshot_of_a_recovered_cluster_is_drilled(
+    cluster: LocalCluster, cli: CommandLine, stock_tools: StockTools, tmp_path: Path
 ) -> None:
-    """The users are in the snapshot; the drill's own certificate is root's."""
-    cluster = fresh_cluster(size=1)
-    write(cluster)
-    stock_tools.etcdctl(cluster, "user", "add", "root", "--new-user-password=secret")
-    stock_tools.etcdctl(cluster, "user", "grant-role", "root", "root")
-    stock_tools.etcdctl(cluster, "auth", "enable")
-    cli = command(cluster)
-    assert cli("snapshot", "save").status == 0
+    """A bumped revision leaves a record without a key, which counts among the keys and is never shown by a Range."""
+    saved = stock_tools.save_snapshot(cluster, tmp_path / "saved.db")
+    bump = ("--bump-revision=1000000", "--mark-compacted", f"--data-dir={tmp_path / 'bumped'}")
+    stock_tools.etcdutl("snapshot", "restore", saved, *bump)
+    assert cli("snapshot", "import", tmp_path / "bumped/member/snap/db").status == 0
 
-    done = cli("drill", "run")
-
-    assert done.status == 0, done.err + done.out
-
-
-def test_snapshot_of_a_full_cluster_is_restorable(
-    fresh_cluster: FreshCluster, command: Callable[[LocalCluster], CommandLine]
-) -> None:
-    """Its alarm comes along and forbids writes; a drill only reads."""
-    cluster = fresh_cluster(size=1, quota_bytes=2 << 20)
-    with cluster.gateway() as gateway:
-        while has_room(gateway, b"/big", os.urandom(50_000)):
-            pass
-    cli = command(cluster)
-    assert cli("snapshot", "save").status == 0
-
-    done = cli("drill", "run")
-
-    assert done.status == 0, done.err + done.out
-
-
-def test_tool_of_another_minor_is_no_tool(
-    fresh_cluster: FreshCluster, command: Callable[[LocalCluster], CommandLine], tmp_path: Path
-) -> None:
-    """It is said which is missing and where it was looked for, and no proof is made."""
-    cluster = fresh_cluster(size=1)
-    cli = command(cluster)
-    assert cli("snapshot", "save").status == 0
-
-    done = cli("drill", "run", "-o", "json", environment={"ETCD_DR_TEST_ETCD_DIRS": str(tmp_path)})
-
-    assert done.status == 69
-    assert done.error["code"] == "tool.missing"
-    assert str(tmp_path) in done.error["message"]
-    assert cli("drill", "list", "-o", "json").document["drills"] == []
-
-
-def test_stopped_drill_leaves_nothing(
-    fresh_cluster: FreshCluster, command: Callable[[LocalCluster], CommandLine], rooms: Path, tmp_path: Path
-) -> None:
-    """SIGTERM while etcd's tool runs: no process, no file, no proof."""
-    cluster = fresh_cluster(size=1)
-    cli = command(cluster)
-    assert cli("snapshot", "save").status == 0
-    tools = tmp_path / "slow"
-    started, never = tmp_path / "started", tmp_path / "never"
-    hanging_tools(tools, cluster.binaries, started=started, never=never)
-    environ = {**cli.environment, "ETCD_DR_TEST_ETCD_DIRS": str(tools), "PATH": os.environ["PATH"]}
-
-    child = subprocess.Popen([sys.executable, "-m", "etcd_dr.cli", "drill", "run"], env=environ)
-    tool = int(started.read_text())
-    child.send_signal(signal.SIGTERM)
-    status = child.wait(60)
-
-    assert status == 130
-    assert not is_running(tool)
-    assert list(rooms.iterdir()) == []
-    assert cli("drill", "list", "-o", "json").document["drills"] == []
+    drilled(cli)
 
 
 def is_running(pid: int) -> bool:
@@ -200,70 +128,90 @@ def is_running(pid: int) -> bool:
         return False
 
 
-def hanging_tools(directory: Path, binaries: EtcdBinaries, *, started: Path, never: Path) -> None:
-    """Make programs of the same version whose restore begins and never ends."""
-    directory.mkdir()
-    os.mkfifo(started)
-    os.mkfifo(never)
-    (directory / "etcd").symlink_to(binaries.etcd)
-    for name in ("etcdutl", "etcdctl"):
-        program = directory / name
-        version = f'echo "{name} version: {binaries.version}"'
-        program.write_text(
-            f'#!/bin/sh\nif [ "$1" = version ]; then {version}; exit; fi\necho $$ > {started}\nexec cat {never}\n'
-        )
-        program.chmod(0o755)
-
-
-def test_nothing_outlives_a_killed_drill(
-    fresh_cluster: FreshCluster, command: Callable[[LocalCluster], CommandLine], rooms: Path, tmp_path: Path
-) -> None:
-    """SIGKILL while etcd starts: its etcd goes with it, and the next drill removes the room."""
-    cluster = fresh_cluster(size=1)
-    cli = command(cluster)
-    assert cli("snapshot", "save").status == 0
-    tools, started = tmp_path / "slow", tmp_path / "started"
+def hanging_drill(
+    cli: CommandLine, binaries: EtcdBinaries, *hanging: str
+) -> tuple[subprocess.Popen[bytes], psutil.Process]:
+    """Start a drill for which these programs tell their version and else never end; return it with the one that hangs."""
+    tools = cli.directory / hanging[0]
     tools.mkdir()
-    os.mkfifo(started)
-    os.mkfifo(tmp_path / "never")
-    for name in ("etcdutl", "etcdctl"):
-        (tools / name).symlink_to(cluster.binaries.etcd.with_name(name))
-    hanging = tools / "etcd"
-    version = f'echo "etcd Version: {cluster.binaries.version}"'
-    hanging.write_text(
-        f'#!/bin/sh\nif [ "$1" = --version ]; then {version}; exit; fi\necho $$ > {started}\nexec cat {tmp_path}/never\n'
-    )
-    hanging.chmod(0o755)
-    environ: dict[str, Any] = {**cli.environment, "ETCD_DR_TEST_ETCD_DIRS": str(tools), "PATH": os.environ["PATH"]}
+    os.mkfifo(tools / "started")
+    os.mkfifo(tools / "never")
+    for name in ("etcd", "etcdutl", "etcdctl"):
+        hangs = f'case "$1" in *version) ;; *) echo $$ > {tools}/started; exec cat {tools}/never;; esac\n'
+        (tools / name).write_text(f'#!/bin/sh\n{hangs * (name in hanging)}exec {binaries.etcd.with_name(name)} "$@"\n')
+        (tools / name).chmod(0o755)
+    environment = {**cli.environment, "ETCD_DR_TEST_ETCD_DIRS": str(tools), "PATH": os.environ["PATH"]}
+    child = subprocess.Popen([sys.executable, "-m", "etcd_dr.cli", "drill", "run"], env=environment)
+    return child, psutil.Process(int((tools / "started").read_text()))
 
-    child = subprocess.Popen([sys.executable, "-m", "etcd_dr.cli", "drill", "run"], env=environ)
-    etcd = psutil.Process(int(started.read_text()))
+
+def test_nothing_outlives_a_drill_that_is_stopped_or_killed(
+    cluster: LocalCluster, cli: CommandLine, rooms: Path
+) -> None:
+    """SIGTERM while the tool runs leaves no process, file or proof. SIGKILL takes etcd along, the next drill the room."""
+    assert cli("snapshot", "save").status == 0
+
+    child, tool = hanging_drill(cli, cluster.binaries, "etcdutl", "etcdctl")
+    child.terminate()
+    assert (child.wait(), is_running(tool.pid), list(rooms.iterdir())) == (130, False, [])
+    assert cli("drill", "list", "-o", "json").document["drills"] == []
+
+    child, etcd = hanging_drill(cli, cluster.binaries, "etcd")
     child.kill()
     child.wait()
-    psutil.wait_procs([etcd], timeout=60)
-
-    assert not is_running(etcd.pid)
+    cluster.members[0].wait_until(lambda: not is_running(etcd.pid), deadline_seconds=120)
     assert len(list(rooms.iterdir())) == 1
-    assert cli("drill", "run").status == 0
+    drilled(cli)
     assert list(rooms.iterdir()) == []
 
 
-def test_snapshot_of_a_recovered_cluster_is_drilled(
-    fresh_cluster: FreshCluster,
-    command: Callable[[LocalCluster], CommandLine],
-    stock_tools: StockTools,
-    tmp_path: Path,
-) -> None:
-    """A bumped revision leaves a record without a key, which counts among the keys and is never shown by a Range."""
-    cluster = fresh_cluster(size=1)
-    write(cluster)
-    saved = stock_tools.save_snapshot(cluster, tmp_path / "saved.db")
-    bump = ("--bump-revision=1000000", "--mark-compacted", f"--data-dir={tmp_path / 'bumped'}")
-    stock_tools.etcdutl("snapshot", "restore", saved, *bump)
-    cli = command(cluster)
-    assert cli("snapshot", "import", str(tmp_path / "bumped" / "member" / "snap" / "db")).status == 0
+def configure(cluster: LocalCluster, directory: Path, *, key: str, recipient: str) -> None:
+    tls = cluster.client_tls
+    etcd = {
+        "endpoints": list(cluster.endpoints),
+        "cacert": str(tls.ca),
+        "cert": str(tls.certificate),
+        "key": str(tls.key),
+    }
+    described = {"name": "prod", "store": "here", "etcd": etcd, "schedule": {"cron": "@hourly"}}
+    document = {
+        "clusters": [{**described, "retention": {"keep_last": 1}}],
+        "stores": [{"name": "here", "directory": {"path": str(directory / "store")}}],
+        "encryption": {"recipients": [recipient], "identity_files": [str(directory / key)]},
+        "tools": {"directories": [str(cluster.binaries.etcd.parent)]},
+        "trust": {"signers_files": [str(directory / "signing.pub")], "signing_key": str(directory / "signing")},
+    }
+    (directory / "etcd-dr.yaml").write_text(yaml.safe_dump(document))
 
-    done = cli("drill", "run", "-o", "json")
 
-    assert done.status == 0, done.err + done.out
-    assert {check["passed"] for check in done.document["checks"]} == {True}
+def test_old_key_is_asked_for_until_no_snapshot_needs_it(cluster: LocalCluster, tmp_path: Path) -> None:
+    """In the order of docs/security.md: the drill with the new key lets retention remove the last snapshot under the old one."""
+    cli = CommandLine(tmp_path)
+    old, new = (cli("keygen", "--to", tmp_path / f"{name}.key").out.strip() for name in ("old", "new"))
+    cli("keygen", "--signing", "--to", tmp_path / "signing")
+    configure(cluster, tmp_path, key="old.key", recipient=old)
+    assert cli("snapshot", "save").status == 0
+    assert cli("drill", "run").status == 0
+
+    configure(cluster, tmp_path, key="new.key", recipient=new)
+    before = cli("readiness", "-o", "json").document
+    assert cli("snapshot", "save").status == 0
+    kept = cli("readiness", "-o", "json").document
+    made = cli("kit", "create", tmp_path / "kit")
+    checked = {each["name"]: each for each in cli("kit", "check", tmp_path / "kit", "-o", "json").document["checks"]}
+    assert cli("snapshot", "prune", "--yes").status == 0
+    spared = cli("snapshot", "list")
+    assert cli("drill", "run").status == 0
+    assert cli("snapshot", "prune", "--yes").status == 0
+    done = cli("snapshot", "list", "-o", "json").document
+
+    assert "key.not_at_hand" in [each["code"] for each in before["reasons"]]
+    (older,) = [each for each in kept["reasons"] if each["code"] == "key.of_older"]
+    assert old in older["summary"]
+    assert "the newest drill that passed" in older["summary"]
+    assert old in made.out
+    assert old in (tmp_path / "kit" / "RECOVER.md").read_text()
+    assert (checked["key"]["result"], checked["all snapshots"]["result"]) == ("passed", "warning")
+    assert old in spared.out
+    assert len(done["snapshots"]) == 1
+    assert done["needed_keys"] == []

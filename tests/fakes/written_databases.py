@@ -1,0 +1,37 @@
+"""Histories that tests of the database reader share."""
+
+from __future__ import annotations
+
+import functools
+import random
+
+from fakes.etcd_history import EtcdHistory
+
+
+def busy_history(seed: int = 1, *, writes: int = 300) -> EtcdHistory:
+    history, randomness = EtcdHistory(), random.Random(seed)
+    for _ in range(writes):
+        key = b"/registry/pods/%03d" % randomness.randrange(60)
+        match randomness.randrange(6):
+            case 0:
+                history.delete(key)
+            case 1:
+                history.transact([(b"%s/%d" % (key, n), randomness.randbytes(n * 40)) for n in range(4)])
+            case _:
+                lease = randomness.choice((0, 0, 5, 1 << 40, (1 << 63) - 1, -2))
+                history.put(key, randomness.randbytes(randomness.randrange(300)), lease=lease)
+    return history
+
+
+@functools.cache
+def long_history() -> EtcdHistory:
+    """Return enough for several workers, in the middle of a compaction. It is shared: leave it as it is."""
+    history = EtcdHistory()
+    for number in range(5000):
+        if number % 7:
+            history.put(b"/key/%d" % (number % 900), b"v" * (number % 50))
+        else:
+            history.delete(b"/key/%d" % (number % 800))
+    history.put(b"/large", bytes(5000))
+    history.compact(2000, removes=500)
+    return history
