@@ -1,20 +1,25 @@
-"""One suite for scratch space: the fake, a directory, and memory keep the same contract."""
+"""Scratch files and directories leave nothing behind, also after a kill; a part file appears whole or not at all."""
 
 from __future__ import annotations
 
+import contextlib
 import errno
+import os
 import stat
 import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.local_files import DirectoryScratch, MemoryScratch, PartFiles
+from etcd_dr.adapters.local_files import DirectoryScratch, LocalScratchDirectories, MemoryScratch, PartFiles
 from etcd_dr.errors import FileExists, FileUnreadable, LocalStorageFull, UsageError
 from etcd_dr.ports.machine import ScratchSpace
 from fakes.local_files import FakeScratch
+from rows import rows
 
 SPACES: dict[str, Callable[[Path], ScratchSpace]] = {
     "fake": FakeScratch,
@@ -28,214 +33,183 @@ def space(request: pytest.FixtureRequest, tmp_path: Path) -> ScratchSpace:
     return SPACES[request.param](tmp_path)
 
 
-def test_what_was_appended_can_be_read_at_once(space: ScratchSpace) -> None:
-    """One thread appends, another one reads what is there, by offset."""
-    with space.create(expected_bytes=10) as scratch:
+def test_what_was_appended_can_be_read_at_once_by_offset_or_path(space: ScratchSpace) -> None:
+    """Files of two runs do not meet, and a sweep may come at any time."""
+    with space.create(expected_bytes=10) as scratch, space.create(expected_bytes=1) as other:
         scratch.append(b"hello ")
+        other.append(b"2")
+        assert space.sweep() == ()
         scratch.append(bytearray(b"world"))
 
-        assert scratch.read_at(0, 5) == b"hello"
-        assert scratch.read_at(6, 100) == b"world"
-        assert scratch.read_at(11, 100) == b""
+        assert [scratch.read_at(*where) for where in ((0, 5), (6, 100), (11, 100))] == [b"hello", b"world", b""]
+        assert (scratch.path.read_bytes(), other.read_at(0, 9)) == (b"hello world", b"2")
 
 
-def test_file_can_be_opened_by_its_path(space: ScratchSpace) -> None:
-    """The database reader wants a path."""
-    with space.create(expected_bytes=10) as scratch:
-        scratch.append(b"database")
+def test_file_is_gone_also_after_a_failure(space: ScratchSpace) -> None:
+    with contextlib.suppress(ValueError), space.create(expected_bytes=10) as scratch:
+        path = scratch.path
+        raise ValueError("went wrong")
 
-        assert scratch.path.read_bytes() == b"database"
-
-
-def test_file_is_gone_afterwards(space: ScratchSpace) -> None:
-    """Also after a failure: it is a database in clear."""
-    paths: list[Path] = []
-
-    def work() -> None:
-        with space.create(expected_bytes=10) as scratch:
-            paths.append(scratch.path)
-            raise ValueError("went wrong")
-
-    with pytest.raises(ValueError, match="went wrong"):
-        work()
-
-    assert not paths[0].exists()
+    assert not path.exists()
 
 
-def test_files_of_two_runs_do_not_meet(space: ScratchSpace) -> None:
-    """Several clusters may be saved at once."""
-    with space.create(expected_bytes=1) as first, space.create(expected_bytes=1) as second:
-        first.append(b"1")
-        second.append(b"2")
-
-        assert (first.read_at(0, 9), second.read_at(0, 9)) == (b"1", b"2")
-
-
-def test_sweep_of_a_clean_space_finds_nothing(space: ScratchSpace) -> None:
-    """It may be called at any time, also while a file is in use."""
-    with space.create(expected_bytes=1) as scratch:
-        assert space.sweep() == ()
-        scratch.append(b"still here")
-
-        assert scratch.path.read_bytes() == b"still here"
-
-
-def test_directory_file_belongs_to_its_owner_alone(tmp_path: Path) -> None:
-    """0600, whatever the umask."""
-    with DirectoryScratch(tmp_path).create(expected_bytes=1) as scratch:
-        assert stat.S_IMODE(scratch.path.stat().st_mode) == 0o600
-
-
-def test_directory_without_room_is_refused_beforehand(tmp_path: Path) -> None:
-    """The numbers are in the error, and the setting to change."""
+def test_files_and_rooms_are_their_owners_alone_and_never_swept_in_use(tmp_path: Path) -> None:
     with (
-        pytest.raises(LocalStorageFull) as raised,
-        DirectoryScratch(tmp_path).create(expected_bytes=1 << 60),
+        DirectoryScratch(tmp_path).create(expected_bytes=1) as file,
+        LocalScratchDirectories(tmp_path).open(expected_bytes=1) as room,
     ):
+        assert LocalScratchDirectories(tmp_path).sweep() == ()
+        assert [stat.S_IMODE(path.stat().st_mode) for path in (file.path, room)] == [0o600, 0o700]
+
+
+@rows("kind, make", {"file": (DirectoryScratch, "create"), "room": (LocalScratchDirectories, "open")})
+def test_place_without_room_or_that_is_not_there_is_told_at_once(tmp_path: Path, kind: Any, make: str) -> None:
+    """With the numbers and the setting to change. A volume that is not mounted is no empty directory."""
+    with pytest.raises(LocalStorageFull) as raised, getattr(kind(tmp_path), make)(expected_bytes=1 << 60):
         pass
-
-    assert raised.value.context["needed_bytes"] > raised.value.context["free_bytes"]  # type: ignore[operator]
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_missing_directory_is_named(tmp_path: Path) -> None:
-    """A volume that is not mounted is no empty directory."""
-    space = DirectoryScratch(tmp_path / "missing")
-
+    with pytest.raises(FileUnreadable), getattr(kind(tmp_path / "gone"), make)(expected_bytes=1):
+        pass
     with pytest.raises(FileUnreadable):
-        space.sweep()
-    with pytest.raises(FileUnreadable), space.create(expected_bytes=1):
-        pass
+        DirectoryScratch(tmp_path / "gone").sweep()
+
+    assert raised.value.context["needed_bytes"] > 1 << 60 > raised.value.context["free_bytes"]
+    assert ("scratch_dir" in raised.value.next_step, list(tmp_path.iterdir())) == (True, [])
 
 
-def test_file_of_a_killed_process_is_swept_and_one_in_use_is_not(tmp_path: Path) -> None:
-    """The lock goes with the process, so a file that nobody locks is nobody's."""
-    child = subprocess.Popen(
-        [sys.executable, "-c", _HOLD, str(tmp_path)], stdout=subprocess.PIPE, stdin=subprocess.PIPE, text=True
-    )
-    assert child.stdout is not None
-    name = child.stdout.readline().strip()
-    space = DirectoryScratch(tmp_path)
-    while_running = space.sweep()
-
-    child.kill()
-    child.communicate()
-    after_kill = space.sweep()
-
-    assert while_running == ()
-    assert after_kill == (name,)
-    assert list(tmp_path.iterdir()) == []
+HOLD = """
+import sys, pathlib, etcd_dr.adapters.local_files as files
+place = pathlib.Path(sys.argv[1])
+with files.DirectoryScratch(place).create(expected_bytes=1) as file:
+    with files.LocalScratchDirectories(place).open(expected_bytes=1) as room:
+        (room / "database").touch()
+        print(file.path.name, room.name, flush=True)
+        sys.stdin.read()
+"""
 
 
-def test_files_of_others_are_never_swept(tmp_path: Path) -> None:
-    """The directory is often /tmp."""
-    for name in ("etcd-dr-scratch-", "etcd-dr-scratch-0123456789abcdeg", "my-etcd-dr-scratch-0123456789abcdef"):
+def test_what_a_killed_process_left_is_swept_and_nothing_of_others(tmp_path: Path) -> None:
+    """The lock goes with the process. The directory is often /tmp: a link there must not choose what is removed."""
+    for name in (
+        "etcd-dr-scratch-",
+        "etcd-dr-scratch-0123456789abcdeg",
+        "my-etcd-dr-scratch-0123456789abcdef",
+        "victim",
+    ):
         (tmp_path / name).touch()
+    (tmp_path / "etcd-dr-scratch-0123456789abcdef").symlink_to(tmp_path / "victim")
+    (tmp_path / "etcd-dr-room-of-somebody").mkdir()
+    others, sweepers = set(tmp_path.iterdir()), (DirectoryScratch(tmp_path), LocalScratchDirectories(tmp_path))
+    with subprocess.Popen(
+        [sys.executable, "-c", HOLD, tmp_path], stdout=subprocess.PIPE, stdin=subprocess.PIPE
+    ) as child:
+        file, room = child.stdout.readline().decode().split()
+        assert [each.sweep() for each in sweepers] == [(), ()]
+        child.kill()
 
-    assert DirectoryScratch(tmp_path).sweep() == ()
-
-
-def test_link_is_not_followed_by_the_sweep(tmp_path: Path) -> None:
-    """Somebody who may write to the directory must not choose what is locked or removed."""
-    victim = tmp_path / "victim"
-    victim.touch()
-    (tmp_path / "etcd-dr-scratch-0123456789abcdef").symlink_to(victim)
-
-    assert DirectoryScratch(tmp_path).sweep() == ()
-    assert victim.exists()
+    assert [each.sweep() for each in sweepers] == [(file,), (room,)]
+    assert set(tmp_path.iterdir()) == others
 
 
 def test_memory_has_a_limit() -> None:
-    """Without a disk only small databases are proven, and that is said."""
-    with (
-        pytest.raises(LocalStorageFull, match="does not fit"),
-        MemoryScratch(limit_bytes=100).create(expected_bytes=101),
-    ):
+    space = MemoryScratch(limit_bytes=100)
+    with pytest.raises(LocalStorageFull, match="does not fit"), space.create(expected_bytes=101):
         pass
 
 
-def test_part_file_appears_whole_or_not_at_all(tmp_path: Path) -> None:
-    """Under its name there is nothing until it is committed."""
-    target = tmp_path / "snapshot.db"
-    part = PartFiles().begin_file(target, overwrite=False)
-    part.write(b"hello ")
-    before = target.exists()
+def test_disk_that_fills_up_meanwhile_is_told(tmp_path: Path) -> None:
+    """What was free at first may be taken by others. Other failures of the work are not the disk's."""
+    rooms = LocalScratchDirectories(tmp_path)
 
-    part.write(memoryview(b"world"))
-    part.commit()
-
-    assert not before
-    assert target.read_bytes() == b"hello world"
-    assert [path.name for path in tmp_path.iterdir()] == ["snapshot.db"]
-    assert stat.S_IMODE(target.stat().st_mode) == 0o600
-
-
-def test_file_that_has_no_room_is_refused_at_once(tmp_path: Path) -> None:
-    """Not when a download has filled the disk."""
-    with pytest.raises(LocalStorageFull):
-        PartFiles().begin_file(tmp_path / "snapshot.db", overwrite=False, expected_bytes=1 << 60)
+    for number, expected in ((errno.ENOSPC, LocalStorageFull), (errno.ECONNRESET, ConnectionResetError)):
+        with pytest.raises(expected), rooms.open(expected_bytes=1) as room:  # noqa: PT012 - it fails in the middle
+            (room / "a" / "b").mkdir(parents=True)
+            raise OSError(number, os.strerror(number))
 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_aborted_part_file_leaves_nothing(tmp_path: Path) -> None:
-    """Safe to call twice."""
-    part = PartFiles().begin_file(tmp_path / "snapshot.db", overwrite=False)
-    part.write(b"hello")
+def test_sweep_in_the_instant_in_which_a_room_is_made_costs_nobody_anything(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A drill sweeps as it begins, at the same second as the snapshot that makes a directory for another drill."""
+    make, swept = os.mkdir, list[tuple[str, ...]]()
 
-    part.abort()
-    part.abort()
+    def make_and_be_swept(path: Path, mode: int = 0o777) -> None:
+        make(path, mode)
+        if not swept:
+            swept.append(LocalScratchDirectories(tmp_path).sweep())
 
-    assert list(tmp_path.iterdir()) == []
+    monkeypatch.setattr(os, "mkdir", make_and_be_swept)
+
+    with LocalScratchDirectories(tmp_path).open(expected_bytes=1) as room:
+        assert room.is_dir()
+
+    assert len(swept[0]) == 1
 
 
-def test_name_that_appears_meanwhile_is_not_replaced(tmp_path: Path) -> None:
-    """Between the first look and the end somebody else may have written it."""
-    target = tmp_path / "snapshot.db"
-    part = PartFiles().begin_file(target, overwrite=False)
-    target.write_bytes(b"mine")
+def test_full_disk_gets_back_what_killed_processes_left(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A drill's copy as well, where a snapshot needs the room."""
+    left = tmp_path / f"etcd-dr-room-{'0' * 16}"
+    left.mkdir()
+    real = os.statvfs
 
-    with pytest.raises(FileExists):
-        part.commit()
-    part.abort()
+    def statvfs(place: Path) -> SimpleNamespace:
+        found = real(place)
+        free = 0 if left.exists() else found.f_blocks
+        return SimpleNamespace(f_bavail=free, f_blocks=found.f_blocks, f_frsize=found.f_frsize)
 
-    assert target.read_bytes() == b"mine"
-    assert [path.name for path in tmp_path.iterdir()] == ["snapshot.db"]
+    monkeypatch.setattr(os, "statvfs", statvfs)
+
+    with DirectoryScratch(tmp_path).create(expected_bytes=1):
+        assert not left.exists()
+
+
+def test_file_that_is_taken_in_outlives_its_first_name(tmp_path: Path) -> None:
+    """A second name where that can be, a copy of the owner's only where not (a file in memory)."""
+    rooms = LocalScratchDirectories(tmp_path / "rooms")
+    (tmp_path / "rooms").mkdir()
+    plain = tmp_path / "plain"
+    plain.write_bytes(b"database")
+    memory = os.memfd_create("scratch")
+    os.write(memory, b"in memory")
+    with rooms.open(expected_bytes=1) as room, rooms.open(expected_bytes=1) as other:
+        linked = rooms.add_file(room, plain)
+        copied = rooms.add_file(other, Path(f"/proc/self/fd/{memory}"))
+        plain.unlink()
+        os.close(memory)
+
+        assert (linked.read_bytes(), copied.read_bytes()) == (b"database", b"in memory")
+        assert stat.S_IMODE(copied.stat().st_mode) == 0o600
 
 
 def no_hard_links(_part: Path, _destination: Path) -> None:
     raise OSError(errno.EPERM, "Operation not permitted")
 
 
-def test_medium_without_hard_links_takes_a_file_all_the_same(tmp_path: Path) -> None:
-    """A memory stick with FAT is where a snapshot goes when nothing else is left; what is there stays."""
-    files, target = PartFiles(link=no_hard_links), tmp_path / "snapshot.db"
+@rows("files", {"a disk": PartFiles(), "a stick with FAT has no hard links": PartFiles(link=no_hard_links)})
+def test_part_file_appears_whole_and_replaces_none_that_came_meanwhile(files: PartFiles, tmp_path: Path) -> None:
+    target = tmp_path / "snapshot.db"
     first, second = (files.begin_file(target, overwrite=False) for _ in range(2))
-    first.write(b"mine")
+    first.write(b"hello ")
+    first.write(memoryview(b"world"))
+    second.write(b"another")
+    assert not target.exists()
 
     first.commit()
     with pytest.raises(FileExists):
         second.commit()
     second.abort()
+    second.abort()
 
-    assert target.read_bytes() == b"mine"
-    assert [path.name for path in tmp_path.iterdir()] == ["snapshot.db"]
-
-
-@pytest.mark.parametrize("name", ["missing/snapshot.db", "a-directory"])
-def test_impossible_destination_is_refused(tmp_path: Path, name: str) -> None:
-    """A directory that is missing, or in the place of the file."""
-    (tmp_path / "a-directory").mkdir()
-
-    with pytest.raises(UsageError):
-        PartFiles().begin_file(tmp_path / name, overwrite=True)
+    assert (list(tmp_path.iterdir()), target.read_bytes()) == ([target], b"hello world")
+    assert stat.S_IMODE(target.stat().st_mode) == 0o600
 
 
-_HOLD = """
-import sys
-from pathlib import Path
-from etcd_dr.adapters.local_files import DirectoryScratch
-with DirectoryScratch(Path(sys.argv[1])).create(expected_bytes=1) as scratch:
-    print(scratch.path.name, flush=True)
-    sys.stdin.read()
-"""
+@pytest.mark.parametrize(
+    ("name", "kind"), [("missing/x.db", UsageError), (".", UsageError), ("huge.db", LocalStorageFull)]
+)
+def test_impossible_destination_is_refused_at_once(tmp_path: Path, name: str, kind: type[Exception]) -> None:
+    with pytest.raises(kind):
+        PartFiles().begin_file(tmp_path / name, overwrite=True, expected_bytes=1 << 60 if name == "huge.db" else 0)
+
+    assert list(tmp_path.iterdir()) == []

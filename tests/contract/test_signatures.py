@@ -17,7 +17,6 @@ from etcd_dr.errors import ToolFailed
 from fakes.events import RecordingEvents
 
 pytestmark = pytest.mark.skipif(shutil.which("ssh-keygen") is None, reason="no ssh-keygen at hand")
-
 PLACE = "prod/snapshots/2026-08-20T03:00:00Z-9f2c/manifest.json"
 RECORD = b'{"version":1,"id":"2026-08-20T03:00:00Z-9f2c","note":"caf\xc3\xa9"}'
 PASSPHRASE = "correct horse"
@@ -45,17 +44,9 @@ def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[
         process.terminate()
 
 
-def plain(directory: Path) -> Path:
-    return made(directory / "key", "ed25519")
-
-
-def ecdsa(directory: Path) -> Path:
-    return made(directory / "key", "ecdsa")
-
-
 def ecdsa_in_pem(directory: Path) -> Path:
     """As OpenSSL and `ssh-keygen -m PEM` write it."""
-    key = ecdsa(directory)
+    key = made(directory / "key", "ecdsa")
     assert run("ssh-keygen", "-q", "-p", "-m", "PEM", "-N", "", "-f", key).returncode == 0
     assert key.read_text().startswith("-----BEGIN EC PRIVATE KEY-----")
     return key
@@ -71,18 +62,17 @@ def in_hardware(directory: Path) -> Path:
     return directory / "key"
 
 
-@pytest.mark.parametrize("make", [plain, ecdsa, ecdsa_in_pem, in_hardware])
+@pytest.mark.parametrize("make", ["ed25519", "ecdsa", ecdsa_in_pem, in_hardware])
 def test_signature_is_taken_by_both_sides_and_holds_for_its_place_alone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, make: Callable[[Path], Path]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, make: str | Callable[[Path], Path]
 ) -> None:
     """A record that we signed passes `ssh-keygen -Y verify`, one that ssh-keygen signed passes here, and no changed one does."""
     monkeypatch.setenv("SSH_SK_PROVIDER", "")
-    key = make(tmp_path)
+    key = make(tmp_path) if callable(make) else made(tmp_path / "key", make)
     public = key.with_name("key.pub").read_text()
     (tmp_path / "allowed_signers").write_text(f'operator@prod namespaces="{NAMESPACE}*" {Signer.parse(public).key}\n')
-    signatures = SshSignatures(
-        TrustSection(signers_files=(tmp_path / "allowed_signers",), signing_key=key), RecordingEvents()
-    )
+    trust = TrustSection(signers_files=(tmp_path / "allowed_signers",), signing_key=key)
+    signatures = SshSignatures(trust, RecordingEvents())
 
     def stock_takes(record: SignedRecord, place: str) -> bool:
         (tmp_path / "sig").write_text(armored(record.signature))
@@ -124,32 +114,21 @@ def test_agent_signs_with_a_key_whose_public_half_is_all_that_is_named(
     assert signatures.judge(signed, place=PLACE).standing is Standing.SIGNED
 
 
-@pytest.fixture
-def words_of_before_9_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def speak_as_before_9_1(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """ssh-keygen says what 8.7 says where it has a public key and no agent: it takes it for a private one."""
-    program, stock = tmp_path / "bin" / "ssh-keygen", shutil.which("ssh-keygen")
-    program.parent.mkdir()
-    program.write_text(
-        f"""#!/bin/sh
-{stock} "$@" 2> "$0.said"
-status=$?
-sed 's/No private key found for \\("[^"]*"\\)/Load key \\1: invalid format/' "$0.said" >&2
-exit $status
-"""
-    )
+    program = directory / "ssh-keygen"
+    older = r"""sed 's/No private key found for \("[^"]*"\)/Load key \1: invalid format/' "$0.said" >&2"""
+    program.write_text(f'#!/bin/sh\n{shutil.which("ssh-keygen")} "$@" 2> "$0.said"\nstatus=$?\n{older}\nexit $status\n')
     program.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{program.parent}:{os.environ['PATH']}")
+    monkeypatch.setenv("PATH", f"{directory}:{os.environ['PATH']}")
 
 
-@pytest.mark.usefixtures("words_of_before_9_1")
-def test_passphrase_is_asked_for_by_older_releases_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    test_passphrase_is_asked_for_once(tmp_path, monkeypatch, "ed25519")
-
-
-@pytest.mark.parametrize("kind", ["ed25519", "ecdsa"])
-def test_passphrase_is_asked_for_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+@pytest.mark.parametrize(("kind", "is_old"), [("ed25519", True), ("ecdsa", False)])
+def test_passphrase_is_asked_for_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str, is_old: bool) -> None:
     """A snapshot has several records, and a person types a passphrase once for all of them."""
     key = made(tmp_path / "key", kind, passphrase=PASSPHRASE)
+    if is_old:
+        speak_as_before_9_1(tmp_path, monkeypatch)
     ask = tmp_path / "ask"
     ask.write_text(f"#!/bin/sh\necho asked >> {tmp_path}/asked\necho '{PASSPHRASE}'\n")
     ask.chmod(0o755)
@@ -157,9 +136,8 @@ def test_passphrase_is_asked_for_once(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setenv("SSH_ASKPASS", str(ask))
     monkeypatch.setenv("SSH_ASKPASS_REQUIRE", "force")
     before = key.read_bytes()
-    signatures = SshSignatures(
-        TrustSection(signers=((tmp_path / "key.pub").read_text(),), signing_key=key), RecordingEvents()
-    )
+    trust = TrustSection(signers=((tmp_path / "key.pub").read_text(),), signing_key=key)
+    signatures = SshSignatures(trust, RecordingEvents())
 
     signed = [SignedRecord.of(signatures.sign(RECORD, place=PLACE)) for _ in range(3)]
 

@@ -18,23 +18,7 @@ from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
 from fakes.bolt_file import BoltFile, Shape, fnv1a
 from fakes.etcd_history import EtcdHistory
 
-INTERESTING = (
-    0,
-    1,
-    2,
-    3,
-    0x7F,
-    0x80,
-    0xFF,
-    0xFFFF,
-    0x10000,
-    0x7FFFFFFF,
-    0x80000000,
-    0xFFFFFFFF,
-    1 << 62,
-    1 << 63,
-    (1 << 64) - 1,
-)
+INTERESTING = (0, 1, 2, 3, 0x7F, 0x80, 0xFF, 0xFFFF, 0x10000, 0x7FFFFFFF, 1 << 31, 0xFFFFFFFF, 1 << 62, 1 << 63, -1)
 SHAPES = (
     Shape(),
     Shape(leaf_records=4, branch_children=3),
@@ -96,11 +80,8 @@ def _number(data: bytearray, page_size: int, randomness: random.Random) -> None:
     """Put a number that breaks arithmetic where the reader expects one."""
     page = randomness.randrange(max(1, len(data) // page_size))
     width, code = randomness.choice(((2, "<H"), (4, "<I"), (8, "<Q")))
-    at = (
-        page * page_size
-        + randomness.choice((0, 8, 10, 12, 16, 20, 24, 28, 32, 40, 48, 56, 64))
-        + 16 * randomness.randrange(3)
-    )
+    field = randomness.choice((0, 8, 10, 12, 16, 20, 24, 28, 32, 40, 48, 56, 64))
+    at = page * page_size + field + 16 * randomness.randrange(3)
     if at + width <= len(data):
         value = randomness.choice((*INTERESTING, page, page + 1, len(data), len(data) // page_size))
         struct.pack_into(code, data, at, value % (1 << 8 * width))
@@ -115,11 +96,9 @@ def _bit(data: bytearray, page_size: int, randomness: random.Random) -> None:
 def _swap(data: bytearray, page_size: int, randomness: random.Random) -> None:
     pages = len(data) // page_size
     if pages > 3:
-        first, second = (randomness.randrange(2, pages) * page_size for _ in range(2))
-        data[first : first + page_size], data[second : second + page_size] = (
-            data[second : second + page_size],
-            data[first : first + page_size],
-        )
+        starts = [randomness.randrange(2, pages) * page_size for _ in range(2)]
+        first, second = (slice(start, start + page_size) for start in starts)
+        data[first], data[second] = data[second], data[first]
 
 
 def _repeat(data: bytearray, page_size: int, randomness: random.Random) -> None:

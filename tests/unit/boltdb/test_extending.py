@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import struct
 import tempfile
-from copy import deepcopy
+from collections.abc import Iterator
+from contextlib import contextmanager
+from copy import copy
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -23,7 +26,7 @@ from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_database import EtcdDatabase
 from fakes.etcd_history import EtcdHistory
 from fakes.stored_changes import changes_of
-from unit.boltdb.test_examination import busy_history
+from fakes.written_databases import busy_history
 
 BUCKET = struct.Struct("<QQ")
 LEASE = {(5).to_bytes(8): b"\x08\x05\x10\x3c"}
@@ -36,6 +39,7 @@ SHAPES = st.builds(
     synced_freelist=st.booleans(),
     free_pages=st.integers(0, 5),
 )
+HISTORIES = st.builds(busy_history, st.integers(0, 1 << 30), writes=st.integers(2, 150))
 
 
 @pytest.mark.parametrize("behind", [b"", b"\1" * 32, bytes(64 << 10), bytes(4 << 20)])
@@ -51,14 +55,14 @@ def test_what_is_behind_the_pages_is_cut_off(behind: bytes, tmp_path: Path) -> N
 
 def split(history: EtcdHistory, at: int) -> tuple[EtcdHistory, Changes]:
     """Return the history up to a revision, and what came later."""
-    base = deepcopy(history)
+    base = copy(history)
     base.records = [record for record in history.records if record.main <= at]
     base.revision = at
     later = [record for record in history.records if record.main > at]
     return base, changes_of([(record.revision_key, record.stored) for record in later])
 
 
-def indexed(history: EtcdHistory, records: list[tuple[bytes, bytes]]) -> dict[bytes, tuple[int, int]]:
+def indexed(records: list[tuple[bytes, bytes]]) -> dict[bytes, tuple[int, int]]:
     """Return create revision and version of each living key as etcd counts them when it starts (mvcc/kvstore.go, restoreIntoIndex)."""
     index: dict[bytes, tuple[int, int]] = {}
     known: set[bytes] = set()
@@ -76,94 +80,6 @@ def indexed(history: EtcdHistory, records: list[tuple[bytes, bytes]]) -> dict[by
     return index
 
 
-@given(
-    seed=st.integers(0, 1 << 30),
-    writes=st.integers(2, 120),
-    share=st.floats(0, 1),
-    idle_leases=st.integers(0, 300),
-    shape=SHAPES,
-)
-def test_later_records_are_as_etcd_would_have_written_them(
-    seed: int, writes: int, share: float, idle_leases: int, shape: Shape
-) -> None:
-    """Every record is there, the file is whole, and no lease of a living key is missing."""
-    history = busy_history(seed, writes=writes)
-    base, later = split(history, 1 + int(share * (history.revision - 1)))
-    with tempfile.TemporaryDirectory() as directory, NewRecords(Path(directory)) as records:
-        path = Path(directory, "db")
-        granted = LEASE | {
-            (100 + n).to_bytes(8): encoded_field(1, 100 + n) + encoded_field(2, 60) for n in range(idle_leases)
-        }
-        path.write_bytes(BoltFile(base.buckets() | {b"lease": granted}, shape).raw())
-        fewest = fewest_children(path)
-        records.add(later)
-        records.seal()
-        with opened(path) as source:
-            old = OldRecords(source, records.hasher)
-            assert old.bucket(b"lease") == granted
-            leases = leases_in_use(old, records.rows, known=())
-            assert old.bucket(b"lease") == granted
-
-        size_bytes = extend_database(path, records, buckets={b"lease": LEASE})
-
-        found = boltdb.examine(path, with_hash_kv=True)
-        assert found.is_intact, found.findings
-        assert fewest_children(path) >= fewest
-        assert found.status is not None
-        assert (size_bytes, found.status.lease_count) == (path.stat().st_size, 1)
-        assert list(boltdb.iter_records(path, b"key")) == sorted(history.buckets()[b"key"].items())
-        assert found.status.hash_kv is not None
-        assert found.status.hash_kv.hash == history.hash_kv(history.revision, -1)
-    living = {message_of(record.stored).integers.get(6, 0) for record in last_of(history)}
-    named = {message_of(record.stored).integers.get(6, 0) for record in history.records}
-    assert {signed(lease) for lease in living} - {0} <= leases <= {signed(lease) for lease in named}
-
-
-def last_of(history: EtcdHistory):  # type: ignore[no-untyped-def]
-    last = {record.key: record for record in history.records}
-    return [record for record in last.values() if not record.is_deletion]
-
-
-@given(
-    seed=st.integers(0, 1 << 30),
-    writes=st.integers(20, 200),
-    shares=st.tuples(st.floats(0, 1), st.floats(0, 1), st.floats(0, 1)),
-    shape=SHAPES,
-)
-def test_what_is_left_out_changes_no_key(
-    seed: int, writes: int, shares: tuple[float, float, float], shape: Shape
-) -> None:
-    """etcd finds the same keys, counts the same versions, and hashes as after the compaction that it finishes."""
-    history = busy_history(seed, writes=writes)
-    compacted, split_at, up_to = (1 + int(share * (history.revision - 1)) for share in sorted(shares))
-    whole = deepcopy(history)
-    history.compact(compacted)
-    base, later = split(history, split_at)
-    with tempfile.TemporaryDirectory() as directory, NewRecords(Path(directory)) as records:
-        path = Path(directory, "db")
-        path.write_bytes(BoltFile(base.buckets(), shape).raw())
-        fewest = fewest_children(path)
-        records.add(later)
-        records.seal()
-        with opened(path) as source:
-            old = OldRecords(source, records.hasher)
-            dropped = left_out(old, records.rows, up_to=up_to, finished=compacted)
-            meta = old.bucket(b"meta") | {b"scheduledCompactRev": place_of(up_to)}
-
-        extend_database(path, records, buckets={b"meta": meta}, left_out=dropped)
-
-        assert boltdb.examine(path).is_intact
-        assert fewest_children(path) >= fewest
-        stored = list(boltdb.iter_records(path, b"key"))
-        hashed = boltdb.hash_kv(path) if last_of(whole) else None
-    assert indexed(history, stored) == whole._lives
-    assert {place for place, _ in stored} <= set(history.buckets()[b"key"])
-    if dropped is None:
-        assert len(stored) == len(history.records)
-    if hashed is not None and up_to < hashed.revision:
-        assert hashed.hash == whole.hash_kv(history.revision, up_to)
-
-
 def fewest_children(path: Path) -> int:
     """Return how many children the branch of the bucket `key` has that has fewest; 2 where there is no branch."""
     image = path.read_bytes()
@@ -175,6 +91,74 @@ def fewest_children(path: Path) -> int:
             found.append(page.count)
             waiting += page.children()
     return min(found)
+
+
+def last_of(history: EtcdHistory) -> list[Any]:
+    last = {record.key: record for record in history.records}
+    return [record for record in last.values() if not record.is_deletion]
+
+
+@contextmanager
+def about_to_extend(file: BoltFile, later: Changes) -> Iterator[tuple[Path, NewRecords]]:
+    """Yield the file and the later records; afterwards it must be whole, and no branch thinner than one was."""
+    with tempfile.TemporaryDirectory() as directory, NewRecords(Path(directory)) as records:
+        path = Path(directory, "db")
+        path.write_bytes(file.raw())
+        fewest = fewest_children(path)
+        records.add(later)
+        records.seal()
+        yield path, records
+        assert (boltdb.examine(path).errors, fewest_children(path) >= fewest) == ((), True)
+
+
+@given(HISTORIES, st.floats(0, 1), st.integers(0, 300), SHAPES)
+def test_later_records_are_as_etcd_would_have_written_them(
+    history: EtcdHistory, share: float, idle: int, shape: Shape
+) -> None:
+    """Every record is there, and no lease of a living key is missing among the idle ones."""
+    base, later = split(history, 1 + int(share * (history.revision - 1)))
+    granted = LEASE | {(100 + n).to_bytes(8): encoded_field(1, 100 + n) + encoded_field(2, 60) for n in range(idle)}
+    with about_to_extend(BoltFile(base.buckets() | {b"lease": granted}, shape), later) as (path, records):
+        with opened(path) as source:
+            old = OldRecords(source, records.hasher)
+            assert old.bucket(b"lease") == granted
+            leases = leases_in_use(old, records.rows, known=())
+            assert old.bucket(b"lease") == granted
+
+        size_bytes = extend_database(path, records, buckets={b"lease": LEASE})
+
+        status = boltdb.examine(path, with_hash_kv=True).status
+        assert (size_bytes, status.lease_count) == (path.stat().st_size, 1)
+        assert list(boltdb.iter_records(path, b"key")) == sorted(history.buckets()[b"key"].items())
+        assert status.hash_kv.hash == history.hash_kv(history.revision, -1)
+    living, named = (
+        {signed(message_of(r.stored).integers.get(6, 0)) for r in each} for each in (last_of(history), history.records)
+    )
+    assert living - {0} <= leases <= named
+
+
+@given(st.integers(0, 1 << 30), st.integers(20, 200), st.tuples(*[st.floats(0, 1)] * 3), SHAPES)
+def test_what_is_left_out_changes_no_key(seed: int, writes: int, shares: tuple[float, ...], shape: Shape) -> None:
+    """etcd finds the same keys, counts the same versions, and hashes as after the compaction that it finishes."""
+    history, whole = (busy_history(seed, writes=writes) for _ in range(2))
+    compacted, split_at, up_to = (1 + int(share * (history.revision - 1)) for share in sorted(shares))
+    history.compact(compacted)
+    base, later = split(history, split_at)
+    with about_to_extend(BoltFile(base.buckets(), shape), later) as (path, records):
+        with opened(path) as source:
+            old = OldRecords(source, records.hasher)
+            dropped = left_out(old, records.rows, up_to=up_to, finished=compacted)
+            meta = old.bucket(b"meta") | {b"scheduledCompactRev": place_of(up_to)}
+
+        extend_database(path, records, buckets={b"meta": meta}, left_out=dropped)
+
+        stored = list(boltdb.iter_records(path, b"key"))
+        hashed = boltdb.hash_kv(path) if last_of(whole) else None
+    assert indexed(stored) == whole._lives
+    assert {place for place, _ in stored} <= set(history.buckets()[b"key"])
+    assert dropped is not None or len(stored) == len(history.records)
+    if hashed is not None and up_to < hashed.revision:
+        assert hashed.hash == whole.hash_kv(history.revision, up_to)
 
 
 @pytest.mark.parametrize("keys", range(2180, 2240, 10))

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import random
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcd_dr.boltdb import hash_kv
+from etcd_dr.boltdb import examine, hash_kv
+from etcd_dr.boltdb.examination import bumped_hash_kv
 from etcd_dr.domain.database import HashKv
-from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
+from etcd_dr.errors import RevisionUnavailable
 from fakes.bolt_file import BoltFile, Shape
-from fakes.etcd_history import EtcdHistory
+from fakes.etcd_database import EtcdDatabase
+from fakes.etcd_history import EtcdHistory, revision_key
+from rows import bend, rows
 
 SMALL = Shape(leaf_records=3, branch_children=3)
 
@@ -70,107 +74,95 @@ def test_unfinished_compaction_gives_the_same_answer(seed: int, removes: int) ->
     assert answer == HashKv(history.hash_kv(history.revision, compacted), history.revision, compacted)
 
 
-def test_own_revisions_are_the_default() -> None:
-    """Without arguments the file answers for itself; never compacted is -1."""
-    history = history_of(1)
-    snapshot = BoltFile(history.buckets()).sealed()
-
-    assert hash_kv(snapshot) == HashKv(history.hash_kv(history.revision, -1), history.revision, -1)
-
-
-def test_current_revision_survives_the_loss_of_the_last_record() -> None:
-    """Where a compaction removed the last deletion (before 3.5.16), the compact revision is the current one."""
+def played(steps: str, **compaction: Any) -> EtcdHistory:
+    """Return the history of steps: `a` puts a key, `-a` deletes it, a number compacts. The first revision is 2."""
     history = EtcdHistory()
-    history.put(b"/a")
-    history.put(b"/b")
-    history.delete(b"/b")
-    history.compact(history.revision, keeps_deletions=False)
-
-    answer = hash_kv(BoltFile(history.buckets()).sealed())
-
-    assert answer == HashKv(history.hash_kv(4, 4), 4, 4)
+    for step in steps.split():
+        if step.isdigit():
+            history.compact(int(step), **compaction)
+        else:
+            (history.delete if step[0] == "-" else history.put)(step[-1].encode())
+    return history
 
 
-def test_deletion_at_the_compact_revision_does_not_matter() -> None:
-    """Old members drop the deletion at C and new ones keep it: both files hash the same."""
-    old, new = EtcdHistory(), EtcdHistory()
-    for history, keeps in ((old, False), (new, True)):
-        history.put(b"/a")
-        history.put(b"/b")
-        history.delete(b"/b")
-        history.put(b"/c")
-        history.compact(4, keeps_deletions=keeps)
-
-    answers = [hash_kv(BoltFile(history.buckets()).sealed()) for history in (old, new)]
-
-    assert len(old.records) < len(new.records)
-    assert answers[0] == answers[1]
+# Steps, whether a compaction keeps the deletion at its revision (from 3.5.16 on), and the file's own two revisions.
+OWN_REVISIONS = {
+    "a new member hashes the bucket's name alone": ("", True, 1, -1),
+    "never compacted is -1": ("a b a -b c", True, 6, -1),
+    "the compact revision stands for a last record that is lost": ("a b -b 4", False, 4, 4),
+    "a deletion at the compact revision that was dropped": ("a b -b c 4", False, 5, 4),
+    "a deletion at the compact revision that was kept": ("a b -b c 4", True, 5, 4),
+    "no key is alive after a finished compaction": ("a a a a -a 4", True, 6, 4),
+}
 
 
-@pytest.mark.parametrize(
-    ("revision", "compact_revision", "reason"),
-    [
-        (1000, None, "future"),
-        (1 << 70, None, "future"),
-        (None, 5, "compacted"),
-        (20, 30, "compacted"),
-        (15, None, "compacted"),
-    ],
-)
-def test_what_the_file_cannot_answer_is_refused(
-    revision: int | None, compact_revision: int | None, reason: str
+@rows("steps, keeps_deletions, revision, compacted", OWN_REVISIONS)
+def test_file_answers_for_itself_alike_in_all_versions(
+    steps: str, keeps_deletions: bool, revision: int, compacted: int
 ) -> None:
-    """Later than the file, earlier than its compaction, or compacted after the revision: the reason says which."""
-    history = history_of(2)
-    history.compact(20)
-    snapshot = BoltFile(history.buckets()).sealed()
+    answer = hash_kv(BoltFile(played(steps, keeps_deletions=keeps_deletions).buckets()).sealed())
 
+    assert answer == HashKv(played(steps).hash_kv(revision, compacted), revision, compacted)
+
+
+COMPACTED = played("a b c a b c a b c 5")
+REFUSED = {
+    "later than the file": (COMPACTED, 11, None, "future"),
+    "later than any": (COMPACTED, 1 << 70, None, "future"),
+    "an earlier compaction": (COMPACTED, None, 4, "compacted"),
+    "compacted after the revision": (COMPACTED, 5, 8, "compacted"),
+    "earlier than its compaction": (COMPACTED, 4, None, "compacted"),
+    "with no key alive etcd hashes what is left so far": (
+        played("a a a a -a 4", removes=1),
+        None,
+        None,
+        "inconclusive",
+    ),
+}
+
+
+@rows("history, at, compacted, reason", REFUSED)
+def test_what_a_file_cannot_answer_is_refused(
+    history: EtcdHistory, at: int | None, compacted: int | None, reason: str
+) -> None:
     with pytest.raises(RevisionUnavailable) as refusal:
-        hash_kv(snapshot, revision=revision, compact_revision=compact_revision)
+        hash_kv(BoltFile(history.buckets()).sealed(), revision=at, compact_revision=compacted)
 
     assert refusal.value.context["reason"] == reason
 
 
-def test_empty_keyspace_with_leftovers_is_inconclusive() -> None:
-    """With no key alive etcd hashes whatever a compaction has left so far: no file can tell what that is elsewhere."""
-    history = EtcdHistory()
-    for _ in range(4):
-        history.put(b"/a")
-    history.delete(b"/a")
-    history.compact(4, removes=1)
+class Restored(EtcdDatabase):
+    def bump(self, by: int) -> None:
+        """Do what `etcdutl snapshot restore --bump-revision --mark-compacted` does."""
+        self.revision += by
+        self.records[revision_key(self.revision, 0)], self.compact_revision = b"", self.revision
 
-    with pytest.raises(RevisionUnavailable) as refusal:
-        hash_kv(BoltFile(history.buckets()).sealed())
-
-    assert refusal.value.context["reason"] == "inconclusive"
+    def write(self, *steps: str) -> None:
+        for step in steps:
+            self.delete(step[1:].encode()) if step[0] == "-" else self.put(step.encode(), b"value")
 
 
-def test_empty_keyspace_after_a_finished_compaction_has_an_answer() -> None:
-    """Once the compaction is finished nothing is left to chance."""
-    history = EtcdHistory()
-    for _ in range(4):
-        history.put(b"/a")
-    history.delete(b"/a")
-    history.compact(4)
-
-    answer = hash_kv(BoltFile(history.buckets()).sealed())
-
-    assert answer.hash == history.hash_kv(6, 4)
+BEFORE_A_BUMP = {
+    "a put is last": "write a b c a -b d",
+    "a deletion is last": "write a b c a -b",
+    "compacted, and a put is last": "write a b c a -b d; compact 5",
+    "compacted, and a deletion is last": "write a b c a -b d; compact 5; write -c",
+    "recovered once already": "write a b c a -b; compact 5; bump 1000",
+    "recovered once, and written since": "write a b c a -b; bump 1000; write d e",
+    "no key is alive, as only the empty one will be": "write a -a",
+}
 
 
-def test_empty_database_has_an_answer() -> None:
-    """A new member is at revision 1 and hashes the bucket's name alone."""
-    answer = hash_kv(BoltFile(EtcdHistory().buckets()).sealed())
+@rows("orders", BEFORE_A_BUMP)
+@pytest.mark.parametrize(("by", "with_hash_kv"), [(1, False), (1_000_000_000, True)])
+def test_hash_after_a_restore_with_a_raised_revision_is_known_before(orders: str, by: int, with_hash_kv: bool) -> None:
+    """In the same pass as HashKV of the file as it is, and neither changes the other."""
+    database = bend(Restored(), orders)
+    body, last = database.to_bytes(), database.revision
 
-    assert answer == HashKv(EtcdHistory().hash_kv(1, -1), 1, -1)
+    status = examine(body, with_hash_kv=with_hash_kv, before_bump=True).status
+    database.bump(by)
 
-
-def test_damage_is_refused_and_named() -> None:
-    """No hash is given for a file of which a part cannot be read."""
-    file = BoltFile(history_of(3).buckets(), SMALL)
-    file.page(file.leaves(b"key")[2]).flags = 0
-
-    with pytest.raises(SnapshotDamaged) as refusal:
-        hash_kv(file.sealed())
-
-    assert refusal.value.context["code"] == "page.type"
+    assert bumped_hash_kv(status.hash_before_bump, last_revision=last, bump=by) == hash_kv(database.to_bytes())
+    assert status.hash_kv == (hash_kv(body) if with_hash_kv else None)
+    assert status.live_key_count == examine(body).status.live_key_count

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import pytest
 
 from etcd_dr.boltdb import newest_records
@@ -9,75 +11,50 @@ from etcd_dr.boltdb.peek import NothingWritten, peek
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.database import DatabasePeek
-from fakes.bolt_file import BoltFile, Content, Shape
+from fakes.bolt_file import BoltFile, Shape
+from fakes.etcd_history import revision_key
+from rows import rows
 
 LISTED = (Member(0x8E9E05C52164694D, "a", ("http://10.0.0.1:2380",), ()),)
 URLS = {0x8E9E05C52164694D: ("http://10.0.0.1:2380",)}
-
-
-def revision_key(main: int, sub: int = 0) -> bytes:
-    return main.to_bytes(8) + b"_" + sub.to_bytes(8)
-
-
 MEMBERS = {
     b"8e9e05c52164694d": b'{"id":10276657743932975437,"peerURLs":["http://10.0.0.1:2380"],"name":"a"}',
     b"ff": b"no JSON",
 }
+DEEP = Shape(leaf_records=3, branch_children=3)
+SHAPES = {
+    "flat": Shape(),
+    "deep": DEEP,
+    "not inline": Shape(inline=False),
+    "uneven": Shape(leaf_records=2, branch_children=2, uneven=True),
+    "small pages": Shape(page_size=1024, leaf_records=2),
+    "large pages": Shape(page_size=65536),
+}
 
 
-def database(records: int, *, shape: Shape | None = None, **meta: bytes) -> BoltFile:
-    content: Content = {
-        b"key": {revision_key(number): b"v" * 50 for number in range(2, 2 + records)},
-        b"meta": {name.encode(): value for name, value in sorted(meta.items())},
-        b"members": MEMBERS,
-    }
-    return BoltFile(content, shape) if shape is not None else BoltFile(content)
+def database(records: int, shape: Shape = SHAPES["flat"], **meta: bytes) -> BoltFile:
+    keys = {revision_key(number, 0): b"v" * 50 for number in range(2, 2 + records)}
+    return BoltFile(
+        {b"key": keys, b"meta": {name.encode(): meta[name] for name in sorted(meta)}, b"members": MEMBERS}, shape
+    )
 
 
-def reader(raw: bytes) -> tuple[list[tuple[int, int]], object]:
-    asked: list[tuple[int, int]] = []
-
-    def read_at(offset: int, count: int) -> bytes:
-        asked.append((offset, count))
-        return raw[offset : offset + count]
-
-    return asked, read_at
+def peek_at(raw: bytes, **more: bool) -> DatabasePeek:
+    return peek(lambda offset, count: raw[offset : offset + count], **more)
 
 
-def peek_at(file: BoltFile) -> DatabasePeek:
-    _, read_at = reader(file.sealed())
-    return peek(read_at)  # type: ignore[arg-type]
-
-
-@pytest.mark.parametrize(
-    "shape",
-    [
-        Shape(),
-        Shape(leaf_records=3, branch_children=3),
-        Shape(inline=False),
-        Shape(leaf_records=2, branch_children=2, uneven=True),
-        Shape(page_size=1024, leaf_records=2),
-        Shape(page_size=65536),
-    ],
-    ids=["flat", "deep", "not-inline", "uneven", "small-pages", "large-pages"],
-)
+@rows("shape", SHAPES)
 def test_numbers_are_read_whatever_the_tree_looks_like(shape: Shape) -> None:
-    """The last revision is at the right-hand edge, at whatever depth."""
-    file = database(40, shape=shape, consistent_index=(77).to_bytes(8), term=(5).to_bytes(8))
+    file = database(40, shape, consistent_index=(77).to_bytes(8), term=(5).to_bytes(8))
 
-    assert peek_at(file) == DatabasePeek(41, consistent_index=77, term=5, peer_urls=URLS, members=LISTED)
-
-
-def test_compaction_after_the_last_record_counts() -> None:
-    """A compaction may have removed the newest records; the revision was reached all the same."""
-    file = database(3, scheduledCompactRev=revision_key(900))
-
-    assert peek_at(file).revision == 900
+    assert peek_at(file.sealed()) == DatabasePeek(41, consistent_index=77, term=5, peer_urls=URLS, members=LISTED)
 
 
-def test_store_without_records_is_at_revision_one() -> None:
-    """As etcd has it."""
-    assert peek_at(database(0)) == DatabasePeek(1, consistent_index=None, term=None, peer_urls=URLS, members=LISTED)
+def test_revision_is_one_without_records_and_that_of_a_compaction_behind_them() -> None:
+    assert peek_at(database(0).sealed()) == DatabasePeek(
+        1, consistent_index=None, term=None, peer_urls=URLS, members=LISTED
+    )
+    assert peek_at(database(3, scheduledCompactRev=revision_key(900, 0)).sealed()).revision == 900
 
 
 def test_file_in_use_counts_where_nothing_was_written_meanwhile() -> None:
@@ -88,78 +65,56 @@ def test_file_in_use_counts_where_nothing_was_written_meanwhile() -> None:
     def read_at(offset: int, count: int) -> bytes:
         return (next(heads) if offset == 0 else before)[offset : offset + count]
 
-    assert peek(lambda offset, count: before[offset : offset + count], is_in_use=True).revision == 41
+    assert peek_at(before, is_in_use=True).revision == 41
     with pytest.raises(PeekFailed, match="written to while it was read"):
         peek(read_at, is_in_use=True)
 
 
 def test_only_a_few_pages_are_read() -> None:
     """The file may be gigabytes away."""
-    file = database(5000, shape=Shape(leaf_records=10, branch_children=10))
-    asked, read_at = reader(file.sealed())
+    raw, asked = database(5000, Shape(leaf_records=10, branch_children=10)).sealed(), list[int]()
 
-    peek(read_at)  # type: ignore[arg-type]
+    peek(lambda offset, count: asked.append(count) or raw[offset : offset + count])
 
-    assert len(asked) < 12
-    assert sum(count for _, count in asked[1:]) < 20 * 4096
+    assert (len(asked) < 12, sum(asked[1:]) < 20 * 4096) == (True, True)
 
 
-def test_page_that_is_another_one_is_damage() -> None:
-    """A page must say its own number."""
-    file = database(40, shape=Shape(leaf_records=3, branch_children=3))
+def misnumbered() -> bytes:
+    file = database(40, DEEP)
     file.page(file.leaves(b"key")[-1]).page_id = 1
-
-    with pytest.raises(PeekFailed, match="says that it is page 1"):
-        peek_at(file)
+    return file.sealed()
 
 
-def test_file_that_ends_early_is_damage() -> None:
-    """What a full disk leaves behind."""
-    file = database(400, shape=Shape(leaf_records=3, branch_children=3))
-    _, read_at = reader(file.sealed()[: 3 * 4096])
-
-    with pytest.raises(PeekFailed):
-        peek(read_at)  # type: ignore[arg-type]
-
-
-@pytest.mark.parametrize("raw", [b"", b"\0" * 100, b"\0" * 200_000, b"not a database" * 10_000])
-def test_other_files_are_refused(raw: bytes) -> None:
-    """With words, never with a number."""
-    _, read_at = reader(raw)
-
-    with pytest.raises(PeekFailed):
-        peek(read_at)  # type: ignore[arg-type]
+REFUSED = {
+    "a page that is another one": (misnumbered(), PeekFailed, "says that it is page 1"),
+    "what a full disk leaves": (database(400, DEEP).sealed()[: 3 * 4096], PeekFailed, None),
+    **{f"{size} zeros": (bytes(size), PeekFailed, None) for size in (0, 100, 200_000)},
+    "text": (b"not a database" * 10_000, PeekFailed, None),
+    "of another program": (BoltFile({b"widgets": {b"a": b"1"}}).sealed(), PeekFailed, "not etcd's"),
+    "one that holds anything is not unused": (
+        BoltFile({b"meta": {}, b"members": MEMBERS}).sealed(),
+        PeekFailed,
+        "not etcd's",
+    ),
+    "a first start of 3.4 that found nobody to join": (BoltFile({}).sealed(), NothingWritten, None),
+    "the same of 3.5": (BoltFile({b"meta": {}}).sealed(), NothingWritten, None),
+}
 
 
-@pytest.mark.parametrize(
-    "content", [{b"widgets": {b"a": b"1"}}, {b"meta": {}, b"members": MEMBERS}], ids=["foreign", "part"]
-)
-def test_database_of_another_program_is_refused(content: Content) -> None:
-    """bbolt is used by many. One that holds anything is never taken for unused."""
-    with pytest.raises(PeekFailed, match="not etcd's") as raised:
-        peek_at(BoltFile(content))
-    assert not isinstance(raised.value, NothingWritten)
+@rows("raw, kind, words", REFUSED)
+def test_other_files_are_refused_with_words(raw: bytes, kind: type[Exception], words: str | None) -> None:
+    with pytest.raises(kind, match=words) as raised:
+        peek_at(raw)
 
-
-@pytest.mark.parametrize("content", [{}, {b"meta": {}}], ids=["etcd-3.4", "etcd-3.5"])
-def test_database_that_etcd_made_and_never_wrote_to_is_told_apart(content: Content) -> None:
-    """What a first start leaves that finds nobody to join."""
-    with pytest.raises(NothingWritten):
-        peek_at(BoltFile(content))
+    assert type(raised.value) is kind
 
 
 @pytest.mark.slow
-def test_every_byte_may_be_wrong() -> None:
-    """Whatever a byte becomes, the answer is a number or PeekFailed: no other error, and it comes to an end."""
-    whole = database(30, shape=Shape(leaf_records=3, branch_children=3), term=(5).to_bytes(8)).sealed()
+def test_whatever_a_byte_becomes_the_answer_is_a_number_or_a_refusal() -> None:
+    whole = database(30, DEEP, term=(5).to_bytes(8)).sealed()
     for place in range(0, len(whole), 13):
-        raw = bytearray(whole)
-        raw[place] ^= 0xFF
-        _, read_at = reader(bytes(raw))
-        try:
-            peek(read_at)  # type: ignore[arg-type]
-        except PeekFailed:
-            continue
+        with contextlib.suppress(PeekFailed):
+            peek_at(whole[:place] + bytes([whole[place] ^ 0xFF]) + whole[place + 1 :])
 
 
 @pytest.mark.parametrize("records", [0, 3, 5000])

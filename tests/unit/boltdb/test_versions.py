@@ -173,7 +173,6 @@ def test_raised_revision_leaves_a_record_of_nothing() -> None:
 
 
 def test_empty_database_has_no_versions() -> None:
-    """etcd is at revision 1 before the first write."""
     with Written().read() as versions:
         assert (versions.revision, versions.compact_revision) == (1, 0)
         assert (list(versions.live()), list(versions.changes()), versions.at({b"/a": 1})) == ([], [], {})

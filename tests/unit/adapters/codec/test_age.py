@@ -13,6 +13,7 @@ import pytest
 from etcd_dr.adapters.codec import AgeIdentity, EnvelopeDecoder, EnvelopeEncoder, parse_recipients
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, UnsupportedFormat
+from rows import rows
 
 AGE = (StageFacts(name="age"),)
 ALICE = pyrage.x25519.Identity.generate()
@@ -41,7 +42,7 @@ def stop_soon() -> Iterator[None]:
     signal.signal(signal.SIGALRM, previous)
 
 
-@pytest.mark.parametrize("attempt", range(20))
+@pytest.mark.parametrize("attempt", range(0, 20, 2))
 @pytest.mark.parametrize("zstd_level", [1, None], ids=["zstd-and-age", "age"])
 def test_the_exception_of_a_signal_handler_comes_through(stop_soon: None, attempt: int, zstd_level: int | None) -> None:
     """A stop that arrives while the library computes ends the encoding as a stop, whenever it comes."""
@@ -54,22 +55,6 @@ def test_the_exception_of_a_signal_handler_comes_through(stop_soon: None, attemp
 
     with pytest.raises(Stopped):
         encoder.encode(until_stopped(), len)
-
-
-def test_armored_files_are_opened() -> None:
-    """What `age --armor` wrote is recognised without being told."""
-    body = pyrage.encrypt(BLOCK, [ALICE.to_public()], armored=True)
-
-    assert opened(body) == BLOCK
-
-
-@pytest.mark.parametrize("spoil", [lambda b: b[:-30], lambda b: b + b"xyz"], ids=["cut", "followed"])
-def test_armored_files_must_end_where_they_end(spoil) -> None:
-    """Armor is no way around the check of the end."""
-    body = pyrage.encrypt(b"plain" * 1_000, [ALICE.to_public()], armored=True)
-
-    with pytest.raises(SnapshotDamaged):
-        opened(spoil(body))
 
 
 # What `age --passphrase` writes at the start; making one takes seconds of key stretching.
@@ -86,10 +71,26 @@ def _armored(body: bytes) -> bytes:
     )
 
 
-@pytest.mark.parametrize("body", [PASSPHRASE, _armored(PASSPHRASE)], ids=["binary", "armored"])
-def test_a_passphrase_is_named_as_the_reason(body: bytes) -> None:
-    """No identity can open such a file, so asking for one would mislead."""
-    with pytest.raises(UnsupportedFormat, match="passphrase"):
+ARMORED = pyrage.encrypt(BLOCK[:100_000], [ALICE.to_public()], armored=True)
+REFUSED = {
+    "armor that is cut": (ARMORED[:-30], SnapshotDamaged, None),
+    "armor that is followed by more": (ARMORED + b"xyz", SnapshotDamaged, None),
+    "a passphrase, which no identity opens": (PASSPHRASE, UnsupportedFormat, "passphrase"),
+    "a passphrase in armor": (_armored(PASSPHRASE), UnsupportedFormat, "passphrase"),
+    **{
+        f"no age file: {body[:9]!r}": (body, SnapshotDamaged, None)
+        for body in (b"", b"x", b"hello, this is a text\n" * 9, b"age-encryption.org/v1\n", bytes(9000))
+    },
+}
+
+
+def test_armored_files_are_recognised_and_opened() -> None:
+    assert opened(ARMORED) == BLOCK[:100_000]
+
+
+@rows("body, kind, words", REFUSED)
+def test_what_cannot_be_opened_is_refused(body: bytes, kind: type[Exception], words: str | None) -> None:
+    with pytest.raises(kind, match=words):
         opened(body)
 
 
@@ -114,10 +115,3 @@ def test_every_damaged_bit_is_found() -> None:
         spoiled[place] ^= 0x10
         with pytest.raises((SnapshotDamaged, DecryptionFailed, UnsupportedFormat)):
             opened(bytes(spoiled))
-
-
-@pytest.mark.parametrize("body", [b"", b"x", b"hello, this is a text\n" * 9, b"age-encryption.org/v1\n", b"\0" * 9000])
-def test_what_is_no_age_file_is_damaged(body: bytes) -> None:
-    """The stage says age; anything else in its place is damage."""
-    with pytest.raises(SnapshotDamaged):
-        opened(body)

@@ -51,8 +51,14 @@ def stand_in(path: Path, script: str) -> None:
 
 def encrypt(recipient: str, chunks: Iterator[bytes]) -> bytes:
     out = bytearray()
-    EnvelopeEncoder(zstd_level=None, recipients=parse_recipients([recipient])).encode(chunks, out.extend)
+    EnvelopeEncoder(zstd_level=None, recipients=parse_recipients(recipient.split())).encode(chunks, out.extend)
     return bytes(out)
+
+
+def decrypt(sealed: bytes, key: Path) -> bytes:
+    plain, decoder = bytearray(), EnvelopeDecoder(read_identity_files([key]))
+    decoder.decode(iter([sealed]), plain.extend, stages=(StageFacts(name="age"),), subject="it", limit_bytes=1 << 20)
+    return bytes(plain)
 
 
 def many(count: int = 200) -> Iterator[bytes]:
@@ -61,7 +67,6 @@ def many(count: int = 200) -> Iterator[bytes]:
 
 @pytest.mark.parametrize("recipient", [bech32("age1yubikey", bytes(33)), POST_QUANTUM])
 def test_missing_age_is_named(recipient: str) -> None:
-    """Before anything was read."""
     with pytest.raises(ToolMissing) as missing:
         encrypt(recipient, iter([b"x"]))
 
@@ -71,7 +76,6 @@ def test_missing_age_is_named(recipient: str) -> None:
 
 
 def test_missing_plugin_is_named(key: PluginKey) -> None:
-    """With the name that its package has."""
     with pytest.raises(ToolMissing) as missing:
         encrypt(bech32("age1yubikey", bytes(33)), many())
 
@@ -90,9 +94,9 @@ def test_post_quantum_key_works_where_age_knows_it(path: Path, tmp_path: Path) -
     """A stand-in for a version that cannot be had here: it checks what it is asked, and reads the identity where it is told."""
     stand_in(
         path,
-        """import shutil
+        f"""import shutil
 if sys.argv[1] == "--encrypt":
-    assert sys.argv[2:] == ["--recipient", os.environ["WANTED"]]
+    assert sys.argv[2:] == ["--recipient", "{POST_QUANTUM}"]
     out.write(b"sealed:")
 else:
     assert open(sys.argv[sys.argv.index("--identity") + 1]).read().startswith("AGE-SECRET-KEY-PQ-1")
@@ -100,29 +104,15 @@ else:
 shutil.copyfileobj(data, out)""",
     )
     (tmp_path / "key").write_text(bech32("age-secret-key-pq-", bytes(32)).upper())
-    with pytest.MonkeyPatch.context() as said:
-        said.setenv("WANTED", POST_QUANTUM)
-        sealed = encrypt(POST_QUANTUM, many(3))
-    plain = bytearray()
-    EnvelopeDecoder(read_identity_files([tmp_path / "key"])).decode(
-        iter([sealed]), plain.extend, stages=(StageFacts(name="age"),), subject="it", limit_bytes=1 << 20
-    )
 
-    assert plain == bytes(300_000)
+    assert decrypt(encrypt(POST_QUANTUM, many(3)), tmp_path / "key") == bytes(300_000)
 
 
 @pytest.mark.parametrize(
-    "script",
-    [
-        "out.write(data.read(100)); out.flush(); sys.exit('age: error: the card was taken out')",
-        "out.write(data.read(100)); out.flush(); os.kill(os.getpid(), signal.SIGKILL)",
-        "out.write(data.read(100))",
-    ],
-    ids=["fails", "is-killed", "stops-reading"],
+    "end", ["sys.exit('age: error: the card is gone')", "os.kill(os.getpid(), signal.SIGKILL)", ""]
 )
-def test_program_that_ends_early_is_an_error(path: Path, script: str) -> None:
-    """What it had written by then is no snapshot."""
-    stand_in(path, script)
+def test_what_a_program_wrote_that_ends_early_is_no_snapshot(path: Path, end: str) -> None:
+    stand_in(path, f"out.write(data.read(100))\nout.flush()\n{end}")
 
     with pytest.raises(ToolFailed):
         encrypt(POST_QUANTUM, many())
@@ -156,16 +146,10 @@ def test_ordinary_key_opens_without_the_program(key: PluginKey, tmp_path: Path, 
     """Nobody has to touch a hardware key for a snapshot that another key at hand opens."""
     ordinary = pyrage.x25519.Identity.generate()
     (tmp_path / "keys").write_text(f"{key.identity}\n{ordinary}\n")
-    encoder = EnvelopeEncoder(recipients=parse_recipients([key.recipient, str(ordinary.to_public())]))
-    sealed, plain = bytearray(), bytearray()
-    encoder.encode(many(3), sealed.extend)
+    sealed = encrypt(f"{key.recipient} {ordinary.to_public()}", many(3))
     (path / "age").unlink()
 
-    EnvelopeDecoder(read_identity_files([tmp_path / "keys"])).decode(
-        iter([bytes(sealed)]), plain.extend, stages=encoder.stages, subject="it", limit_bytes=1 << 20
-    )
-
-    assert plain == bytes(300_000)
+    assert decrypt(sealed, tmp_path / "keys") == bytes(300_000)
 
 
 def test_try_out_says_beforehand_what_would_fail(path: Path) -> None:

@@ -16,7 +16,7 @@ import zstandard
 
 from etcd_dr.adapters.codec import EnvelopeDecoder
 from etcd_dr.domain.snapshots.manifest import StageFacts
-from etcd_dr.errors import EtcdDrError, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.errors import SnapshotDamaged, UnsupportedFormat
 
 PLAIN = random.Random(5).randbytes(100_000) + bytes(700_000)
 
@@ -26,11 +26,11 @@ def zstd(plain: bytes, **settings: object) -> bytes:
 
 
 PACKERS: dict[str, Callable[[bytes], bytes]] = {
-    "zstd": zstd,
+    "zstd": lambda plain: zstd(plain, write_checksum=True),
     "gzip": gzip.compress,
     "zlib": zlib.compress,
     "bzip2": bz2.compress,
-    "xz": lzma.compress,
+    "xz": lambda plain: lzma.compress(plain, preset=1),
 }
 
 
@@ -43,22 +43,13 @@ def unpacked(name: str, body: bytes, *, limit_bytes: int = 1 << 30, chunk_bytes:
     return bytes(out)
 
 
-@pytest.mark.parametrize("chunk_bytes", [1, 10_007, 1 << 22])
 @pytest.mark.parametrize("name", PACKERS)
-def test_each_format_is_undone_whatever_the_chunks(name: str, chunk_bytes: int) -> None:
-    """Chunk borders mean nothing."""
-    plain = PLAIN if chunk_bytes > 1 else PLAIN[-3_000:]
-    body = PACKERS[name](plain)
+def test_each_format_is_undone_whatever_the_chunks_and_several_members_are_one_file(name: str) -> None:
+    pack, body = PACKERS[name], PACKERS[name](PLAIN)
 
-    assert unpacked(name, body, chunk_bytes=chunk_bytes) == plain
-
-
-@pytest.mark.parametrize("name", PACKERS)
-def test_several_members_are_one_file(name: str) -> None:
-    """Concatenated frames, members and streams are what their own tools make of them: one file."""
-    body = PACKERS[name](b"first ") + PACKERS[name](b"second")
-
-    assert unpacked(name, body) == b"first second"
+    assert unpacked(name, body) == unpacked(name, body, chunk_bytes=1 << 22) == PLAIN
+    assert unpacked(name, pack(PLAIN[-3_000:]), chunk_bytes=1) == PLAIN[-3_000:]
+    assert unpacked(name, pack(b"first ") + pack(b"second")) == b"first second"
 
 
 def test_skippable_zstd_frames_are_skipped() -> None:
@@ -69,32 +60,15 @@ def test_skippable_zstd_frames_are_skipped() -> None:
 
 
 @pytest.mark.parametrize("name", PACKERS)
-@pytest.mark.parametrize("garbage", [b"x", b"other bytes" * 1_000], ids=["x", "many"])
-def test_other_bytes_behind_the_end_are_damage(name: str, garbage: bytes) -> None:
-    """What follows the end does not belong to it."""
-    with pytest.raises(SnapshotDamaged):
-        unpacked(name, PACKERS[name](PLAIN) + garbage)
+def test_file_that_is_cut_followed_changed_or_an_error_page_is_damage(name: str) -> None:
+    short, body = PACKERS[name](PLAIN[:5_000]), PACKERS[name](PLAIN)
+    cut = [short[:size] for size in (*range(0, len(short), 97), len(short) - 1)]
+    flipped = body[:50_000] + bytes([body[50_000] ^ 4]) + body[50_001:]
 
-
-@pytest.mark.parametrize("name", PACKERS)
-def test_a_file_that_was_cut_is_damage_wherever_it_was_cut(name: str) -> None:
-    """A shorter file never passes as the whole one."""
-    body = PACKERS[name](PLAIN[:5_000])
-
-    for size in [*range(0, len(body), 97), len(body) - 1]:
-        with pytest.raises(SnapshotDamaged):
-            unpacked(name, body[:size])
-
-
-@pytest.mark.parametrize("name", ["zstd", "gzip", "bzip2", "xz"])
-def test_a_flipped_bit_of_the_content_is_damage(name: str) -> None:
-    """The formats' own checksums are looked at."""
-    pack = PACKERS[name] if name != "zstd" else lambda plain: zstd(plain, write_checksum=True)
-    body = bytearray(pack(PLAIN[:100_000]))
-    body[len(body) // 2] ^= 4
-
-    with pytest.raises(SnapshotDamaged):
-        unpacked(name, bytes(body))
+    for spoiled in (*cut, body + b"x", body + b"other bytes" * 1_000, flipped, b"<html>503 Unavailable</html>" * 50):
+        with pytest.raises(SnapshotDamaged) as caught:
+            unpacked(name, spoiled)
+        assert caught.value.subject == "a file"
 
 
 @pytest.mark.parametrize(
@@ -133,16 +107,6 @@ def test_a_dictionary_is_refused_by_name() -> None:
 
     with pytest.raises(UnsupportedFormat, match="dictionary"):
         unpacked("zstd", body)
-
-
-@pytest.mark.parametrize("name", PACKERS)
-def test_other_content_under_the_name_is_damage(name: str) -> None:
-    """An error page that was stored as a snapshot ends as damage with the subject."""
-    with pytest.raises(EtcdDrError) as caught:
-        unpacked(name, b"<html><body>503 Service Unavailable</body></html>" * 50)
-
-    assert isinstance(caught.value, SnapshotDamaged)
-    assert caught.value.subject == "a file"
 
 
 @pytest.mark.parametrize("chunk_bytes", [7, 10_007])

@@ -1,0 +1,283 @@
+"""Worker processes change how long it takes, never what comes out; they can be stopped, and none is left behind."""
+
+from __future__ import annotations
+
+import faulthandler
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import BinaryIO
+
+import numpy as np
+import psutil
+import pytest
+
+from etcd_dr.boltdb import examine, hash_kv
+from etcd_dr.boltdb.buckets import leaves_of, open_database
+from etcd_dr.boltdb.examination import WantedResults, examination
+from etcd_dr.boltdb.hashes import DropMarks, PrivateHashStore, Segment, SharedHashStore, crc32c, joined
+from etcd_dr.boltdb.keyspace import Keyspace, RevisionKeys
+from etcd_dr.boltdb.keyvalue import KeyHasher
+from etcd_dr.boltdb.sharing import CheckChunk, CountLive, HashChunk, MarkDropped, Table, Worker
+from etcd_dr.boltdb.single_pages import Findings
+from etcd_dr.boltdb.source import opened
+from etcd_dr.boltdb.tree import Words
+from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, environment, may_fork, worker_pool
+from etcd_dr.domain.database import DatabaseStatus, Examination
+from etcd_dr.errors import FileUnreadable
+from fakes.bolt_file import BoltFile, Shape
+from fakes.written_databases import long_history
+
+SHAPE = Shape(page_size=1024, leaf_records=1, branch_children=20)
+
+
+@pytest.fixture(scope="module")
+def database(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    path = tmp_path_factory.mktemp("workers") / "file.db"
+    path.write_bytes(BoltFile(long_history().buckets(), SHAPE).sealed())
+    return path
+
+
+@pytest.fixture(scope="module")
+def alone(database: Path) -> Examination:
+    return examine(database, with_hash_kv=True, workers=1)
+
+
+@contextmanager
+def pool_of(path: Path, workers: int) -> Iterator[tuple[Callable[[], DatabaseStatus | None], WorkerPool]]:
+    with worker_pool() as pool, opened(path) as source:
+        pool.prepare(source, processes=workers, has_threads=True)  # spawned, and so there at once
+        wanted = WantedResults(live_keys=True, hash_kv=True)
+        yield lambda: examination(source, pool, wanted=wanted, findings=Findings()), pool
+
+
+def test_workers_give_the_same_also_to_a_caller_with_threads_who_watches(database: Path, alone: Examination) -> None:
+    """Anything else that runs in this process would be cut off in the middle by a fork."""
+    looks: list[None] = []
+    with ThreadPoolExecutor(1) as threads:
+        shared = threads.submit(
+            examine, database, with_hash_kv=True, workers=3, stop=lambda: looks.append(None)
+        ).result()
+        assert not may_fork()
+
+    assert (shared, alone.is_intact, bool(looks)) == (alone, True, True)
+    assert hash_kv(database, revision=3000, compact_revision=2500, workers=2).hash == long_history().hash_kv(3000, 2500)
+
+
+@pytest.mark.parametrize("bend", ["damaged", "uneven"])
+def test_damage_and_odd_trees_are_reported_alike(tmp_path: Path, bend: str) -> None:
+    """What one process finds, two find; a tree that needs a full walk gets it."""
+    shape = replace(SHAPE, uneven=bend == "uneven")
+    file = BoltFile(long_history().buckets(), shape)
+    if bend == "damaged":
+        leaves = file.leaves(b"key")
+        file.page(leaves[100]).flags = 0
+        file.page(leaves[600]).count = 3
+    path = tmp_path / "file.db"
+    path.write_bytes(file.sealed())
+
+    alone, shared = examine(path, with_hash_kv=True, workers=1), examine(path, with_hash_kv=True, workers=2)
+
+    assert alone == shared
+    assert alone.is_intact == (bend == "uneven")
+
+
+def test_work_of_a_worker_that_is_killed_is_done_again(database: Path, alone: Examination) -> None:
+    with pool_of(database, 3) as (run, pool):
+        pool.workers[0].kill()
+
+        assert run() == alone.status
+
+
+def test_worker_ended_by_the_disk_is_an_unreadable_file(database: Path) -> None:
+    """SIGBUS is how the system says that mapped bytes cannot be had; no number is stated then."""
+    with pool_of(database, 2) as (run, pool):
+        [worker] = pool.workers
+        os.kill(worker.pid, signal.SIGBUS)
+
+        with pytest.raises(FileUnreadable):
+            run()
+
+
+STOPPED = [
+    (examine, 1, {}),
+    (examine, 3, {}),
+    (examine, 2, {"check_trailer": True, "with_hash_kv": True}),
+    (hash_kv, 1, {}),
+    (hash_kv, 2, {}),
+]
+
+
+@pytest.mark.parametrize(("call", "workers", "options"), STOPPED)
+def test_work_ends_where_it_is_stopped(
+    database: Path, call: Callable[..., object], workers: int, options: dict[str, bool]
+) -> None:
+    """What `stop` raises comes out as it is, after no further call, and helpers are gone."""
+    calls, others = list[None](), set(psutil.Process().children(recursive=True))
+
+    def stop() -> None:
+        calls.append(None)
+        if len(calls) == 2:
+            raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        call(database, stop=stop, workers=workers, **options)
+
+    assert len(calls) == 2
+    assert set(psutil.Process().children(recursive=True)) <= others  # of those before, some may end meanwhile
+
+
+def test_queue_hands_out_each_number_once() -> None:
+    """Two takers on one shared offset get every number between them, and no number twice."""
+    fd = os.memfd_create("test")
+    twin = os.dup(fd)
+    try:
+        queues = [iter(TaskQueue(fd)), iter(TaskQueue(twin))]
+        TaskQueue(fd).fill(range(7))
+        taken = [next(queues[number % 2]) for number in range(7)]
+
+        assert taken == list(range(7))
+        assert [list(queue) for queue in queues] == [[], []]
+    finally:
+        os.close(fd)
+        os.close(twin)
+
+
+PROGRAM = """
+import json, sys
+from pathlib import Path
+from etcd_dr.boltdb.source import opened
+from etcd_dr.boltdb.worker_pool import worker_pool
+
+assert "numpy" not in sys.modules  # loaded now, it would start threads
+
+path, workers, how = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
+if how == "grpc":
+    sys.modules["grpc"] = None
+with worker_pool() as pool:
+    with opened(path) as source:
+        pool.prepare(source, processes=workers, has_threads=how == "threads")
+        from etcd_dr.boltdb.examination import WantedResults, examination
+        from etcd_dr.boltdb.single_pages import Findings
+        status = examination(source, pool, wanted=WantedResults(live_keys=True, hash_kv=True), findings=Findings())
+kinds = ["forked" if worker._program is None else "spawned" for worker in pool.stopped]
+pids = [worker.pid for worker in pool.stopped]
+print(json.dumps({
+    "outcome": [status.status_hash, status.live_key_count, status.hash_kv.hash],
+    "kinds": kinds,
+    "left": [pid for pid in pids if Path(f"/proc/{pid}").exists()],
+}))
+"""
+
+
+@pytest.mark.parametrize(
+    ("how", "kind"),
+    [("plain", "forked"), pytest.param("threads", "spawned", marks=pytest.mark.slow), ("grpc", "spawned")],
+)
+def test_workers_are_forked_where_that_is_whole_and_else_spawned(
+    database: Path, alone: Examination, how: str, kind: str
+) -> None:
+    without_limit = {name: value for name, value in environment().items() if name != "OPENBLAS_NUM_THREADS"}
+
+    said = subprocess.check_output([sys.executable, "-c", PROGRAM, database, "3", how], env=without_limit)
+
+    outcome = [alone.status.status_hash, alone.status.live_key_count, alone.status.hash_kv.hash]
+    assert json.loads(said) == {"outcome": outcome, "kinds": [kind, kind], "left": []}
+
+
+def echo(requests: BinaryIO, answers: BinaryIO) -> None:
+    for line in requests:
+        answers.write(line.upper())
+        answers.flush()
+
+
+def test_fork_serves_until_its_requests_end_and_says_by_its_status_who_else_ended_it() -> None:
+    def ended_by_the_disk(*_: object) -> None:
+        faulthandler.disable()
+        os.kill(os.getpid(), signal.SIGBUS)
+
+    def failing(*_: object) -> None:
+        raise RuntimeError("never seen")
+
+    ends = [
+        (echo, b"ONE\n", 0),
+        (echo, b"", -signal.SIGKILL),
+        (ended_by_the_disk, b"", -signal.SIGBUS),
+        (failing, b"", 0),
+    ]
+    for serve, answer, status in ends:
+        worker = WorkerProcess.forked(serve)
+        if answer:
+            worker.requests.write(b"one\n")
+            worker.requests.flush()
+        elif serve is echo:
+            worker.kill()
+        assert worker.answers.readline() == answer
+        worker.close()
+        worker.kill()  # nothing happens, whoever has the number now
+        assert (worker.returncode, psutil.pid_exists(worker.pid)) == (status, False)
+
+
+class ForgetfulStore(PrivateHashStore):
+    """A store that has room for every second chunk."""
+
+    def append(self, hashes: Words) -> Segment | None:
+        self._asked = getattr(self, "_asked", 0) + 1
+        return super().append(hashes) if self._asked % 2 else None
+
+
+@pytest.fixture
+def shared_store() -> Iterator[SharedHashStore]:
+    fd = os.memfd_create("test")
+    yield SharedHashStore([fd], own=0)
+    os.close(fd)
+
+
+@pytest.mark.parametrize("kind", ["kept", "shared", "full", "forgetful"])
+def test_results_do_not_depend_on_where_hashes_are(database: Path, shared_store: SharedHashStore, kind: str) -> None:
+    stores = {
+        "kept": PrivateHashStore(),
+        "shared": shared_store,
+        "full": PrivateHashStore(capacity=0),
+        "forgetful": ForgetfulStore(),
+    }
+    history = long_history()
+    compacted, end = (sum(record.main <= revision for record in history.records) for revision in (3000, 4000))
+    with opened(database) as source:
+        file = open_database(source, Findings())
+        keyspace = Keyspace(file.pages, leaves_of(file.pages, file.bucket(b"key"), order=RevisionKeys, look_later=True))
+        worker = Worker(keyspace, stores[kind], DropMarks(), KeyHasher(b"salt of sixteen!"))
+        chunks, mark = range(keyspace.chunk_count), MarkDropped(end=end, compacted=compacted)
+
+        checked = worker.perform(CheckChunk(values=True, hashes=True), chunks)
+        worker.table = Table([result.record_count for result in checked], [result.segment for result in checked])
+        live = worker.perform(CountLive(), range(worker.queue_length(CountLive())))
+        worker.perform(mark, range(worker.queue_length(mark)))
+        hashed = worker.perform(HashChunk(end=end, compacted=compacted, at_compaction=3000), chunks)
+
+    checksum = crc32c(b"key")
+    for result in hashed:
+        checksum = joined(checksum, result.checksum, result.byte_count)
+    assert len(chunks) > 1
+    assert (sum(each.live_count for each in live), checksum) == (len(history.live_keys()), history.hash_kv(4000, 3000))
+
+
+def test_stores_say_when_they_are_full() -> None:
+    """What has no room is refused as a whole, and what was kept stays readable."""
+    fds = [os.memfd_create("test") for _ in range(2)]
+    stores = [PrivateHashStore(capacity=10), SharedHashStore(fds, own=1, capacity=20)]
+    hashes = np.arange(5, dtype=np.uint64)
+
+    for store in stores:
+        kept = store.append(hashes)
+        assert store.append(np.zeros(6, dtype=np.uint64)) is None
+        assert store.read(kept).tolist() == [0, 1, 2, 3, 4]
+    for fd in fds:
+        os.close(fd)
