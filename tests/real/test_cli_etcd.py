@@ -152,14 +152,18 @@ def test_wrong_certificates_are_a_clear_error_and_a_finding_of_health(cli: Comma
     assert codes(health) == {"etcd.tls"}
 
 
-def test_configuration_file_describes_it_all(shared_cluster: LocalCluster, tmp_path: Path) -> None:
-    cli, cluster = CommandLine(tmp_path), shared_cluster
-    tls = cluster.client_tls
+def configure(cli: CommandLine, cluster: LocalCluster, more: str) -> None:
+    """Say everything in a file, with `more` for its cluster, and nothing in the environment."""
+    tls, cli.environment = cluster.client_tls, {}
     etcd = f"{{endpoints: '{cluster.endpoints[0]}', cacert: {tls.ca}, cert: {tls.certificate}, key: {tls.key}}}"
-    (tmp_path / "etcd-dr.yaml").write_text(
-        f"clusters: [{{name: prod, store: here, etcd: {etcd}, labels: {{site: a}}}}]\n"
+    (cli.directory / "etcd-dr.yaml").write_text(
+        f"clusters: [{{name: prod, store: here, etcd: {etcd}, {more}}}]\n"
         f"stores: [{{name: here, prefix: deep/er, directory: {{path: {cli.store}}}}}]\nencryption: {{enabled: false}}"
     )
+
+
+def test_configuration_file_describes_it_all(cli: CommandLine, shared_cluster: LocalCluster) -> None:
+    configure(cli, shared_cluster, "labels: {site: a}")
 
     saved = cli("snapshot", "save", "-o", "json").document
 
@@ -189,8 +193,9 @@ def test_signal_ends_a_save_whose_stream_stands_still_and_leaves_nothing(
         gateway.put_through(b"large", os.urandom(1_000_000))
     proxy = tcp_proxy(shared_cluster.members[0].settings.client_port)
     proxy.stall_after(500_000)
-    words, environment = ["snapshot", "save", "--endpoints", proxy.endpoint], {**cli.environment, "TMPDIR": tmp_path}
-    save = subprocess.Popen(ETCD_DR + words, env=os.environ | environment, cwd=tmp_path, **PIPES)
+    configure(cli, shared_cluster, "snapshot: {stall_timeout: 8h, total_timeout: 9h}")
+    words = ["snapshot", "save", "--config", "etcd-dr.yaml", "--endpoints", proxy.endpoint]
+    save = subprocess.Popen(ETCD_DR + words, env=os.environ | {"TMPDIR": tmp_path}, cwd=tmp_path, **PIPES)
     try:
         while proxy.bytes_to_client < 500_000:
             with pytest.raises(subprocess.TimeoutExpired):
@@ -202,6 +207,5 @@ def test_signal_ends_a_save_whose_stream_stands_still_and_leaves_nothing(
 
     assert (save.returncode, out) == (130, ""), errors
     assert "Traceback" not in errors
-    assert "stalled" not in errors, "it did not wait for the stream to be given up"
     assert [path.name for path in (tmp_path / "store").rglob("*") if path.is_file()] in ([], ["cluster.json"])
     assert not list(tmp_path.glob("etcd-dr-scratch-*"))

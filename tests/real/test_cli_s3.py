@@ -89,11 +89,13 @@ def test_prefix_that_only_looks_like_a_folder_is_left_alone(bucket: Bucket) -> N
 
 def test_missing_bucket_or_server_has_its_status(bucket: Bucket) -> None:
     """A bucket is never made by us: a typo must not start a second store. Silence ends by `call_timeout`."""
+    missing = bucket("list", store=bucket.url("s3://no-such-bucket"))
     with closed_port() as closed, silent_port() as silent:
         refused = bucket("list", store=bucket.url(endpoint=f"http://127.0.0.1:{closed}", attempts="1"))
-        hung = bucket("list", store=bucket.url(endpoint=f"http://127.0.0.1:{silent}", call_timeout="1s"))
+        bucket.settings |= {"call_timeout": "1s", "read_timeout": "9h"}
+        hung = bucket("list", store=bucket.url(endpoint=f"http://127.0.0.1:{silent}"))
 
-    assert_is_clear(bucket("list", store=bucket.url("s3://no-such-bucket")), status=78, code="store.misconfigured")
+    assert_is_clear(missing, status=78, code="store.misconfigured")
     assert_is_clear(refused, status=69, code="store.unreachable")
     assert_is_clear(hung, status=69, code="store.unreachable")
 
