@@ -305,6 +305,35 @@ def test_node_whose_etcd_stands_still_is_rebooted(talos_double: MakeDouble, tmp_
     assert site.has_the_treasure()
 
 
+def test_container_is_restarted_from_outside(talos_double: MakeDouble, tmp_path: Path) -> None:
+    """Talos cannot reboot it; its volumes, and so its data, stay through a restart."""
+    double = talos_double(nodes=1, mode="container")
+    site = Site(double, tmp_path)
+    site.save()
+    site.crash(double.machines[0], "no such luck")
+
+    refused = site("recover", "plan")
+
+    assert refused.status != 0
+    assert "docker restart talos-1" in refused.err
+    assert "--lost" not in refused.err
+
+
+def test_forced_new_cluster_and_a_worker_are_named(talos_double: MakeDouble, tmp_path: Path) -> None:
+    """The flag was put into the machine configuration in an old rescue; the next boot would end all other members."""
+    double = talos_double(nodes=2, machine_types={1: "worker"}, etcd_flags=("--force-new-cluster=true",))
+    site = Site(double, tmp_path, PATIENT)
+    site.save()
+
+    serving = site("recover", "plan")
+    del site.cluster["health"]  # from here on nobody answers
+    site.lose(double.machines[0])
+
+    assert serving.status != 0
+    assert "cluster.etcd.extraArgs" in serving.err
+    assert f"{double.addresses[1]} is a worker" in candidates(site)["restore"]["obstacle"]
+
+
 def test_full_database_gets_room_as_far_as_role_and_certificates_reach(
     talos_double: MakeDouble, tmp_path: Path
 ) -> None:

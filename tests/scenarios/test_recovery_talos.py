@@ -151,6 +151,9 @@ class TalosWorld(World):
     def alarm(self, *kinds: str) -> None:
         self.cp1.alarms = tuple(Alarm(0xA0, kind) for kind in kinds)
 
+    def be_of_type(self, machine_type: str) -> None:
+        self.cp1.publish(talos.MACHINE_TYPE, "machine-type", machine_type)
+
     def fill_disk(self) -> None:
         self.cp1.var = talos.MountUse("/var", 50 << 30, 1024)
 
@@ -206,6 +209,7 @@ PREFLIGHTS: dict[str, tuple[str, Told]] = {
         "cp1.mode=container; plan_too reboot=True",
         fault("container", next_step="docker restart talos-1"),
     ),
+    "init would ignore the snapshot": ("be_of_type init", fault("is a machine of type init")),
     "a full disk has room once it is wiped": ("fill_disk; plan_too wipe=True", {f"boot_id of {ONE}": "0a1b2c3d"}),
     "and none where it is not": ("fill_disk", fault("1024 bytes free on /var", free_bytes=1024)),
 }

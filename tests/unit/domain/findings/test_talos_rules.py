@@ -276,7 +276,7 @@ SITUATIONS: dict[str, Callable[[], TalosObservation]] = {
     "node.discovery": lambda: third(
         controllers_log=controllers('hello failed {"controller": "cluster.DiscoveryServiceController"}')
     ),
-    "kubernetes.static_pods": lambda: third(static_pods=Answer(PODS[:1])),
+    "kubernetes.static_pods": lambda: third(static_pods=Answer(PODS[1:])),
     "kubernetes.node_not_ready": lambda: seen(kubernetes=kubernetes_status(NodeReadiness("cp-3", is_ready=False))),
     "kubernetes.node_missing": lambda: seen(kubernetes=kubernetes_status(NodeReadiness("cp-1", is_ready=True))),
     "kubernetes.request_waits": lambda: seen(kubernetes=kubernetes_status(requests=(REQUEST,))),
@@ -304,7 +304,7 @@ ADVICE = {
     "kubelet.down": ("service kubelet",),
     "kubelet.no_address": ("nodeIP.validSubnets", "get nodeipconfig", "get addresses"),
     "kubernetes.endpoint_silent": ("get endpoints",),
-    "kubernetes.static_pods": ("kube-controller-manager", "info"),
+    "kubernetes.static_pods": ("warning", "no static pod for kube-apiserver"),
 }
 """Words in the severity, summary, next step or evidence of what is found there."""
 
@@ -525,6 +525,10 @@ def test_finding_of_the_health_round_is_said_once(code: str) -> None:
     [finding] = [each for each in diagnose(observation).findings if each.code == code]
     assert finding in observation.health
     assert {each.code for each in diagnose(observation).findings} <= {code, "talos.unreachable", "quorum.no_tolerance"}
+
+
+def test_pod_that_may_be_turned_off_is_no_warning() -> None:
+    assert found(third(static_pods=Answer(PODS[:1])), "kubernetes.static_pods").severity is Severity.INFO
 
 
 def test_role_that_sees_nothing_is_no_trouble_of_the_cluster() -> None:

@@ -252,6 +252,13 @@ def test_two_member_lists_stop_everything() -> None:
     assert not any(c.is_possible for c in ways if c.way in (Way.START, Way.REPLACE, Way.REBUILD, Way.RESTORE))
 
 
+def test_nothing_is_recommended_while_a_node_that_is_down_would_throw_the_others_out() -> None:
+    assessment = serving(*WHOLE, down(3, forced=True), third=MemberVerdict.DOWN)
+
+    assert FORCED in way(assessment, Way.START).obstacle
+    assert not any(c.is_recommended for c in propose(Situation(assessment, Answer(STORED))))
+
+
 def test_majority_with_its_data_is_rebooted_and_not_replaced() -> None:
     made = plan(seen(down(1), down(2), node(3)))
 
