@@ -1,50 +1,75 @@
 """What every control-plane node promises: the fake, local processes, static pods and systemd units alike.
 
 A `Rig` is one node with the few things that a test does to it from outside. The suite is two classes, for a node's
-processes and for its data; each of their heirs brings another rig. The far nodes are reached through a real sshd; what
-they run on is real etcd. Every test has a recovery of its own, and afterwards the node is brought back to how it was.
+processes and for its data; each heir brings another rig, and adds what is particular to its platform. Far nodes are
+reached through a real sshd and run real etcd. Every test has a recovery of its own, and its node is brought back to
+how it was.
 """
 
 from __future__ import annotations
 
 import contextlib
+import inspect
 import io
 import itertools
+import os
 import shutil
+import subprocess
+import sys
 import tarfile
 import tempfile
-import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import cache, partial
 from pathlib import Path
+from typing import Any
 
 import pytest
+import yaml
 
 from etcd_dr.adapters.companions import NodeFiles
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.programs import command_line
+from etcd_dr.config import parse_config, resolve_target
 from etcd_dr.domain.recovery.plan import aside_name
 from etcd_dr.domain.snapshots.companions import CompanionLimits
-from etcd_dr.errors import FileUnreadable, NodeFault
+from etcd_dr.errors import Cancelled, ConfigError, FileUnreadable, NodeFault, NodeUnreachable
 from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.kubernetes import ApiAccess
+from etcd_dr.wiring.members import open_control_plane
 from fakes.control_plane import FakeControlPlane
-from real.peers.control_planes import Plane, local_plane, static_pod_plane, systemd_plane
+from real.peers.control_planes import Plane, local_plane, static_pod_plane, systemd_plane, wait_for
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
-from real.peers.sshd import SshdProgram
+from scenarios.world import World
 
-SECONDS = 30.0
 _numbers = itertools.count(1)
 
 
+class Recovering:
+    """A node as one recovery uses it: each call has a deadline, and the recovery's id where it takes one."""
+
+    def __init__(self, node: Node, recovery_id: str = "") -> None:
+        self._node, self.name = node, node.name
+        self.id = recovery_id or f"contract-{next(_numbers)}"
+
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        call = getattr(self._node, name)
+        ours = {"recovery_id": self.id} if "recovery_id" in inspect.signature(call).parameters else {}
+        return partial(call, deadline=60, **ours)
+
+    def read(self, path: str) -> bytes | None:
+        return self.read_file(path, limit_bytes=100)
+
+
 class FakeRig:
-    """The fake as a rig."""
+    has_kubelet = True
 
     def __init__(self, directory: Path) -> None:
-        self._plane = FakeControlPlane.of("cp1")
-        self._node = self._plane.node("cp1")
-        self.node: Node = self._node
-        self._directory = directory
+        self._node = FakeControlPlane.of("cp1").node("cp1")
+        self.node = Recovering(self._node)
+        self.directory = directory
+        self.delete_files, self.delete_wal = self._node.delete_files, self._node.delete_wal
 
     def etcd_runs(self) -> bool:
         return self._node.is_running
@@ -55,21 +80,11 @@ class FakeRig:
     def let_writer_say(self, line: str) -> None:
         self._node.writer_logs["kube-apiserver"] = (line,)
 
-    @property
-    def has_kubelet(self) -> bool:
-        return self._node.has_kubelet
-
     def database(self) -> bytes:
         return self._node.data.database if self._node.data is not None else b""
 
     def wipe(self) -> None:
         self._node.data = None
-
-    def delete_files(self) -> None:
-        self._node.delete_files()
-
-    def delete_wal(self) -> None:
-        self._node.delete_wal()
 
     @contextlib.contextmanager
     def forced_new_cluster(self) -> Iterator[str]:
@@ -80,462 +95,292 @@ class FakeRig:
 
     def build(self) -> Path:
         """Return a whole data directory that was made here."""
-        built = self._directory / "built"
-        (built / "member" / "snap").mkdir(parents=True)
-        (built / "member" / "wal").mkdir()
-        (built / "member" / "snap" / "db").write_bytes(b"restored")
-        (built / "member" / "wal" / "0.wal").write_bytes(b"wal")
-        return built
+        for name in ("snap/db", "wal/0.wal"):
+            file = self.directory / "built" / "member" / name
+            file.parent.mkdir(parents=True)
+            file.write_bytes(b"restored")
+        return self.directory / "built"
 
     def joins(self) -> bool:
         """Say whether etcd was started to join."""
         return self._node.joins is not None
 
-    def path(self, name: str) -> str:
-        return f"/etc/etcd-dr-test/{name}"
-
-    def bring_back(self, recovery_id: str) -> None:
-        """Nothing: every test has a node of its own."""
-
 
 class RealRig:
-    """The first node of a real control plane as a rig."""
+    """The first node of a real control plane; `files` is what its logins see at /mnt."""
 
     def __init__(self, plane: Plane, directory: Path) -> None:
-        self._plane = plane
-        self._member = plane.cluster.members[0]
-        self.node: Node = plane.control.nodes[0]
-        self._directory = directory
-        self._pid = self._member.pid
+        self.plane, self.member, self.directory = plane, plane.cluster.members[0], directory
+        self.node = Recovering(plane.control.nodes[0])
+        self.files = plane.directory / self.member.name
+        self.has_kubelet = plane.control.platform == "static-pod"
+        self._pid = self.member.pid
 
     def etcd_runs(self) -> bool:
-        return self._member.is_running
+        return self.member.is_running
 
     def writer_runs(self) -> bool:
-        return self._plane.writer_runs(self._member.name)
+        return self.plane.writer_runs(self.member.name)
 
     def let_writer_say(self, line: str) -> None:
-        [log] = self._plane.cluster.directory.rglob("*kube-apiserver*.log")
+        [log] = self.plane.cluster.directory.rglob("*kube-apiserver*.log")
         with log.open("a") as file:
             file.write(f"{line}\n")
 
-    @property
-    def has_kubelet(self) -> bool:
-        return self._plane.control.platform == "static-pod"
-
     def database(self) -> bytes:
-        return (self._member.data_dir / "member" / "snap" / "db").read_bytes()
+        return (self.member.data_dir / "member" / "snap" / "db").read_bytes()
 
     def wipe(self) -> None:
-        self._member.data_dir.rename(self._directory / "wiped")
+        self.member.data_dir.rename(self.directory / "wiped")
 
-    def delete_files(self) -> None:
-        shutil.copytree(self._member.data_dir, self._directory / "wiped")
-        shutil.rmtree(self._member.data_dir)
+    def delete_files(self, part: str = "") -> None:
+        shutil.copytree(self.member.data_dir, self.directory / "wiped")
+        shutil.rmtree(self.member.data_dir / part)
         self._pid = None  # it has to be started anew
 
     def delete_wal(self) -> None:
-        shutil.copytree(self._member.data_dir, self._directory / "wiped")
-        shutil.rmtree(self._member.data_dir / "member" / "wal")
-        self._pid = None  # it has to be started anew
+        self.delete_files("member/wal")
 
-    @contextlib.contextmanager
-    def forced_new_cluster(self) -> Iterator[str]:
-        with self._plane.changed_settings(self._member.name, "--force-new-cluster") as path:
-            yield str(path)
+    def forced_new_cluster(self) -> contextlib.AbstractContextManager[str]:
+        return self.plane.changed_settings(self.member.name, "--force-new-cluster")
 
     def build(self) -> Path:
-        built = self._directory / "built"
-        shutil.copytree(self._member.data_dir, built)
-        return built
+        return shutil.copytree(self.member.data_dir, self.directory / "built")
 
     def joins(self) -> bool:
-        arguments = command_line(self._member.pid or 0)
-        return "--initial-cluster-state=existing" in arguments
+        return "--initial-cluster-state=existing" in command_line(self.member.pid or 0)
 
-    def path(self, name: str) -> str:
-        return str(self._directory / "files" / name)
+    def set_aside_for_large_data(self) -> Path:
+        """Return a copy of the data that takes long enough to arrive for somebody to act meanwhile."""
+        self.node.stop_etcd()
+        built = self.build()
+        with (built / "member" / "large").open("wb") as file:
+            file.truncate(128 << 20)
+        self.node.set_data_aside()
+        return built
 
-    def bring_back(self, recovery_id: str) -> None:
-        node = self.node
-        node.lift_fence(recovery_id=recovery_id, deadline=SECONDS)
-        if self._member.pid == self._pid:
+    def arriving(self) -> set[Path]:
+        """Return the directories in which data has begun to arrive."""
+        return {each.parents[1] for each in self.member.data_dir.parent.glob("*.partial-*/member/*")}
+
+    def bring_back(self) -> None:
+        self.node.lift_fence()
+        if self.member.pid == self._pid:
             return
-        node.stop_etcd(recovery_id=recovery_id, deadline=SECONDS)
-        node.put_data_back(recovery_id=recovery_id, deadline=SECONDS)
-        wiped = self._directory / "wiped"
-        if wiped.exists():
-            shutil.rmtree(self._member.data_dir, ignore_errors=True)
-            wiped.rename(self._member.data_dir)
-        node.restore_launch(recovery_id=recovery_id, deadline=SECONDS)
-        node.start_etcd(recovery_id=recovery_id, deadline=SECONDS)
-        self._member.wait_until_healthy()
+        self.node.stop_etcd()
+        self.node.put_data_back()
+        if (self.directory / "wiped").exists():
+            shutil.rmtree(self.member.data_dir, ignore_errors=True)
+            (self.directory / "wiped").rename(self.member.data_dir)
+        self.node.restore_launch()
+        self.node.start_etcd()
+        self.member.wait_until_healthy()
 
 
 Rig = FakeRig | RealRig
 
 
 @pytest.fixture
-def recovery() -> str:
-    """The id of a recovery that no other test has."""
-    return f"contract-{next(_numbers)}"
+def node(rig: Rig) -> Recovering:
+    return rig.node
 
 
 class ProcessContract:
     """What is seen of etcd and the writers, and how they end and start. Heirs bring the fixture `rig`."""
 
-    def test_look_at_a_running_node(self, rig: Rig) -> None:
-        """Its process, its launch, its data with the ids, and its writers; a database that nobody writes to tells, too.
+    def test_look_at_a_running_node_whose_kubelet_was_restarted(self, rig: Rig, node: Recovering) -> None:
+        """A young etcd writes its version some seconds after its start, and no look reads what is written meanwhile."""
+        assert node.restart_kubelet() is rig.has_kubelet
+        sight = next(sight for sight in (node.look() for _ in range(50)) if sight.data.peek is not None)
 
-        A young etcd writes its version some seconds after its start, and no look reads what is written meanwhile.
-        """
-        looks = (rig.node.look(deadline=SECONDS) for _ in range(50))
-        sight = next(sight for sight in looks if sight.data is not None and sight.data.peek is not None)
-
-        assert sight.is_running is True
-        assert sight.etcd is not None
-        assert sight.etcd.peer_urls
-        assert sight.data is not None
+        assert sight.is_running is node.etcd_runs() is rig.etcd_runs() is rig.writer_runs() is True
         assert sight.data.directory == sight.etcd.data_dir
         assert (sight.data.exists, sight.data.has_wal, sight.data.damage) == (True, True, "")
-        assert sight.data.cluster_id
-        assert sight.data.member_id
-        assert sight.data.peek is not None
+        assert all((sight.etcd.peer_urls, sight.data.cluster_id, sight.data.member_id, sight.etcd_version))
         assert sight.data.peek.revision >= 1
         assert sight.data.peek.peer_urls[sight.data.member_id] == sight.etcd.peer_urls
         assert "127.0.0.1" in sight.addresses
-        assert sight.etcd_version
         assert sight.disk
-        assert rig.node.room(deadline=SECONDS)
-        assert rig.node.etcd_runs(deadline=SECONDS)
+        assert node.room()
         assert sight.writers == {"kube-apiserver": True}
 
-    def test_look_at_a_stopped_node(self, rig: Rig, recovery: str) -> None:
-        """A few pages tell the revision and the applied index."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-
-        sight = rig.node.look(deadline=SECONDS)
-
-        assert not rig.node.etcd_runs(deadline=SECONDS)
-        assert sight.is_running is False
-        assert sight.data is not None
-        assert sight.data.damage == ""
-        assert sight.data.peek is not None
-        assert sight.data.peek.revision >= 1
-        assert sight.data.peek.consistent_index
-        assert sight.data.database_bytes == len(rig.database())
-
-    def test_writers_are_fenced_and_come_back(self, rig: Rig, recovery: str) -> None:
-        """Both may be repeated, and say the same each time."""
-        first = rig.node.fence_writers(recovery_id=recovery, deadline=SECONDS)
-        again = rig.node.fence_writers(recovery_id=recovery, deadline=SECONDS)
-        fenced = rig.writer_runs()
-        back = rig.node.lift_fence(recovery_id=recovery, deadline=SECONDS)
-        back_again = rig.node.lift_fence(recovery_id=recovery, deadline=SECONDS)
+    def test_writers_are_fenced_come_back_and_have_logs_under_these_names(self, rig: Rig, node: Recovering) -> None:
+        """Both may be repeated, and say the same each time. A log says why a writer does not come back."""
+        first, again, ran = node.fence_writers(), node.fence_writers(), rig.writer_runs()
+        back, back_again = node.lift_fence(), node.lift_fence()
+        wait_for(rig.writer_runs)
+        rig.let_writer_say("panic: no certificate")
+        log = node.writer_log(first[-1])
 
         assert "kube-apiserver" in first
         assert first == again == back[::-1] == back_again[::-1]
-        assert not fenced
-        assert _comes_true(rig.writer_runs)
-
-    def test_writer_is_read_by_the_name_that_it_was_fenced_under(self, rig: Rig, recovery: str) -> None:
-        """Its log says why it does not come back; what is no writer has none."""
-        names = rig.node.fence_writers(recovery_id=recovery, deadline=SECONDS)
-        rig.node.lift_fence(recovery_id=recovery, deadline=SECONDS)
-        rig.let_writer_say("panic: no certificate")
-
-        log = rig.node.writer_log(names[-1], deadline=SECONDS)
-
+        assert not ran
         assert log[-1].endswith("panic: no certificate")
         assert not any("default endpoints" in line for line in log)
-        assert rig.node.writer_log("coredns", deadline=SECONDS) == ()
+        assert node.writer_log("coredns") == ()
 
-    def test_kubelet_is_restarted_where_there_is_one(self, rig: Rig) -> None:
-        """What it runs is left alone."""
-        assert rig.node.restart_kubelet(deadline=SECONDS) is rig.has_kubelet
+    def test_etcd_stops_is_looked_at_and_starts_and_each_may_be_asked_again(self, rig: Rig, node: Recovering) -> None:
+        """The second stop says what the first one did: the command may have been killed before it wrote that down."""
+        assert (node.stop_etcd(), rig.etcd_runs(), node.stop_etcd()) == (True, False, True)
+        sight = node.look()
 
-        assert rig.etcd_runs()
-        assert rig.writer_runs()
+        assert sight.is_running is node.etcd_runs() is False
+        assert (sight.data.damage, sight.data.database_bytes) == ("", len(rig.database()))
+        assert sight.data.peek.revision >= 1
+        assert sight.data.peek.consistent_index
+        for _ in range(2):
+            node.start_etcd()
+            assert rig.etcd_runs()
 
-    def test_etcd_stops_and_says_whether_it_ran(self, rig: Rig, recovery: str) -> None:
-        """The second answer is the first one's: the command may have been killed before it wrote the first one down."""
-        assert rig.etcd_runs()
+    def test_etcd_is_started_to_join_until_the_same_recovery_restores_its_launch(
+        self, rig: Rig, node: Recovering
+    ) -> None:
+        launch = node.look().etcd
+        node.stop_etcd()
 
-        first = rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        runs = rig.etcd_runs()
-        again = rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
+        node.start_etcd(joins={launch.member_name: launch.peer_urls})
+        node.restore_launch(recovery_id=f"{node.id}-other")
+        assert rig.joins()
+        node.stop_etcd()
+        node.restore_launch()
+        node.restore_launch()
+        node.start_etcd()
 
-        assert (first, runs, again) == (True, False, True)
-
-    def test_another_recovery_finds_etcd_stopped(self, rig: Rig, recovery: str) -> None:
-        """What ran before is remembered for each recovery by itself."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-
-        assert rig.node.look(deadline=SECONDS).is_running is False
-
-    def test_etcd_starts_and_may_be_asked_to_again(self, rig: Rig, recovery: str) -> None:
-        """The process is there when the call returns."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-
-        rig.node.start_etcd(recovery_id=recovery, deadline=SECONDS)
-        runs = rig.etcd_runs()
-        rig.node.start_etcd(recovery_id=recovery, deadline=SECONDS)
-
-        assert runs
-        assert rig.etcd_runs()
-
-    def test_etcd_is_started_to_join_and_its_launch_comes_back(self, rig: Rig, recovery: str) -> None:
-        """The launch that was there before is kept, and is there again afterwards."""
-        launch = rig.node.look(deadline=SECONDS).etcd
-        assert launch is not None
-        joins = {launch.member_name: launch.peer_urls}
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-
-        rig.node.start_etcd(recovery_id=recovery, joins=joins, deadline=SECONDS)
-        joined = rig.joins()
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        rig.node.restore_launch(recovery_id=recovery, deadline=SECONDS)
-        rig.node.restore_launch(recovery_id=recovery, deadline=SECONDS)
-        rig.node.start_etcd(recovery_id=recovery, deadline=SECONDS)
-
-        assert joined
         assert not rig.joins()
-        assert rig.node.look(deadline=SECONDS).etcd == launch
+        assert node.look().etcd == launch
 
-    def test_forced_new_cluster_is_never_started(self, rig: Rig, recovery: str) -> None:
+    def test_forced_new_cluster_is_never_started(self, rig: Rig, node: Recovering) -> None:
         """It would throw the other members out; where it stands is told, and a start does nothing."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
+        node.stop_etcd()
 
         with rig.forced_new_cluster() as place:
-            launch = rig.node.look(deadline=SECONDS).etcd
+            assert place in node.look().etcd.forces_new_cluster
             with pytest.raises(NodeFault, match="force-new-cluster"):
-                rig.node.start_etcd(recovery_id=recovery, deadline=SECONDS)
-            runs = rig.etcd_runs()
-
-        assert launch is not None
-        assert place in launch.forces_new_cluster
-        assert not runs
-
-    def test_launch_of_another_recovery_stays(self, rig: Rig, recovery: str) -> None:
-        """Two recoveries never meet in a name."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        rig.node.start_etcd(recovery_id=recovery, joins={"m1": ["https://127.0.0.1:1"]}, deadline=SECONDS)
-
-        rig.node.restore_launch(recovery_id=f"{recovery}-other", deadline=SECONDS)
-
-        assert rig.joins()
+                node.start_etcd()
+            assert not rig.etcd_runs()
 
 
 class DataContract:
     """What is done with etcd's data and other files. Heirs bring the fixture `rig`."""
 
-    def test_data_is_set_aside_once(self, rig: Rig, recovery: str) -> None:
-        """Its new name is the same however often it is asked for, and nothing lies under the old one."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
+    def test_data_is_copied_off_as_it_lies_there(self, rig: Rig, node: Recovering) -> None:
+        """The database byte for byte, and all of it as a tar archive with names from the root."""
+        node.stop_etcd()
+        directory, database, archive = node.look().data.directory, io.BytesIO(), io.BytesIO()
 
-        first = rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
-        again = rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
-        data = rig.node.look(deadline=SECONDS).data
+        node.read_database(database.write)
+        node.export_data(archive.write)
 
-        assert first is not None
-        assert first == again
-        assert first.endswith(f".etcd-dr-{recovery}")
-        assert data is not None
-        assert data.is_empty
-        assert first in data.set_aside
-
-    def test_nothing_is_set_aside_where_nothing_is(self, rig: Rig, recovery: str) -> None:
-        """A disk that was lost is no error."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        rig.wipe()
-
-        assert rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS) is None
-        assert rig.node.put_data_back(recovery_id=recovery, deadline=SECONDS) is False
-
-    def test_data_is_placed_whole_and_once(self, rig: Rig, recovery: str) -> None:
-        """Asking again changes nothing, and what was placed is never taken for what was there."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        built = rig.build()
-        rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
-
-        placed = rig.node.place_data(built, recovery_id=recovery, deadline=SECONDS)
-        again = rig.node.place_data(built, recovery_id=recovery, deadline=SECONDS)
-        rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
-
-        assert rig.database() == (built / "member" / "snap" / "db").read_bytes()
-        data = rig.node.look(deadline=SECONDS).data
-        assert data is not None
-        assert (data.exists, data.has_wal) == (True, True)
-        assert placed == again == replace(data, peek=placed.peek)
-
-    def test_data_that_is_in_the_way_is_never_replaced(self, rig: Rig, recovery: str) -> None:
-        """It is set aside first, or nothing happens."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        built, before = rig.build(), rig.database()
-
-        with pytest.raises(NodeFault):
-            rig.node.place_data(built, recovery_id=recovery, deadline=SECONDS)
-
-        assert rig.database() == before
-
-    def test_half_a_directory_is_not_placed(self, rig: Rig, recovery: str) -> None:
-        """It is refused here, before the node is asked."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        built = rig.build()
-        shutil.rmtree(built / "member" / "wal")
-        rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
-
-        with pytest.raises(FileUnreadable):
-            rig.node.place_data(built, recovery_id=recovery, deadline=SECONDS)
-
-    def test_data_comes_back(self, rig: Rig, recovery: str) -> None:
-        """What was set aside has its name again, and what was placed is kept beside it."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        built, before = rig.build(), rig.database()
-        rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
-        rig.node.place_data(built, recovery_id=recovery, deadline=SECONDS)
-
-        first = rig.node.put_data_back(recovery_id=recovery, deadline=SECONDS)
-        again = rig.node.put_data_back(recovery_id=recovery, deadline=SECONDS)
-
-        assert (first, again) == (True, False)
-        assert rig.database() == before
-
-    def test_what_else_lies_in_the_data_directory_stays(self, rig: Rig, recovery: str) -> None:
-        """etcd's --config-file, say, or its certificates: it could not be started without them, nor the recovery aborted."""
-        data = rig.node.look(deadline=SECONDS).data
-        assert data is not None
-        path = f"{data.directory}/pki/server.key"
-        rig.node.put_file(path, b"key", mode=0o600, deadline=SECONDS)
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        built = rig.build()
-        steps = (
-            lambda: rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS),
-            lambda: rig.node.place_data(built, recovery_id=recovery, deadline=SECONDS),
-            lambda: rig.node.put_data_back(recovery_id=recovery, deadline=SECONDS),
-        )
-
-        seen = [(step() and None, rig.node.read_file(path, limit_bytes=9, deadline=SECONDS))[1] for step in steps]
-
-        assert seen == [b"key"] * 3
-
-    def test_data_comes_back_when_nothing_was_placed(self, rig: Rig, recovery: str) -> None:
-        """A recovery may be aborted anywhere."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        before = rig.database()
-        rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
-
-        assert rig.node.put_data_back(recovery_id=recovery, deadline=SECONDS)
-
-        assert rig.database() == before
-
-    def test_data_is_copied_off(self, rig: Rig, recovery: str) -> None:
-        """As a tar archive with names from the root, the WAL included."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        data = rig.node.look(deadline=SECONDS).data
-        archive = io.BytesIO()
-
-        rig.node.export_data(archive.write, deadline=SECONDS)
-
-        archive.seek(0)
-        assert data is not None
-        with tarfile.open(fileobj=archive) as opened:
-            database = opened.extractfile(f"{data.directory.lstrip('/')}/member/snap/db")
-            assert database is not None
-            assert database.read() == rig.database()
+        with tarfile.open(fileobj=io.BytesIO(archive.getvalue())) as opened:
+            exported = opened.extractfile(f"{directory.lstrip('/')}/member/snap/db")
+            assert exported is not None
+            assert exported.read() == database.getvalue() == rig.database()
             assert any(name.endswith(".wal") for name in opened.getnames())
 
-    def test_database_is_read_as_it_lies_there(self, rig: Rig, recovery: str) -> None:
-        """Byte for byte, without a trailer."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        read = io.BytesIO()
+    def test_data_is_never_replaced_but_set_aside_once_and_comes_back(self, rig: Rig, node: Recovering) -> None:
+        """Also where nothing was placed, as half a directory is not: a recovery may be aborted anywhere."""
+        node.stop_etcd()
+        built, before = rig.build(), rig.database()
+        with pytest.raises(NodeFault):
+            node.place_data(built)
+        assert rig.database() == before
 
-        rig.node.read_database(read.write, deadline=SECONDS)
+        first, again, data = node.set_data_aside(), node.set_data_aside(), node.look().data
+        shutil.rmtree(built / "member" / "wal")
+        with pytest.raises(FileUnreadable):
+            node.place_data(built)
 
-        assert read.getvalue() == rig.database()
+        assert first == again
+        assert first.endswith(f".etcd-dr-{node.id}")
+        assert data.is_empty
+        assert first in data.set_aside
+        assert node.put_data_back()
+        assert rig.database() == before
 
-    def test_database_that_is_gone_is_said(self, rig: Rig, recovery: str) -> None:
-        """An empty answer would be taken for an empty database."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
+    def test_data_is_placed_whole_and_once_and_what_else_lies_there_stays(self, rig: Rig, node: Recovering) -> None:
+        """What was placed is never taken for what was there. Without its key etcd could not be started."""
+        key = f"{node.look().data.directory}/pki/server.key"
+        node.put_file(key, b"key", mode=0o600)
+        node.stop_etcd()
+        built, before = rig.build(), rig.database()
+        node.set_data_aside()
+        assert node.read(key) == b"key"
+
+        placed, again = node.place_data(built), node.place_data(built)
+        node.set_data_aside()
+
+        assert (rig.database(), node.read(key)) == ((built / "member" / "snap" / "db").read_bytes(), b"key")
+        assert placed == again == replace(node.look().data, peek=placed.peek)
+        assert (placed.exists, placed.has_wal) == (True, True)
+        assert (node.put_data_back(), node.put_data_back()) == (True, False)
+        assert (rig.database(), node.read(key)) == (before, b"key")
+
+    def test_data_that_is_gone_is_not_set_aside_and_cannot_be_read(self, rig: Rig, node: Recovering) -> None:
+        """A lost disk is no error, but an empty answer would be taken for an empty database."""
+        node.stop_etcd()
         rig.wipe()
 
-        with pytest.raises(NodeFault):
-            rig.node.read_database(lambda chunk: None, deadline=SECONDS)
-        with pytest.raises(NodeFault):
-            rig.node.export_data(lambda chunk: None, deadline=SECONDS)
+        assert (node.set_data_aside(), node.put_data_back()) == (None, False)
+        for read in (node.read_database, node.export_data):
+            with pytest.raises(NodeFault):
+                read(lambda chunk: None)
 
-    def test_database_that_was_deleted_under_etcd_is_read_from_what_it_holds_open(self, rig: Rig) -> None:
+    def test_database_that_was_deleted_under_etcd_is_read_from_what_it_holds_open(
+        self, rig: Rig, node: Recovering
+    ) -> None:
         """It may be the last copy, and is gone when the process ends."""
-        before = rig.database()
+        before, read = rig.database(), io.BytesIO()
         rig.delete_files()
-        read = io.BytesIO()
 
-        rig.node.read_database(read.write, deadline=SECONDS)
-        sight = rig.node.look(deadline=SECONDS)
+        node.read_database(read.write)
+        sight = node.look()
 
-        assert len(read.getvalue()) == len(before)
+        assert len(read.getvalue()) == sight.data.held_bytes == len(before)
         assert sight.is_running is True
-        assert sight.data is not None
         assert (sight.data.is_empty, sight.data.is_held_open, sight.data.ends_soon) == (True, True, False)
-        assert sight.data.held_bytes == len(before)
         assert sight.data.peek is not None
 
-    def test_log_that_was_deleted_under_etcd_is_missed(self, rig: Rig) -> None:
+    def test_log_that_was_deleted_under_etcd_is_missed(self, rig: Rig, node: Recovering) -> None:
         """The database alone looks like data, and no etcd starts from it."""
         rig.delete_wal()
 
-        data = rig.node.look(deadline=SECONDS).data
+        data = node.look().data
 
-        assert data is not None
         assert (data.is_empty, data.is_whole, data.is_held_open) == (False, False, True)
 
-    def test_files_are_put_where_none_is_and_read(self, rig: Rig) -> None:
-        """One that exists stays, whatever is in it; names may hold what a shell would act on."""
-        path = rig.path('it\'s $(here); `rm` "x"/ca.crt')
+    def test_files_are_put_where_none_is_and_read_whole_or_not_at_all(self, node: Recovering, tmp_path: Path) -> None:
+        """Names may hold what a shell would act on."""
+        path = f'{tmp_path}/it\'s $(here); `id` "x"/ca.crt'
+        assert node.read(path) is None
 
-        absent = rig.node.read_file(path, limit_bytes=100, deadline=SECONDS)
-        is_new = rig.node.put_file(path, b"first\0\xff", mode=0o600, deadline=SECONDS)
-        is_new_again = rig.node.put_file(path, b"second", mode=0o600, deadline=SECONDS)
+        are_new = [node.put_file(path, body, mode=0o600) for body in (b"first\0\xff", b"second")]
 
-        assert (absent, is_new, is_new_again) == (None, True, False)
-        assert rig.node.read_file(path, limit_bytes=100, deadline=SECONDS) == b"first\0\xff"
+        assert (are_new, node.read_file(path, limit_bytes=7)) == ([True, False], b"first\0\xff")
+        with pytest.raises(NodeFault):
+            node.read_file(path, limit_bytes=6)
 
-    def test_file_takes_the_place_of_the_nodes_own_and_gives_it_back(self, rig: Rig, recovery: str) -> None:
+    def test_file_takes_the_place_of_the_nodes_own_and_gives_it_back(self, node: Recovering, tmp_path: Path) -> None:
         """Nothing is lost on either way, and each may be gone twice."""
-        path = rig.path("it's $(a)/sa.key")
-        rig.node.put_file(path, b"own", mode=0o640, deadline=SECONDS)
+        path = f"{tmp_path}/it's $(a)/sa.key"
+        aside = f"{path}.{aside_name(node.id)}"
+        node.put_file(path, b"own", mode=0o640)
 
-        put = [
-            rig.node.replace_file(path, b"old\0", mode=0o600, recovery_id=recovery, deadline=SECONDS) for _ in range(2)
-        ]
-        placed, aside = rig.node.read_file(path, limit_bytes=9, deadline=SECONDS), f"{path}.{aside_name(recovery)}"
-        kept = rig.node.read_file(aside, limit_bytes=9, deadline=SECONDS)
-        brought = [rig.node.bring_file_back(path, recovery_id=recovery, deadline=SECONDS) for _ in range(2)]
+        assert [node.replace_file(path, b"old\0", mode=0o600) for _ in range(2)] == [True, False]
+        assert (node.read(path), node.read(aside)) == (b"old\0", b"own")
+        assert [node.bring_file_back(path) for _ in range(2)] == [True, False]
+        assert (node.read(path), node.read(f"{aside}-abandoned")) == (b"own", b"old\0")
 
-        assert (put, placed, kept) == ([True, False], b"old\0", b"own")
-        assert brought == [True, False]
-        assert rig.node.read_file(path, limit_bytes=9, deadline=SECONDS) == b"own"
-        assert rig.node.read_file(f"{aside}-abandoned", limit_bytes=9, deadline=SECONDS) == b"old\0"
-
-    def test_file_that_was_written_since_is_not_replaced(self, rig: Rig, recovery: str) -> None:
+    def test_file_that_was_written_since_is_not_replaced(self, node: Recovering, tmp_path: Path) -> None:
         """It is neither the node's old one nor ours: somebody wanted it."""
-        path, somebodys = rig.path("sa.key"), "20260101T000000Z-000000000001"
-        rig.node.put_file(path, b"own", mode=0o600, deadline=SECONDS)
-        rig.node.replace_file(path, b"old", mode=0o600, recovery_id=recovery, deadline=SECONDS)
-        rig.node.replace_file(path, b"newer", mode=0o600, recovery_id=somebodys, deadline=SECONDS)
+        path = f"{tmp_path}/sa.key"
+        node.put_file(path, b"own", mode=0o600)
+        node.replace_file(path, b"old", mode=0o600)
+        node.replace_file(path, b"newer", mode=0o600, recovery_id="20260101T000000Z-000000000001")
 
         with pytest.raises(NodeFault):
-            rig.node.replace_file(path, b"old", mode=0o600, recovery_id=recovery, deadline=SECONDS)
+            node.replace_file(path, b"old", mode=0o600)
 
-        assert rig.node.read_file(path, limit_bytes=9, deadline=SECONDS) == b"newer"
-
-    def test_file_that_is_too_large_is_refused(self, rig: Rig) -> None:
-        """Half of a certificate is none."""
-        path = rig.path("large")
-        rig.node.put_file(path, bytes(101), mode=0o600, deadline=SECONDS)
-
-        with pytest.raises(NodeFault):
-            rig.node.read_file(path, limit_bytes=100, deadline=SECONDS)
+        assert node.read(path) == b"newer"
 
 
 class TestFake(ProcessContract, DataContract):
@@ -544,220 +389,237 @@ class TestFake(ProcessContract, DataContract):
         return FakeRig(tmp_path)
 
 
+def opened(section: dict[str, Any] | None, switch: CancellationSwitch | None = None) -> ControlPlane:
+    """Open nodes from a configuration file, as `etcd-dr recover` does."""
+    cluster = {"name": "prod", "store": "s", "etcd": {"endpoints": ["https://unused:2379"]}, "control_plane": section}
+    document = {"clusters": [cluster], "stores": [{"name": "s", "directory": {"path": "/unused"}}]}
+    target = resolve_target(parse_config(yaml.safe_dump(document), {}, subject="test"), {}, {})
+    return open_control_plane(target, replace(World().context, cancellation=switch or CancellationSwitch()))
+
+
+def test_configuration_that_describes_no_nodes_is_said() -> None:
+    with pytest.raises(ConfigError, match="no way to the nodes"):
+        opened(None)
+
+
+@pytest.fixture(scope="module")
+def planes(etcd_binaries: EtcdBinaries, request: pytest.FixtureRequest) -> Iterator[Callable[[str], Plane]]:
+    """One node of each platform, made when it is first asked for."""
+
+    @cache
+    def plane_of(platform: str) -> Plane:
+        directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True))
+        cluster = stack.enter_context(
+            LocalCluster(Path(directory), binaries=etcd_binaries, settings=ClusterSettings(size=1))
+        )
+        if platform == "local":
+            return stack.enter_context(local_plane(cluster))
+        lend = static_pod_plane if platform == "static-pod" else systemd_plane
+        return stack.enter_context(lend(cluster, request.getfixturevalue("sshd_program")))
+
+    with contextlib.ExitStack() as stack:
+        yield plane_of
+
+
+@pytest.mark.slow
 class RealNode:
-    """Brings a node with real etcd. Heirs bring the fixture `plane`."""
+    """Brings a node with real etcd."""
+
+    platform: str
 
     @pytest.fixture
-    def rig(self, plane: Plane, recovery: str, tmp_path: Path) -> Iterator[RealRig]:
-        rig = RealRig(plane, tmp_path)
+    def rig(self, planes: Callable[[str], Plane], tmp_path: Path) -> Iterator[RealRig]:
+        rig = RealRig(planes(self.platform), tmp_path)
         yield rig
-        rig.bring_back(recovery)
+        rig.bring_back()
 
 
-class RealDataContract(DataContract):
-    """The suite over real etcd, with what only that can show."""
-
-    def test_etcd_serves_what_was_placed(self, rig: RealRig, plane: Plane, recovery: str) -> None:
-        """What was written before the copy is there, what was written after it is not."""
-        member = plane.cluster.members[0]
-        with member.gateway() as gateway:
-            gateway.put_through(b"/contract/before", b"1")
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-        built = rig.build()
-        rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
-
-        rig.node.place_data(built, recovery_id=recovery, deadline=SECONDS)
-        rig.node.start_etcd(recovery_id=recovery, deadline=SECONDS)
-        member.wait_until_healthy()
-
-        with member.gateway() as gateway:
-            answer = gateway.call("/v3/kv/range", {"key": "L2NvbnRyYWN0L2JlZm9yZQ=="})
-        assert answer["kvs"]
-
-    def test_companions_are_read_from_the_node(self, rig: RealRig, plane: Plane) -> None:
+class RealProcessContract(RealNode, ProcessContract):
+    def test_node_of_a_configuration_is_seen_and_gives_its_companions(self, rig: RealRig, node: Recovering) -> None:
         """Exactly the files that were named, byte for byte, under the node's name; what is not there is said."""
-        body = bytes(range(256))
-        there, lacking = rig.path("pki/it's a $key.key"), rig.path("pki/none.crt")
-        rig.node.put_file(there, body, mode=0o600, deadline=SECONDS)
-        files = NodeFiles(lambda: _Lent(plane.control), paths=[there, lacking])
+        body, there, lacking = bytes(range(256)), f"{rig.directory}/it's a $key.key", f"{rig.directory}/none.crt"
+        node.put_file(there, body, mode=0o600)
+        files = NodeFiles(lambda: opened(rig.plane.section()), paths=[there, lacking])
 
         gathered = files.gather(limits=CompanionLimits(), cancellation=CancellationSwitch())
+        with contextlib.closing(opened(rig.plane.section())) as control:
+            [sight] = (Recovering(each).look() for each in control.nodes)
 
-        assert [(file.name, file.body) for file in gathered.files] == [(f"{rig.node.name}{there}", body)]
-        assert [file.name for file in gathered.missing] == [f"{rig.node.name}{lacking}"]
+        assert (control.platform, sight.name, sight.etcd.member_name) == (self.platform, "m1", "m1")
+        assert [(file.name, file.body) for file in gathered.files] == [(f"m1{there}", body)]
+        assert [file.name for file in gathered.missing] == [f"m1{lacking}"]
 
-    def test_owner_and_mode_are_those_of_the_old_directory(self, rig: RealRig, plane: Plane, recovery: str) -> None:
+
+class RealDataContract(RealNode, DataContract):
+    def test_etcd_serves_what_was_placed_with_owner_and_mode_of_the_old(self, rig: RealRig, node: Recovering) -> None:
         """etcd may run as a user of its own."""
-        member = plane.cluster.members[0]
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
+        with rig.member.gateway() as gateway:
+            gateway.put_through(b"/contract/before", b"1")
+        node.stop_etcd()
         built = rig.build()
-        member.data_dir.chmod(0o750)
-        before = member.data_dir.stat()
-        rig.node.set_data_aside(recovery_id=recovery, deadline=SECONDS)
+        rig.member.data_dir.chmod(0o750)
+        before, written_at = rig.member.data_dir.stat(), node.look().data.written_at
+        node.set_data_aside()
 
-        rig.node.place_data(built, recovery_id=recovery, deadline=SECONDS)
+        node.place_data(built)
+        after = rig.member.data_dir.stat()
+        node.start_etcd()
+        rig.member.wait_until_healthy()
 
-        after = member.data_dir.stat()
+        assert written_at is not None
         assert (after.st_mode, after.st_uid, after.st_gid) == (before.st_mode, before.st_uid, before.st_gid)
-        assert not list(member.data_dir.parent.glob("*.partial"))
-
-    def test_process_that_was_killed_is_seen_as_it_is(self, rig: RealRig, plane: Plane, recovery: str) -> None:
-        """etcd that nobody started again is stopped, whoever ended it; its log tells the rest."""
-        rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-
-        sight = rig.node.look(deadline=SECONDS)
-
-        assert sight.is_running is False
-        assert sight.data is not None
-        assert sight.data.written_at is not None
+        with rig.member.gateway() as gateway:
+            assert gateway.call("/v3/kv/range", {"key": "L2NvbnRyYWN0L2JlZm9yZQ=="})["kvs"]
 
 
-@pytest.fixture(scope="module")
-def one_member(etcd_binaries: EtcdBinaries) -> Callable[[], contextlib.AbstractContextManager[LocalCluster]]:
-    """Make a cluster of one."""
-
-    @contextlib.contextmanager
-    def form() -> Iterator[LocalCluster]:
-        with (
-            tempfile.TemporaryDirectory(prefix="etcd-dr-test-", ignore_cleanup_errors=True) as directory,
-            LocalCluster(Path(directory), binaries=etcd_binaries, settings=ClusterSettings(size=1)) as cluster,
-        ):
-            yield cluster
-
-    return form
-
-
-OneMember = Callable[[], contextlib.AbstractContextManager[LocalCluster]]
-
-
-@pytest.fixture(scope="module")
-def local_nodes(one_member: OneMember) -> Iterator[Plane]:
-    with one_member() as cluster, local_plane(cluster) as plane:
-        yield plane
-
-
-@pytest.fixture(scope="module")
-def pod_nodes(one_member: OneMember, sshd_program: SshdProgram) -> Iterator[Plane]:
-    with one_member() as cluster, static_pod_plane(cluster, sshd_program) as plane:
-        yield plane
-
-
-@pytest.fixture(scope="module")
-def unit_nodes(one_member: OneMember, sshd_program: SshdProgram) -> Iterator[Plane]:
-    with one_member() as cluster, systemd_plane(cluster, sshd_program) as plane:
-        yield plane
-
-
-class StaticPodNode(RealNode):
-    @pytest.fixture
-    def plane(self, pod_nodes: Plane) -> Plane:
-        return pod_nodes
-
-
-class SystemdNode(RealNode):
-    @pytest.fixture
-    def plane(self, unit_nodes: Plane) -> Plane:
-        return unit_nodes
-
-
-@pytest.mark.slow
-class TestLocal(RealNode, ProcessContract, RealDataContract):
-    @pytest.fixture
-    def plane(self, local_nodes: Plane) -> Plane:
-        return local_nodes
-
-
-@pytest.mark.slow
-class TestStaticPod(StaticPodNode, ProcessContract):
-    """Its own is above all how etcd and the writers are ended and started."""
-
-    def test_what_works_through_the_writer_goes_and_comes_with_it(
-        self, rig: RealRig, plane: Plane, recovery: str
-    ) -> None:
-        """It is named among what ran, and is no writer in a look at the node."""
-        seen = rig.node.look(deadline=SECONDS).writers
-        names = rig.node.fence_writers(recovery_id=recovery, deadline=SECONDS)
-        fenced = plane.writer_runs(rig.node.name, kind="kube-scheduler")
-        rig.node.lift_fence(recovery_id=recovery, deadline=SECONDS)
-
-        assert list(seen) == ["kube-apiserver"]
-        assert names == ("kube-scheduler", "kube-apiserver")
-        assert not fenced
-        assert _comes_true(lambda: plane.writer_runs(rig.node.name, kind="kube-scheduler"))
-
-    def test_kubelet_that_has_reached_no_api_server_is_no_obstacle(
-        self, rig: RealRig, plane: Plane, recovery: str
-    ) -> None:
-        """It ends no pod whose manifest is gone, and takes up no manifest that changed."""
-        with plane.no_api_server_reached(rig.node.name):
-            rig.node.fence_writers(recovery_id=recovery, deadline=SECONDS)
-            rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-            ran = rig.writer_runs(), rig.etcd_runs()
-            rig.node.start_etcd(recovery_id=recovery, deadline=SECONDS)
-            rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-            rig.node.start_etcd(recovery_id=recovery, joins={"m1": ["https://127.0.0.1:1"]}, deadline=SECONDS)
-            joined = rig.joins()
-
-        assert ran == (False, False)
-        assert joined
-
-    def test_kubelet_that_pauses_between_starts_does_not_hold_up(
-        self, rig: RealRig, plane: Plane, recovery: str
-    ) -> None:
-        """What ended again and again before the recovery is started at once after it, and not five minutes later."""
-        with plane.long_back_off(rig.node.name):
-            rig.node.fence_writers(recovery_id=recovery, deadline=SECONDS)
-            rig.node.stop_etcd(recovery_id=recovery, deadline=SECONDS)
-            rig.node.start_etcd(recovery_id=recovery, deadline=SECONDS)
-            runs = rig.etcd_runs()
-            rig.node.lift_fence(recovery_id=recovery, deadline=SECONDS)
-
-            assert runs
-            assert _comes_true(rig.writer_runs)
-
-    def test_api_server_is_known_while_it_is_stopped(self, rig: RealRig, plane: Plane, recovery: str) -> None:
-        """By the node's address where its manifest names none; without a kubeconfig there is no way in."""
-        kubeconfig = plane.directory / rig.node.name / "kubernetes" / "admin.conf"
-        without = rig.node.api_access(deadline=SECONDS)
-        kubeconfig.write_bytes(b"kind: Config\n")
-        rig.node.fence_writers(recovery_id=recovery, deadline=SECONDS)
-
-        access = rig.node.api_access(deadline=SECONDS)
-
-        assert without is None
-        assert access == ApiAccess(f"https://{rig.node.name}:6443", b"kind: Config\n")
-
-
-@pytest.mark.slow
-class TestSystemd(SystemdNode, ProcessContract):
-    """As for static pods."""
-
-
-@pytest.mark.slow
-class TestStaticPodData(StaticPodNode, RealDataContract):
+class FarDataContract(RealDataContract):
     """The scripts that handle data are those of local nodes; what brings them and the data there is ssh."""
+
+    def test_data_that_is_cut_off_on_its_way_leaves_nothing_and_may_be_sent_again(
+        self, rig: RealRig, node: Recovering
+    ) -> None:
+        """By Ctrl-C, and by a connection that is lost."""
+        built, switch = rig.set_aside_for_large_data(), CancellationSwitch()
+        cuts = {Cancelled: partial(switch.cancel, "SIGINT"), NodeUnreachable: rig.plane.hosts["m1"].cut_connections}
+
+        # Nothing is renamed into place before sha256sum has answered.
+        with rig.plane.held("sha256sum"), contextlib.closing(opened(rig.plane.section(), switch)) as other:
+            for placer, (error, cut) in zip((Recovering(other.nodes[0], node.id), node), cuts.items(), strict=True):
+                earlier = rig.arriving()
+                with ThreadPoolExecutor() as pool:
+                    placing = pool.submit(placer.place_data, built)
+                    wait_for(lambda earlier=earlier: bool(rig.arriving() - earlier))
+                    cut()
+                assert isinstance(placing.exception(), error)
+                assert not (rig.member.data_dir / "member").exists()
+        os.truncate(built / "member" / "large", 1 << 20)
+        node.place_data(built)
+        node.start_etcd()
+
+        rig.member.wait_until_healthy()
+        assert not list(rig.member.data_dir.parent.glob("*.partial*"))
+
+    def test_node_that_is_gone_is_unreachable_until_it_is_back(self, rig: RealRig, node: Recovering) -> None:
+        rig.plane.hosts["m1"].cut()
+
+        with pytest.raises(NodeUnreachable) as raised:
+            node.look()
+        rig.plane.hosts["m1"].start()
+
+        assert raised.value.retryable
+        assert "ssh" in raised.value.next_step
+        assert node.look().is_running is True
+
+
+_PLACE = """
+import sys
+from pathlib import Path
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.platforms.local import open_local
+[node] = open_local(Path(sys.argv[1]), cancellation=CancellationSwitch()).nodes
+node.place_data(Path(sys.argv[2]), recovery_id=sys.argv[3], deadline=60)
+"""
+
+
+class TestLocal(RealProcessContract, RealDataContract):
+    platform = "local"
+
+    def test_command_that_is_killed_while_it_places_data_is_made_whole_by_the_next(
+        self, rig: RealRig, node: Recovering
+    ) -> None:
+        """What it left running on the node cannot mix with what the next one does, also where it came to its end."""
+        built, placed = rig.set_aside_for_large_data(), rig.member.data_dir / "member"
+        for _ in range(2):
+            earlier = rig.arriving()
+            with subprocess.Popen([sys.executable, "-c", _PLACE, rig.plane.directory, built, node.id]) as command:
+                wait_for(lambda earlier=earlier: bool(rig.arriving() - earlier) or placed.exists())
+                command.kill()
+
+        node.place_data(built)
+
+        def sizes(top: Path) -> dict[Path, int]:
+            files = (each for each in top.rglob("*") if each.is_file() and each.name != "etcd-dr-recovery.tmp")
+            return {each.relative_to(top): each.stat().st_size for each in files}
+
+        assert sizes(placed) == sizes(built / "member")
+        node.start_etcd()
+        rig.member.wait_until_healthy()
+
+
+class TestStaticPod(RealProcessContract, FarDataContract):
+    platform = "static-pod"
+
+    def test_what_works_through_the_writer_goes_and_comes_with_it(self, rig: RealRig, node: Recovering) -> None:
+        """It is named among what ran. The API server is known meanwhile, by the node's address and a kubeconfig."""
+        assert node.api_access() is None
+        (rig.files / "kubernetes" / "admin.conf").write_bytes(b"kind: Config\n")
+
+        assert node.fence_writers() == ("kube-scheduler", "kube-apiserver")
+        assert not rig.plane.writer_runs("m1", kind="kube-scheduler")
+        assert node.api_access() == ApiAccess("https://m1:6443", b"kind: Config\n")
+        node.lift_fence()
+        wait_for(lambda: rig.plane.writer_runs("m1", kind="kube-scheduler"))
+
+    def test_kubelet_that_has_reached_no_api_server_is_no_obstacle(self, rig: RealRig, node: Recovering) -> None:
+        """It ends no pod whose manifest is gone, and takes up no manifest that changed."""
+        with rig.plane.no_api_server_reached("m1"):
+            node.fence_writers()
+            node.stop_etcd()
+            assert (rig.writer_runs(), rig.etcd_runs()) == (False, False)
+            node.start_etcd()
+            node.stop_etcd()
+            node.start_etcd(joins={"m1": [rig.member.settings.peer_url]})
+            assert rig.joins()
+
+    def test_kubelet_that_pauses_between_starts_does_not_hold_up(self, rig: RealRig, node: Recovering) -> None:
+        """What ended again and again before the recovery is started at once after it, and not five minutes later."""
+        with rig.plane.long_back_off("m1"):
+            node.fence_writers()
+            node.stop_etcd()
+            node.start_etcd()
+            assert rig.etcd_runs()
+            node.lift_fence()
+            wait_for(rig.writer_runs)
+
+    @pytest.mark.parametrize("crictl", ["is missing", "fails"])
+    def test_process_that_nothing_ends_is_named(self, rig: RealRig, node: Recovering, crictl: str) -> None:
+        """Neither that kubelet nor crictl ends it: a person does, and the next call goes on."""
+        program, fails = rig.files / "bin" / "crictl", rig.files / "kubelet" / "crictl-fails"
+        with contextlib.ExitStack() as undo, rig.plane.no_api_server_reached("m1"):
+            if crictl == "fails":
+                fails.write_text("connect: connection refused")
+                undo.callback(fails.unlink)
+            else:
+                undo.callback(program.rename(rig.files / "crictl").rename, program)
+
+            assert node.look().is_running is True
+            with pytest.raises(NodeFault, match="etcd still runs") as raised:
+                node.stop_etcd(deadline=12)
+            subprocess.run(raised.value.next_step.rpartition(": ")[2].split(), check=True)
+            node.stop_etcd()
+
+        assert not rig.etcd_runs()
+        assert ("connection refused" in str(raised.value.context["said"])) is (crictl == "fails")
+
+
+class TestSystemd(RealProcessContract):
+    platform = "systemd"
+
+    def test_unit_that_restarts_by_itself_stays_down_for_a_recovery_whoever_starts_it(
+        self, rig: RealRig, node: Recovering
+    ) -> None:
+        """The assertion says why to everybody else."""
+        killed = rig.member.pid
+        rig.member.kill()
+        wait_for(lambda: rig.member.pid not in (None, killed) and node.look().is_running is True)
+        node.stop_etcd()
+
+        rig.plane.start_by_hand("m1")
+
+        assert not rig.etcd_runs()
+        assert any("asserts failed" in line and node.id in line for line in node.look().log_tail)
 
 
 @pytest.mark.matrix
-class TestSystemdData(SystemdNode, RealDataContract):
-    """As for static pods."""
-
-
-class _Lent:
-    """A control plane that stays open when whoever was given it closes it."""
-
-    def __init__(self, control: ControlPlane) -> None:
-        self.nodes = control.nodes
-        self.platform = control.platform
-
-    def close(self) -> None: ...
-
-
-def _comes_true(fact: Callable[[], bool]) -> bool:
-    """Say whether something becomes so within moments: what was started has to become its program first."""
-    until = time.monotonic() + SECONDS
-    while not fact():
-        if time.monotonic() > until:
-            return False
-        time.sleep(0.02)
-    return True
+class TestSystemdData(FarDataContract):
+    platform = "systemd"

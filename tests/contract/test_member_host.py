@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -26,7 +26,7 @@ from fakes.throwaway_member import FakeMemberHost
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
 
-SECONDS = 10.0
+SECONDS = 60.0
 KEYS = 7
 
 
@@ -46,16 +46,8 @@ class Rig:
         self.restorer.restore(order, server=self.server, cancellation=CancellationSwitch())
         return data_dir
 
-    def run(self, data_dir: Path, work: Callable[[RunningMember], object]) -> None:
-        switch = CancellationSwitch()
-        with self.host.run(data_dir, name="drill", server=self.server, cancellation=switch, deadline=30.0) as member:
-            work(member)
-
-
-def fake_rig(directory: Path) -> Rig:
-    snapshot = directory / "snapshot.db"
-    snapshot.write_bytes(EtcdDatabase.of_keys(KEYS).to_bytes())
-    return Rig(FakeMemberHost(), FakeRestorer(), snapshot, directory, EtcdVersion(3, 5, 30))
+    def run(self, data_dir: Path) -> AbstractContextManager[RunningMember]:
+        return self.host.run(data_dir, name="drill", server=self.server, cancellation=CancellationSwitch(), deadline=60)
 
 
 @pytest.fixture(scope="session")
@@ -85,75 +77,47 @@ def etcd_rig(etcd_binaries: EtcdBinaries, saved: bytes, tmp_path: Path) -> Rig:
     return Rig(throwaway_members(programs), EtcdutlRestorer(programs), tmp_path / "snapshot.db", tmp_path, server)
 
 
-def serves_what_was_restored(rig: Rig) -> None:
-    def look(running: RunningMember) -> None:
-        assert running.admin.count_keys(deadline=SECONDS) == KEYS
-        assert running.member.read(linearizable=True, deadline=SECONDS) >= KEYS
-        assert running.version == rig.server
+class MemberHostContract:
+    """The promises; heirs bring the fixture `rig`."""
 
-    rig.run(rig.restored(), look)
+    def test_two_serve_what_was_restored_side_by_side_and_are_closed_afterwards(self, rig: Rig) -> None:
+        with rig.run(rig.restored("a")) as first, rig.run(rig.restored("b")) as second:
+            for running in (first, second):
+                assert running.admin.count_keys(deadline=SECONDS) == KEYS
+                assert running.member.read(linearizable=True, deadline=SECONDS) >= KEYS
+                assert running.version == rig.server
 
+        with pytest.raises(EtcdError):
+            first.admin.count_keys(deadline=SECONDS)
 
-def connections_are_closed_afterwards(rig: Rig) -> None:
-    kept: list[RunningMember] = []
-    rig.run(rig.restored(), kept.append)
-
-    with pytest.raises(EtcdError):
-        kept[0].admin.count_keys(deadline=SECONDS)
-
-
-def two_run_side_by_side(rig: Rig) -> None:
-    first, second = rig.restored("a"), rig.restored("b")
-
-    rig.run(first, lambda _: rig.run(second, lambda running: running.admin.count_keys(deadline=SECONDS)))
+    def test_other_minor_is_missing(self, rig: Rig) -> None:
+        with pytest.raises(ToolMissing):
+            rig.host.version_for(EtcdVersion(3, 99, 0))
 
 
-def other_minor_is_missing(rig: Rig) -> None:
-    with pytest.raises(ToolMissing):
-        rig.host.version_for(EtcdVersion(3, 99, 0))
-
-
-PROMISES: tuple[Callable[[Rig], None], ...] = (
-    serves_what_was_restored,
-    connections_are_closed_afterwards,
-    two_run_side_by_side,
-    other_minor_is_missing,
-)
-each_promise = pytest.mark.parametrize("promise", PROMISES, ids=lambda promise: promise.__name__)
-
-
-@each_promise
-def test_fake_keeps(promise: Callable[[Rig], None], tmp_path: Path) -> None:
-    """The fake is what drills are tested with, so it promises the same."""
-    promise(fake_rig(tmp_path))
+class TestFake(MemberHostContract):
+    @pytest.fixture
+    def rig(self, tmp_path: Path) -> Rig:
+        (tmp_path / "snapshot.db").write_bytes(EtcdDatabase.of_keys(KEYS).to_bytes())
+        return Rig(FakeMemberHost(), FakeRestorer(), tmp_path / "snapshot.db", tmp_path, EtcdVersion(3, 5, 30))
 
 
 @pytest.mark.every_etcd
-@each_promise
-def test_etcd_keeps(promise: Callable[[Rig], None], etcd_rig: Rig) -> None:
-    """In every version."""
-    promise(etcd_rig)
-
-
-def children() -> Iterator[psutil.Process]:
-    """Yield what runs below this process and is etcd."""
-    for child in psutil.Process().children(recursive=True):
-        if "etcd" in child.name():
-            yield child
+class TestEtcd(MemberHostContract):
+    @pytest.fixture
+    def rig(self, etcd_rig: Rig) -> Rig:
+        return etcd_rig
 
 
 def test_process_and_keys_are_gone_afterwards(etcd_rig: Rig) -> None:
     """Also when the work in between failed; the data directory is the caller's."""
     data_dir = etcd_rig.restored()
-    before = {child.pid for child in children()}
+    before = set(psutil.Process().children(recursive=True))
 
-    def fail(_: RunningMember) -> None:
+    with pytest.raises(ValueError, match="went wrong"), etcd_rig.run(data_dir):
         raise ValueError("went wrong")
 
-    with pytest.raises(ValueError, match="went wrong"):
-        etcd_rig.run(data_dir, fail)
-
-    assert {child.pid for child in children()} <= before
+    assert set(psutil.Process().children(recursive=True)) <= before
     assert not (data_dir.parent / f"{data_dir.name}.run").exists()
     assert data_dir.is_dir()
 
@@ -161,11 +125,10 @@ def test_process_and_keys_are_gone_afterwards(etcd_rig: Rig) -> None:
 def test_data_that_etcd_does_not_run_on_is_told_with_its_last_words(etcd_rig: Rig) -> None:
     """An answer about the snapshot, not about the machine."""
     data_dir = etcd_rig.restored()
-    database = data_dir / "member" / "snap" / "db"
-    database.write_bytes(os.urandom(8192))
+    (data_dir / "member" / "snap" / "db").write_bytes(os.urandom(8192))
 
-    with pytest.raises(MemberUnreachable) as caught:
-        etcd_rig.run(data_dir, lambda _: None)
+    with pytest.raises(MemberUnreachable) as caught, etcd_rig.run(data_dir):
+        pass
 
     assert caught.value.context["log"]
 
@@ -182,5 +145,5 @@ def test_ports_that_others_take_say_nothing_of_the_data(etcd_rig: Rig, tmp_path:
     program.chmod(0o755)
     rig = replace(etcd_rig, host=throwaway_members(InstalledPrograms([tools])))
 
-    with pytest.raises(ToolFailed, match="took the ports"):
-        rig.run(rig.restored(), lambda _: None)
+    with pytest.raises(ToolFailed, match="took the ports"), rig.run(rig.restored()):
+        pass

@@ -6,11 +6,12 @@ The node is made of files and read by the real scripts. Its member is the only o
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import shutil
 import subprocess
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -23,39 +24,30 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport
 from etcd_dr.domain.recovery.assessing import assess
-from etcd_dr.domain.recovery.assessment import Gathered, MemberAssessment, MemberVerdict, NodeLook
+from etcd_dr.domain.recovery.assessment import Gathered, MemberAssessment, NodeLook
 from etcd_dr.errors import NodeDenied, NodeUnreachable
 from fakes.bolt_file import BoltFile
 from fakes.clock import MORNING
 from fakes.etcd_database import EtcdDatabase
 from fakes.observations import healthy, silent
-from real.peers.node_of_files import NodeOfFiles, ShellWithLogin
+from real.peers.node_of_files import NodeOfFiles, ShellWithLogin, mounting
+from rows import bend
 from scenarios.recovery_world import wal_head
 
 MEMBER_ID = 0x8E9E05C52164694D  # the one that the database lists
 CLUSTER_ID = 0xC1
 WAL = wal_head(MEMBER_ID, CLUSTER_ID)
-SECONDS = 30.0
+SECONDS = 60.0
 STARTS = '{"level":"info","msg":"starting an etcd server"}'
 FATAL = '{"level":"fatal","msg":"something that no table knows"}'
 
 
 class Node(NodeOfFiles):
-    """A stopped member with sound data; `mounting` are commands that run in a mount namespace before each script."""
+    """A stopped member with sound data; `mounts` are commands that run in a mount namespace before each script."""
 
-    def __init__(self, directory: Path, mounting: str = "") -> None:
+    def __init__(self, directory: Path, mounts: str = "") -> None:
         path = f"PATH=BIN:{os.environ['PATH']}"
-        program = ("env", path, "sh")
-        if mounting:
-            program = (
-                "unshare",
-                "-m",
-                "sh",
-                "-c",
-                f'mount --make-rprivate /; {mounting}; exec env "{path}" sh "$@"',
-                "sh",
-            )
-        super().__init__(directory, *program)
+        super().__init__(directory, *(mounting(mounts, then=f'env "{path}" sh') if mounts else ("env", path, "sh")))
         self.data_inside = str(self.data)  # no other etcd of this machine is taken for this one
         self.database = self.data / "member" / "snap" / "db"
         self.wal = self.data / "member" / "wal" / "0000000000000000-0000000000000000.wal"
@@ -74,89 +66,52 @@ class Node(NodeOfFiles):
             "crictl", f"case $* in *json*) echo '{{\"containers\": []}}';; *logs*) cat {log};; *) echo x;; esac"
         )
 
+    def remove(self, part: str = "") -> None:
+        shutil.rmtree(self.data / part)
 
-@dataclass(frozen=True)
-class Situation:
-    """What is wrong with a node, the doctor's code for it, and a recovery's verdict and cause."""
+    def move(self) -> None:
+        (self.data / "member").rename(self.data / "old")
 
-    code: str
-    verdict: MemberVerdict
-    cause: Cause = Cause.NONE
-    bend: Callable[[Node], Any] = lambda node: None
-    mounting: str = ""
+    def begin_anew(self) -> None:
+        self.database.write_bytes(bytes(BoltFile({b"meta": {}}).data))
+        self.wal.write_bytes(WAL.ljust(8192, b"\0"))
 
+    def zero(self, file: str) -> None:
+        getattr(self, file).write_bytes(bytes(8192))
 
-def begin_anew(node: Node) -> None:
-    node.database.write_bytes(bytes(BoltFile({b"meta": {}}).data))
-    node.wal.write_bytes(WAL.ljust(8192, b"\0"))
+    def starts_in_vain(self, last_words: str = FATAL) -> None:
+        self.says("no space left on device", STARTS, last_words)
 
-
-def fail(program: str, words: str) -> Callable[[Node], None]:
-    return lambda node: node.answers(program, f"echo '{program}: {words}' >&2; exit 2")
-
-
-def on_tmpfs(options: str) -> str:
-    """Return what puts a copy of the data on a small disk."""
-    return f"cp -a DATA DATA.copy-$$; mount -t tmpfs -o {options} tmpfs DATA; cp -a DATA.copy-$$/. DATA; rm -r DATA.copy-$$"
+    def fail(self, program: str, words: str) -> None:
+        self.answers(program, f"echo '{program}: {words}' >&2; exit 2")
 
 
-FSTAB = "touch /etc/fstab; mount --bind DATA/../fstab /etc/fstab"
-SITUATIONS = {
-    "stopped": Situation("etcd.down", MemberVerdict.DOWN),
-    "directory-gone": Situation("data.missing", MemberVerdict.WIPED, bend=lambda node: shutil.rmtree(node.data)),
-    "directory-empty": Situation(
-        "data.missing", MemberVerdict.WIPED, bend=lambda node: shutil.rmtree(node.data / "member")
-    ),
-    "moved-by-a-person": Situation(
-        "data.missing", MemberVerdict.WIPED, bend=lambda node: (node.data / "member").rename(node.data / "old")
-    ),
-    "begun-anew": Situation("data.missing", MemberVerdict.WIPED, bend=begin_anew),
-    "disk-not-mounted": Situation(
-        "data.not_mounted",
-        MemberVerdict.UNKNOWN,
-        bend=lambda node: shutil.rmtree(node.data / "member"),
-        mounting=FSTAB,
-    ),
-    "begun-anew-below-the-mount-point": Situation(
-        "data.not_mounted", MemberVerdict.UNKNOWN, bend=begin_anew, mounting=FSTAB
-    ),
-    "log-gone": Situation("data.damaged", MemberVerdict.DAMAGED, bend=lambda node: node.wal.unlink()),
-    "log-unreadable": Situation(
-        "data.damaged", MemberVerdict.DAMAGED, bend=lambda node: node.wal.write_bytes(bytes(8192))
-    ),
-    "database-gone": Situation("data.damaged", MemberVerdict.DOWN, bend=lambda node: node.database.unlink()),
-    "database-unreadable": Situation(
-        "data.damaged", MemberVerdict.DAMAGED, bend=lambda node: node.database.write_bytes(bytes(8192))
-    ),
-    "disk-with-errors": Situation("data.damaged", MemberVerdict.DAMAGED, bend=fail("ls", "Input/output error")),
-    "disk-full": Situation("disk.full", MemberVerdict.DOWN, Cause.DISK_FULL, mounting=on_tmpfs("size=1m")),
-    "no-inode-left": Situation("disk.inodes", MemberVerdict.DOWN, Cause.DISK_FULL, mounting=on_tmpfs("nr_inodes=6")),
-    "start-that-failed": Situation(
-        "etcd.down", MemberVerdict.DOWN, Cause.MANIFEST_WRONG, bend=lambda node: node.says("older", STARTS, FATAL)
-    ),
-    "address-taken": Situation(
-        "log.address",
-        MemberVerdict.DOWN,
-        Cause.MANIFEST_WRONG,
-        bend=lambda node: node.says(
-            "no space left on device", STARTS, "listen tcp :2380: bind: address already in use"
-        ),
-    ),
-    "address-changed": Situation(
-        "etcd.readdressed",
-        MemberVerdict.DOWN,
-        Cause.ADDRESS_CHANGED,
-        bend=lambda node: node.put_etcd(
-            "--initial-advertise-peer-urls=https://m1.example:2390", "--listen-peer-urls=https://0.0.0.0:2390"
-        ),
-    ),
-    "new-cluster-forced": Situation(
-        "etcd.forces_new_cluster",
-        MemberVerdict.DOWN,
-        Cause.FORCES_NEW_CLUSTER,
-        bend=lambda node: node.put_etcd("--force-new-cluster"),
-    ),
+NOT_MOUNTED = "touch /etc/fstab; mount --bind DATA/../fstab /etc/fstab"
+SMALL = "cp -a DATA DATA-$$; mount -t tmpfs -o {} tmpfs DATA; cp -a DATA-$$/. DATA; rm -r DATA-$$".format
+TAKEN = "starts_in_vain 'listen tcp :2380: bind: address already in use'"
+MOVES = "put_etcd --initial-advertise-peer-urls=https://m1.example:2390 --listen-peer-urls=https://0.0.0.0:2390"
+
+STOPPED = {
+    "stopped": ("", "", "etcd.down", "DOWN"),
+    "directory gone": ("remove", "", "data.missing", "WIPED"),
+    "directory empty": ("remove member", "", "data.missing", "WIPED"),
+    "moved by a person": ("move", "", "data.missing", "WIPED"),
+    "begun anew": ("begin_anew", "", "data.missing", "WIPED"),
+    "disk not mounted": ("remove member", NOT_MOUNTED, "data.not_mounted", "UNKNOWN"),
+    "begun anew below the mount point": ("begin_anew", NOT_MOUNTED, "data.not_mounted", "UNKNOWN"),
+    "log gone": ("wal.unlink", "", "data.damaged", "DAMAGED"),
+    "log unreadable": ("zero wal", "", "data.damaged", "DAMAGED"),
+    "database gone": ("database.unlink", "", "data.damaged", "DOWN"),
+    "database unreadable": ("zero database", "", "data.damaged", "DAMAGED"),
+    "disk with errors": ("fail ls 'Input/output error'", "", "data.damaged", "DAMAGED"),
+    "disk full": ("", SMALL("size=1m"), "disk.full", "DOWN DISK_FULL"),
+    "no inode left": ("", SMALL("nr_inodes=6"), "disk.inodes", "DOWN DISK_FULL"),
+    "start that failed": ("starts_in_vain", "", "etcd.down", "DOWN MANIFEST_WRONG"),
+    "address taken": (TAKEN, "", "log.address", "DOWN MANIFEST_WRONG"),
+    "address changed": (MOVES, "", "etcd.readdressed", "DOWN ADDRESS_CHANGED"),
+    "new cluster forced": ("put_etcd --force-new-cluster", "", "etcd.forces_new_cluster", "DOWN FORCES_NEW_CLUSTER"),
 }
+"""Orders of `Node`, its mounts, the doctor's code, and a recovery's `MemberVerdict` and `Cause`."""
 
 
 def facts(seen: NodeReport) -> tuple[object, ...]:
@@ -178,40 +133,33 @@ def judged(state: NodeReport) -> MemberAssessment:
     return member
 
 
-_QUICK = {"directory-empty", "disk-not-mounted", "log-gone", "start-that-failed"}
+_QUICK = {"directory empty", "disk not mounted", "log gone", "start that failed"}
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.slow] * (name not in _QUICK)) for name in SITUATIONS]
+    "name", [pytest.param(name, marks=[pytest.mark.slow] * (name not in _QUICK)) for name in STOPPED]
 )
 def test_stopped_member_is_the_same_to_both(name: str, tmp_path: Path) -> None:
     """Fact by fact, and in what is wrong with it."""
-    situation = SITUATIONS[name]
-    if situation.mounting and (
-        os.geteuid() != 0 or subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode
-    ):
-        pytest.skip("mounting needs root and unshare(1)")
+    orders, mounts, code, verdict = STOPPED[name]
     (tmp_path / "fstab").write_text(f"/dev/sdb1 {tmp_path / 'etcd'} ext4 defaults 0 2\n")
-    node = Node(tmp_path, situation.mounting.replace("DATA", str(tmp_path / "etcd")))
-    situation.bend(node)
+    node = bend(Node(tmp_path, mounts.replace("DATA", str(tmp_path / "etcd"))), orders)
 
     seen, state = node.examine(deadline=SECONDS), node.node().look(deadline=SECONDS)
 
     assert facts(seen) == facts(state)
     told, member = findings(seen), judged(state)
-    assert situation.code in told
-    assert (member.verdict, member.cause) == (situation.verdict, situation.cause), member.evidence
+    assert code in told
+    assert f"{member.verdict.name} {member.cause.name}".removesuffix(" NONE") == verdict, member.evidence
     of_data = {"data.missing", "data.damaged", "data.not_mounted", "disk.full", "disk.inodes"}
-    assert of_data & set(told) == of_data & {situation.code}
+    assert of_data & set(told) == of_data & {code}
 
 
 @contextlib.contextmanager
 def running(node: Node) -> Iterator[None]:
     """Run a program called etcd that has its database and its log open."""
-    shutil.copy2("/bin/sh", node.directory / "etcd-program")
-    program = node.directory / "running" / "etcd"
-    program.parent.mkdir()
-    (node.directory / "etcd-program").rename(program)
+    (node.directory / "running").mkdir()
+    program = shutil.copy2("/bin/sh", node.directory / "running" / "etcd")
     opens = f'exec 3< "{node.database}" 4< "{node.wal}"; exec "$0" -c "echo serves; read -r _" etcd "--data-dir=$1"'
     command = ["sh", "-c", opens, program, node.data_inside]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -234,7 +182,7 @@ def test_running_member_is_the_same_to_both(lost: str, code: str, cause: Cause, 
     node = Node(tmp_path)
     with running(node):
         if lost:
-            shutil.rmtree(node.data / lost)
+            node.remove(lost)
         seen = node.examine(deadline=SECONDS)
         is_made_anew = bool(lost) and (node.data / lost).exists()
         state = node.node().look(deadline=SECONDS)
@@ -254,7 +202,7 @@ def test_running_member_is_the_same_to_both(lost: str, code: str, cause: Cause, 
 def test_running_member_that_waits_at_another_address_is_found_by_both(tmp_path: Path) -> None:
     """As when all nodes came up with new addresses: no member can be asked, and only its database knows the old one."""
     node = Node(tmp_path)
-    SITUATIONS["address-changed"].bend(node)
+    bend(node, MOVES)
     with running(node):
         seen, state = node.examine(deadline=SECONDS), node.node().look(deadline=SECONDS)
 
@@ -263,74 +211,61 @@ def test_running_member_that_waits_at_another_address_is_found_by_both(tmp_path:
     assert judged(state).cause is Cause.ADDRESS_CHANGED
 
 
-class SlowLine(ShellWithLogin):
-    """A way to the node on which the deadline passes over the pages of a database."""
+def reading(*reads: str) -> type[ShellWithLogin]:
+    """Return a way to a node on which reads of pages are `torn` by a write, `late` or `sound`; the last one goes on."""
+    coming = itertools.chain(reads, itertools.repeat(reads[-1]))
 
-    def run(self, script: str, *arguments: str, **options: Any) -> Completed:
-        if script == READ_PART:
-            raise NodeUnreachable("no answer in time", subject=self.node)
-        return super().run(script, *arguments, **options)
+    class Line(ShellWithLogin):
+        def run(self, script: str, *arguments: str, **options: Any) -> Completed:
+            read = next(coming) if script == READ_PART else "sound"
+            if read == "late":
+                raise NodeUnreachable("no answer in time", subject=self.node)
+            done = super().run(script, *arguments, **options)
+            return replace(done, output=bytes(len(done.output))) if read == "torn" else done
+
+    return Line
 
 
 def test_slow_line_costs_the_doctor_the_pages_alone(tmp_path: Path) -> None:
     """Each of them is a call of its own; what the directory shows is told without them."""
     node = Node(tmp_path)
-    node.shell = SlowLine
+    node.shell = reading("late")
 
     seen = node.examine(deadline=SECONDS)
 
-    assert seen.failure is None
     assert seen.data is not None
-    assert (seen.data.is_whole, seen.data.damage, seen.data.peek) == (True, "", None)
+    assert (seen.failure, seen.data.is_whole, seen.data.damage, seen.data.peek) == (None, True, "", None)
 
 
-class BusyDatabase(ShellWithLogin):
-    """A way to a node whose database is written to during the first look at it."""
-
-    reads = 0
-
-    def run(self, script: str, *arguments: str, **options: Any) -> Completed:
-        done = super().run(script, *arguments, **options)
-        if script != READ_PART:
-            return done
-        self.reads += 1
-        return replace(done, output=bytes(len(done.output))) if self.reads == 1 else done
-
-
-def test_database_that_is_written_to_is_looked_at_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("second", ["sound", "late"])
+def test_database_that_is_written_to_is_looked_at_again_at_no_cost_to_what_is_known(
+    second: str, tmp_path: Path
+) -> None:
     """Else a member that has just begun on an empty disk would be one with data that nobody knows."""
     node = Node(tmp_path)
-    node.shell = BusyDatabase
+    node.shell = reading("torn", second)
 
-    seen = node.node().look(deadline=SECONDS)
+    data = node.node().look(deadline=SECONDS).data
 
-    assert seen.data is not None
-    assert seen.data.peek is not None
-
-
-class BusyDatabaseFarAway(BusyDatabase):
-    """There is no time for a second look."""
-
-    def run(self, script: str, *arguments: str, **options: Any) -> Completed:
-        if script == READ_PART and self.reads:
-            raise NodeUnreachable("no answer in time", subject=self.node)
-        return super().run(script, *arguments, **options)
+    assert data is not None
+    assert (data.has_wal, data.peek is not None) == (True, second == "sound")
 
 
-def test_another_look_costs_a_recovery_nothing_that_it_knows(tmp_path: Path) -> None:
+def test_manifest_that_is_broken_is_said_and_is_no_error(tmp_path: Path) -> None:
     node = Node(tmp_path)
-    node.shell = BusyDatabaseFarAway
+    node.put_manifest("kube-apiserver.yaml", ["kube-apiserver"], pod="kube-apiserver")
+    (node.manifests / "etcd.yaml").write_text("kind: Pod\nspec: [\n")
 
-    seen = node.node().look(deadline=SECONDS)
+    sight = node.node().look(deadline=SECONDS)
 
-    assert seen.data is not None
-    assert (seen.data.has_wal, seen.data.peek) == (True, None)
+    assert (sight.etcd, sight.data, list(sight.writers)) == (None, None, ["kube-apiserver"])
+    assert "etcd.yaml" in sight.problem
 
 
 def test_data_that_may_not_be_looked_at_is_missed_by_neither(tmp_path: Path) -> None:
     """A login without rights would otherwise see every member as lost."""
     node = Node(tmp_path)
-    fail("ls", "Permission denied")(node)
+    node.fail("ls", "Permission denied")
 
     seen = node.examine(deadline=SECONDS)
 

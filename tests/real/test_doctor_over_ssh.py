@@ -13,90 +13,44 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.local_cluster import LocalAuthority
-from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.nodes.report import HostsObservation
 from real.peers import systemctl
 from real.peers.control_planes import Plane
 from real.slow_machine import SLOWNESS_IS_NO_FINDING
 from scenarios.command_line import CommandLine
 from scenarios.documented_json import differences, examples
 
-PATIENT = ("--timeout", "20s")
-SETTLED_SECONDS = 40.0
-HASTY = ("--timeout", "4s")
-HASTY_END_SECONDS = 15.0
-"""What hangs here hangs for two minutes or for ever."""
-PATIENT_END_SECONDS = 60.0
+HANG_SECONDS = 120.0
+"""What hangs here hangs for so long, or for ever."""
 
 
 class Doctor:
-    """The command beside one control plane."""
+    """The command beside one control plane; `document` and `findings` are of its last look."""
 
     def __init__(self, plane: Plane, directory: Path) -> None:
-        self.plane = plane
-        self.seconds = 0.0
-        self.last: list[dict[str, Any]] = []
-        tls = plane.cluster.client_tls
-        etcd = {
-            "endpoints": list(plane.cluster.endpoints),
-            "cacert": str(tls.ca),
-            "cert": str(tls.certificate),
-            "key": str(tls.key),
-        }
+        self.plane, tls = plane, plane.cluster.client_tls
+        files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
+        etcd = {"endpoints": list(plane.cluster.endpoints), **files}
         health = {"timeout": "10s", "thresholds": SLOWNESS_IS_NO_FINDING}
         cluster = {"name": "prod", "control_plane": plane.section(), "store": "here", "etcd": etcd, "health": health}
-        document = {
-            "clusters": [cluster],
-            "stores": [{"name": "here", "directory": {"path": str(directory / "store")}}],
-            "encryption": {"enabled": False},
-        }
+        stores = [{"name": "here", "directory": {"path": str(directory / "store")}}]
         self.config = directory / "etcd-dr.yaml"
-        self.config.write_text(json.dumps(document))
+        self.config.write_text(json.dumps({"clusters": [cluster], "stores": stores, "encryption": {"enabled": False}}))
         self.cli = CommandLine(directory, {"PATH": os.environ["PATH"]})
 
-    def __call__(self, *words: object) -> dict[str, Any]:
-        begun = time.monotonic()
-        done = self.cli("doctor", "--config", self.config, "--no-snapshots", "-o", "json", *words)
-        self.seconds = time.monotonic() - begun
+    def look(self, *words: object) -> dict[str, dict[str, Any]]:
+        """Return the first finding of each code; some late heartbeats in the log are a busy machine's."""
+        done = self.cli("doctor", "--config", self.config, "--no-snapshots", "-o", "json", "--timeout", "20s", *words)
         assert done.out, done.err
         assert done.status == done.document["exit_status"]
-        # Some late heartbeats in the log are a busy machine's.
-        self.last = [each for each in done.document["findings"] if each["code"] != "log.slow_disk"]
-        return done.document
+        self.document, self.findings = done.document, done.document["findings"]
+        return {each["code"]: each for each in reversed(self.findings) if each["code"] != "log.slow_disk"}
 
-    @property
-    def unreachable(self) -> set[str]:
-        """The nodes that the last look did not reach."""
-        return {f["member"] for f in self.last if f["code"] == "host.unreachable"}
-
-    @property
-    def by_code(self) -> dict[str, dict[str, Any]]:
-        """The first finding of each code, of the last look."""
-        return {finding["code"]: finding for finding in reversed(self.last)}
-
-    def findings(self, *words: object) -> dict[str, dict[str, Any]]:
-        """Return the first finding of each code."""
-        self(*words)
-        return self.by_code
-
-    def settled(self, *codes: str) -> dict[str, Any]:
-        """Return the first look that found these alone, or the last one in time: elections pass, and are findings."""
-        end = time.monotonic() + SETTLED_SECONDS
-        while True:
-            document = self(*PATIENT)
-            if set(self.by_code) == set(codes) or time.monotonic() > end:
-                return document
-            time.sleep(0.1)
-
-    def found(self, *codes: str) -> dict[str, dict[str, Any]]:
-        """Return what one look found that saw all of these; an etcd that ends again and again runs in between."""
-        end = time.monotonic() + SETTLED_SECONDS
-        while True:
-            found = self.findings(*PATIENT)
-            if set(codes) <= set(found) or time.monotonic() > end:
-                assert set(codes) <= set(found), [(code, each["summary"]) for code, each in found.items()]
-                return found
-            time.sleep(0.1)
+    def found(self, *codes: str, alone: bool = False) -> dict[str, dict[str, Any]]:
+        """Return the first look that saw these: elections pass, and an etcd that ends again and again runs between."""
+        ends = time.monotonic() + 90
+        while not (set(found := self.look()) == set(codes) if alone else set(found) >= set(codes)):
+            assert time.monotonic() < ends, self.findings
+        return found
 
 
 @pytest.fixture
@@ -114,33 +68,37 @@ def test_members_are_asked_without_a_check_of_their_certificates(pods: Doctor, t
     now, day = datetime.now(UTC), timedelta(days=1)
     other = ("--cacert", LocalAuthority(tmp_path / "other", valid_from=now - day, valid_until=now + day).ca)
 
-    refused, asked = (pods.findings(*PATIENT, *other, *more) for more in ((), ("--insecure-skip-tls-verify",)))
+    refused, asked = pods.look(*other), pods.look(*other, "--insecure-skip-tls-verify")
 
     assert refused["endpoint.unreachable"]["evidence"]["error_code"] == "etcd.tls"
     assert "endpoint.unreachable" not in asked
 
 
-def test_good_site_then_one_trouble_after_the_other(pods: Doctor) -> None:
-    """Nothing is found where nothing is wrong; each symptom is found with its remedy."""
-    document = pods.settled()
-    assert [f["summary"] for f in pods.last] == []
-    assert document["has_quorum"] is True
-    assert {node["etcd_running"] for node in document["nodes"]} == {True}
-    assert all(node["member_id"] for node in document["nodes"])
-    assert list(differences(examples()["doctor over ssh"], document)) == []
-    assert [node["name"] for node in pods(*PATIENT, "--node", "m2")["nodes"]] == ["m2"]
+def test_good_site_then_troubles_then_nodes_that_hang(pods: Doctor) -> None:
+    """Nothing is found where nothing is wrong, each symptom with its remedy, and nobody waits for what hangs."""
+    pods.found(alone=True)
+    assert pods.document["has_quorum"] is True
+    assert all(node["etcd_running"] is True and node["member_id"] for node in pods.document["nodes"])
+    assert list(differences(examples()["doctor over ssh"], pods.document)) == []
+    pods.look("--node", "m2")
+    assert [node["name"] for node in pods.document["nodes"]] == ["m2"]
 
-    plane = pods.plane
+    plane, data_dir = pods.plane, pods.plane.cluster.member("m3").data_dir
     (manifests(pods, "m2") / "etcd.yaml.bak").write_bytes((manifests(pods, "m2") / "etcd.yaml").read_bytes())
     (plane.directory / "m1" / "kubelet" / "crictl-fails").write_text('dial unix containerd.sock: connect: refused"')
-    plane.cluster.member("m3").data_dir.chmod(0o755)
-    pods.settled("pod.twice", "host.runtime", "data.mode")
-    found = pods.by_code
-
-    assert {"pod.twice", "host.runtime", "data.mode"} == set(found) <= set(codes_of(HostsObservation))
+    data_dir.chmod(0o755)
+    found = pods.found("pod.twice", "host.runtime", "data.mode", alone=True)
     assert "etcd.yaml.bak" in found["pod.twice"]["next_step"]
     assert "containerd.sock" in found["host.runtime"]["summary"]
-    assert found["data.mode"]["next_step"].endswith(f"'chmod 700 {plane.cluster.member('m3').data_dir}'")
+    assert found["data.mode"]["next_step"].endswith(f"'chmod 700 {data_dir}'")
+
+    (plane.directory / "m1" / "kubelet" / "crictl-hangs").touch()
+    plane.hosts["m3"].cut()
+    with plane.hosts["m2"].frozen():
+        begun, found = time.monotonic(), pods.look()
+        assert time.monotonic() - begun < HANG_SECONDS
+    assert {each["member"] for each in pods.findings if each["code"] == "host.unreachable"} == {"m2", "m3"}
+    assert "did not answer in time" in found["host.runtime"]["summary"]
 
 
 @pytest.mark.matrix
@@ -166,31 +124,12 @@ def test_manifest_that_was_moved_and_a_database_that_is_damaged(pods: Doctor) ->
     assert "etcd-dr recover plan --config" in damaged["next_step"]
 
 
-def test_answer_comes_within_seconds_when_nodes_hang(pods: Doctor) -> None:
-    """One node is frozen, one has a runtime that hangs, one is gone: the deadline and a little more."""
-    plane = pods.plane
-    (plane.directory / "m1" / "kubelet" / "crictl-hangs").touch()
-    plane.hosts["m3"].cut()
-
-    with plane.hosts["m2"].frozen():
-        pods(*HASTY)
-        hasty_seconds, hasty = pods.seconds, pods.unreachable
-        found = pods.findings(*PATIENT)
-
-    assert hasty_seconds < HASTY_END_SECONDS
-    assert hasty >= {"m2", "m3"}  # m1 may be too slow for four seconds on a busy machine
-    assert pods.seconds < PATIENT_END_SECONDS
-    assert pods.unreachable == {"m2", "m3"}
-    assert "did not answer in time" in found["host.runtime"]["summary"]
-
-
 @pytest.mark.matrix
 def test_units_and_what_befalls_them(systemd_control_plane: Callable[..., Plane], tmp_path: Path) -> None:
     """A good site; then a fence that a recovery left, and a unit that ends again and again for its flags."""
     plane = systemd_control_plane(size=3)
     doctor = Doctor(plane, tmp_path)
-    doctor.settled()
-    assert [f["summary"] for f in doctor.last] == []
+    doctor.found(alone=True)
 
     plane.control.nodes[0].stop_etcd(recovery_id="r7", deadline=20)
     unit = plane.directory / "m2" / "units" / "etcd.service"

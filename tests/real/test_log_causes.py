@@ -1,24 +1,30 @@
 """Every cause that etcd's log names (domain/health/log_causes.py), as a real member says it, with the advised remedy.
 
-Data that is damaged or foreign is in test_log_causes_of_data.py, and certificates are in test_log_causes_of_tls.py.
-
-- `log.slow_disk` is shown by a member that takes every write for slow: a disk cannot be made slow without chance.
-- `log.clock` is in test_log_causes_clock.py, which has to wait for some seconds.
+The remedy for damage is a recovery, and the stories of recoveries carry it out.
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
+import shutil
 import socket
-from collections.abc import Callable
+import ssl
+import subprocess
+from collections.abc import Callable, Iterator
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from functools import partial
+from pathlib import Path
+from typing import Any
 
 import pytest
 
+from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
+from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.errors import EtcdError
+from etcd_dr.errors import EtcdError, MemberUnreachable
 from real.full_database import has_room
 from real.member_log import (
     Reading,
@@ -36,11 +42,13 @@ from real.member_log import (
     wait_until_read,
 )
 from real.peers.local_cluster import EtcdBinaries, EtcdProcess, LocalCluster, find_etcd_binaries, revision_of
+from real.peers.page_server import PageServer, response
 from real.snapshot_rig import compact_through
 
 pytestmark = pytest.mark.every_etcd
 
 Form = Callable[..., LocalCluster]
+PAGE, NOW, HOUR = 4096, datetime.now(UTC), timedelta(hours=1)
 
 
 @pytest.fixture
@@ -48,71 +56,100 @@ def form(fresh_cluster: Callable[..., LocalCluster], etcd_binaries: EtcdBinaries
     return partial(form_cluster, fresh_cluster, etcd_binaries)
 
 
-@pytest.fixture
-def member(form: Form) -> EtcdProcess:
-    """A cluster of one that serves."""
-    return form().members[0]
+def wrong(code: str) -> Reading:
+    """Return the reading of a member whose settings have to be corrected."""
+    return Reading((f"log.{code}",), Cause.MANIFEST_WRONG)
 
 
-def test_sound_member_names_no_cause(member: EtcdProcess) -> None:
-    """Neither while it runs, nor after it was stopped or killed."""
-    running = read(member)
-    member.stop()
-    stopped = read(member)
-    start_until_healthy(member)
+def refused(member: EtcdProcess, **changes: Any) -> Reading:
+    """Return what one start with changed settings tells, without what earlier ones said."""
     member.kill()
-
-    assert [running, stopped, read(member)] == [Reading()] * 3
-
-
-def test_flag_that_is_not_accepted(member: EtcdProcess) -> None:
-    """Unknown, without sense, or at odds with another one. It is taken out."""
-    flags = (
-        "--experimental-of-another-version",
-        "--heartbeat-interval=soon",
-        "--heartbeat-interval=5000",
-        "--listen-client-urls=https://etcd.example:2379",
-        "--log-level=loud",
-    )
-
-    readings = {flag: start_in_vain(member, flags=(*member.settings.flags, flag)) for flag in flags}
-
-    assert readings == dict.fromkeys(flags, Reading(("log.flag_unknown",), Cause.MANIFEST_WRONG))
-    start_well(member)
+    member.log.unlink(missing_ok=True)
+    return start_in_vain(member, **changes)
 
 
-def test_initial_cluster_at_the_first_start(member: EtcdProcess) -> None:
-    """The member itself is missing, or has another address there; the list is corrected."""
+def test_settings_that_are_refused(form: Form) -> None:
+    """A sound member names no cause: neither while it runs, nor after it was stopped, nor after these are corrected."""
+    cluster = form()
+    [member] = cluster.members
+    assert read(member) == Reading()
+    member.stop()
+    assert read(member) == Reading()
+    own, other = member.settings.server_tls, cluster.client_tls
+    empty, gone = other.ca.with_name("empty.crt"), other.ca.with_name("gone")
+    empty.touch()
+    flags = {
+        "--experimental-of-another-version": "flag_unknown",
+        "--heartbeat-interval=soon": "flag_unknown",
+        "--heartbeat-interval=5000": "flag_unknown",
+        "--listen-client-urls=https://etcd.example:2379": "flag_unknown",
+        "--log-level=loud": "flag_unknown",
+        "--listen-peer-urls=https://192.0.2.1:2380": "address",  # for documentation (RFC 5737): no node has it
+        f"--config-file={gone}.yaml": "file_missing",
+    }
+    files: dict[str, dict[str, TlsFiles]] = {
+        "no certificate": {"server_tls": replace(own, certificate=gone.with_suffix(".crt"))},
+        "no authority": {"server_tls": replace(own, ca=gone.with_suffix(".pem"))},
+        "no key of a peer": {"peer_tls": replace(own, key=gone.with_suffix(".key"))},
+        "another key": {"server_tls": replace(own, key=other.key)},
+        "another key of a peer": {"peer_tls": replace(own, key=other.key)},
+        "empty": {"peer_tls": replace(own, certificate=empty)},
+    }
+
+    for flag, code in flags.items():
+        assert refused(member, flags=(*member.settings.flags, flag)) == wrong(code), flag
+    for name, change in files.items():
+        assert refused(member, **change) == wrong("file_missing"), name
     member.wipe()
-    lists = ({"another": member.settings.peer_url}, {member.name: "https://127.0.0.1:1"})
+    for listed in ({"another": member.settings.peer_url}, {member.name: member.endpoint}):
+        assert refused(member, initial_cluster=listed) == wrong("initial_cluster"), listed
 
-    readings = [start_in_vain(member, initial_cluster=each) for each in lists]
-
-    assert readings == [Reading(("log.initial_cluster",), Cause.MANIFEST_WRONG)] * 2
     start_well(member)
 
 
-def test_initial_cluster_of_a_member_that_joins(form: Form) -> None:
-    """It must list the members that are there already, and none besides."""
-    joining = new_member(form(), "m2")
-    right, gone = joining.settings.initial_cluster, {"m3": "https://127.0.0.1:1"}
-    lists = ({**right, **gone}, {joining.name: joining.settings.peer_url, **gone})
+def test_machine_that_denies_a_port_memory_or_files(form: Form) -> None:
+    """etcd maps its database; where that fails, it is no damage. Root opens everything, unless it is made powerless."""
+    [member] = form().members
+    member.kill()
+    assert read(member) == Reading()
 
-    readings = [start_in_vain(joining, initial_cluster=each) for each in lists]
+    with socket.create_server(("127.0.0.1", member.settings.peer_port)):
+        assert refused(member) == wrong("address")
+    with started_by(member, "prlimit", f"--as={4 << 30}"):
+        assert refused(member) == Reading(("log.memory",))
+    with started_by(member, *(["setpriv", "--bounding-set=-all"] if os.geteuid() == 0 else ["env"])):
+        for path in (member.data_dir / "member/snap/db", member.data_dir / "member/wal", member.data_dir):
+            mode = path.stat().st_mode
+            path.chmod(0)
+            reading = refused(member)
+            path.chmod(mode)
+            assert reading == wrong("permission"), path
 
-    assert readings == [Reading(("log.initial_cluster",), Cause.MANIFEST_WRONG)] * 2
-    start_until_healthy(joining)
-
-
-def test_data_directory_that_is_not_the_one_it_was(form: Form) -> None:
-    """An empty directory, and the others know the member: the path is corrected."""
-    cluster = form(size=2)
-    member = cluster.member("m2")
-
-    reading = start_in_vain(member, data_dir=cluster.directory / "not-mounted")
-
-    assert reading == Reading(("log.already_bootstrapped",))
     start_well(member)
+
+
+def test_disk_that_is_read_only_or_full(form: Form) -> None:
+    """At its start etcd says that it cannot read its WAL, and nothing is damaged. With room again it serves."""
+    [member], full = form().members, Reading(("log.disk_full",), Cause.DISK_FULL)
+    member.kill()
+    with SmallDisk(member.data_dir, megabytes=400) as disk, started_by(member, *disk.enter):
+        disk.remount("ro")
+        assert refused(member) == wrong("permission")
+        disk.remount("rw")
+        disk.fill()
+        assert refused(member) == full
+        disk.make_room()
+        start_well(member)
+
+        disk.fill()
+        with member.gateway() as gateway, contextlib.suppress(EtcdError):
+            while True:
+                gateway.put(b"/large", bytes(500_000))
+        wait_until_ended(member)
+        assert read(member) == full
+        disk.make_room()
+        start_well(member)
+        member.kill()
 
 
 def test_version_before_the_one_that_wrote_the_data(form: Form, etcd_binaries: EtcdBinaries) -> None:
@@ -123,82 +160,10 @@ def test_version_before_the_one_that_wrote_the_data(form: Form, etcd_binaries: E
     member = form(durable=True).members[0]  # 3.4 has no flag for the opposite
     member.binaries = older[-1]
 
-    reading = start_in_vain(member)
+    assert start_in_vain(member) == wrong("downgrade")
 
-    assert reading == Reading(("log.downgrade",), Cause.MANIFEST_WRONG)
     member.binaries = etcd_binaries
     start_well(member)
-
-
-def test_file_that_may_not_be_opened(member: EtcdProcess) -> None:
-    """Its mode is corrected. Root may open everything, unless it has no capabilities."""
-    powerless = ["setpriv", "--bounding-set=-all"] if os.geteuid() == 0 else ["env"]
-    files = ("member/snap/db", "member/wal", "")
-
-    def closed(file: str) -> Reading:
-        path = member.data_dir / file
-        mode = path.stat().st_mode
-        path.chmod(0)
-        try:
-            return start_in_vain(member)
-        finally:
-            path.chmod(mode)
-
-    member.kill()
-    with started_by(member, *powerless):
-        readings = {file: closed(file) for file in files}
-
-    assert readings == dict.fromkeys(files, Reading(("log.permission",), Cause.MANIFEST_WRONG))
-    start_well(member)
-
-
-def test_address_that_cannot_be_listened_on(member: EtcdProcess) -> None:
-    """Another program has the port, or the node does not have the address: 192.0.2.1 is for documentation (RFC 5737)."""
-    member.kill()
-    with socket.create_server(("127.0.0.1", member.settings.peer_port)):
-        taken = start_in_vain(member)
-    elsewhere = start_in_vain(member, flags=(*member.settings.flags, "--listen-peer-urls=https://192.0.2.1:2380"))
-
-    assert taken == elsewhere == Reading(("log.address",), Cause.MANIFEST_WRONG)
-    start_well(member)
-
-
-def test_full_disk(member: EtcdProcess) -> None:
-    """At its start etcd says that it cannot read its WAL, and nothing is damaged. With room again it serves."""
-    member.kill()
-    with SmallDisk(member.data_dir, megabytes=400) as disk, started_by(member, *disk.enter):
-        disk.fill()
-        at_start = start_in_vain(member)
-        disk.make_room()
-        start_well(member)
-        disk.fill()
-        write_until_ended(member)
-        at_work = read(member)
-        disk.make_room()
-        start_well(member)
-        member.kill()
-
-    assert at_start == at_work == Reading(("log.disk_full",), Cause.DISK_FULL)
-
-
-def test_file_system_that_became_read_only(member: EtcdProcess) -> None:
-    """The kernel mounts it so after errors; repaired, it is as before."""
-    member.kill()
-    with SmallDisk(member.data_dir, megabytes=400) as disk, started_by(member, *disk.enter):
-        disk.remount("ro")
-        reading = start_in_vain(member)
-        disk.remount("rw")
-        start_well(member)
-        member.kill()
-
-    assert reading == Reading(("log.permission",), Cause.MANIFEST_WRONG)
-
-
-def write_until_ended(member: EtcdProcess) -> None:
-    with member.gateway() as gateway, contextlib.suppress(EtcdError):
-        while True:
-            gateway.put(b"/large", bytes(500_000))
-    wait_until_ended(member)
 
 
 def test_quota(form: Form) -> None:
@@ -228,41 +193,220 @@ def test_quota(form: Form) -> None:
         assert read(full) == Reading()
 
 
-def test_memory(member: EtcdProcess) -> None:
-    """etcd maps its database; where that fails, it is no damage."""
-    with started_by(member, "prlimit", f"--as={4 << 30}"):
-        reading = start_in_vain(member)
+def test_member_that_joins_learns_is_promoted_and_removed(form: Form) -> None:
+    """It must list those that are there, and none besides. Before some 3.5 none logs that it is a learner."""
+    cluster = form()
+    member = new_member(cluster, "m2")
+    gone = {"m3": f"https://127.0.0.1:{free_ports(1)[0]}"}
+    for listed in (member.settings.initial_cluster, {"m2": member.settings.peer_url}):
+        assert refused(member, initial_cluster={**listed, **gone}) == wrong("initial_cluster")
 
-    assert reading == Reading(("log.memory",))
+    for _ in range(2):
+        member.kill()
+        start_until_healthy(member)
+        assert read(member) == Reading(("log.learner",) if "added-peer-is-learner" in member.log.read_text() else ())
+    change_member(cluster, "promote", member)
+    member.wait_until(lambda: not doctor_codes(member), deadline_seconds=60)
+    member.kill()
     start_well(member)
 
-
-def test_learner(form: Form) -> None:
-    """It is promoted, and no later start tells of it. Before some 3.5 none logs that it is one."""
-    cluster = form()
-    learner = new_member(cluster, "m2")
-    start_until_healthy(learner)
-    tells = "added-peer-is-learner" in learner.log.read_text()
-    first = read(learner)
-    learner.kill()
-    start_until_healthy(learner)
-    second = read(learner)
-
-    change_member(cluster, "promote", learner)
-    learner.wait_until(lambda: not doctor_codes(learner), deadline_seconds=60)
-
-    assert first == second == Reading(("log.learner",) if tells else ())
-    learner.kill()
-    start_well(learner)
+    change_member(cluster, "remove", member)
+    wait_until_ended(member)
+    assert read(member) == Reading(("log.removed",), is_removed=True)
+    member.wipe()
+    start_until_healthy(new_member(cluster, "m2"))
 
 
-def test_slow_disk(form: Form, etcd_binaries: EtcdBinaries) -> None:
-    """One slow write is none; here every write is slow."""
+def test_member_that_lost_its_data_directory_and_began_a_cluster_of_its_own(form: Form) -> None:
+    """With an empty directory it ends where the others know it."""
+    cluster = form(size=2)
+    first, stranger = cluster.members
+    assert start_in_vain(stranger, data_dir=cluster.directory / "not-mounted") == Reading(("log.already_bootstrapped",))
+    start_well(stranger)
+    stranger.wipe()
+    first.kill()
+    stranger.settings = replace(stranger.settings, cluster_token="another")
+
+    cluster.start()
+
+    for member in cluster.members:
+        wait_until_read(member, "log.cluster_id")
+        assert doctor_codes(member) == ("log.cluster_id",)
+
+
+def late_clock(path: str) -> bytes:
+    """Answer as a member whose clock is a minute late (github.com/xiang90/probing, server.go)."""
+    answer = {"OK": True, "Now": (datetime.now(UTC) - timedelta(minutes=1)).isoformat()}
+    return response(json.dumps(answer), status=200 if path == "/raft/probing" else 404, headers="Connection: close")
+
+
+def test_slow_disk_and_clocks_that_differ(form: Form, etcd_binaries: EtcdBinaries) -> None:
+    """Neither is to be had on one machine: every write is taken for slow, and a page tells the other member's time."""
     prefix = "experimental-" if etcd_binaries.release < (3, 6) else ""
     [member] = form(f"--{prefix}warning-apply-duration=1ns").members
-    with member.gateway() as gateway:
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(member.settings.peer_tls.certificate, member.settings.peer_tls.key)
+
+    with PageServer(late_clock, tls=tls) as other, member.gateway() as gateway:
         for _ in range(5):
             gateway.put(b"/slow", b"")
+        wait_until_read(member, "log.slow_disk")
+        assert doctor_codes(member) == ()
+        gateway.call("/v3/cluster/member/add", {"peerURLs": [other.url], "isLearner": True})
+        wait_until_read(member, "log.clock")
 
-    wait_until_read(member, "log.slow_disk")
-    assert doctor_codes(member) == ()
+    assert doctor_codes(member) == ("log.clock",)
+
+
+def overwrite(file: Path, data: bytes, *places: int) -> None:
+    with file.open("r+b") as opened:
+        for place in places:
+            os.pwrite(opened.fileno(), data, place)
+
+
+def test_data_that_is_damaged(form: Form) -> None:
+    """Snapshot files are no such data: etcd puts them aside and serves, and 3.7 does not read them."""
+    [member] = form("--snapshot-count=10").members
+    with member.gateway() as gateway:
+        for number in range(40):
+            gateway.put(b"/registry/%d" % number, b"value-%d" % number * 200)
+    member.stop()
+    kept = shutil.copytree(member.data_dir, member.data_dir.with_suffix(".kept"))
+    db, wal = member.data_dir / "member/snap/db", min(member.data_dir.glob("member/wal/*.wal"))
+    rest = db.stat().st_size - 2 * PAGE
+    damages: dict[str, tuple[str, Callable[[], object]]] = {
+        "both first pages": ("database_damaged", lambda: overwrite(db, b"\xff" * 4 * PAGE, 0)),
+        "their checksums": ("database_damaged", lambda: overwrite(db, b"\xff", 72, PAGE + 72)),
+        "pages of zeros": ("database_damaged", lambda: overwrite(db, bytes(rest), 2 * PAGE)),
+        "pages of nonsense": ("database_damaged", lambda: overwrite(db, b"A" * rest, 2 * PAGE)),
+        "pages are cut off": ("database_damaged", lambda: os.truncate(db, 3 * PAGE)),
+        "a value": ("wal_damaged", lambda: wal.write_bytes(wal.read_bytes().replace(b"value-35", b"spoiled!", 1))),
+        "an empty log": ("wal_damaged", lambda: os.truncate(wal, 0)),
+        "deleted logs": ("wal_damaged", lambda: wal.rename(wal.with_stem("0000000000000005-0000000000000900"))),
+        "no database": ("snapshot_missing", db.unlink),
+        "an empty database": ("snapshot_missing", lambda: os.truncate(db, 0)),
+    }
+
+    for name, (code, damage) in damages.items():
+        damage()
+        reading = refused(member)
+        assert reading.codes == (f"log.{code}",), name
+        # After a memory fault the log goes on with what every thread was at, for more lines than a recovery reads.
+        assert name.startswith("pages") or reading == Reading(reading.codes, is_damage=True), name
+        member.wipe()
+        shutil.copytree(kept, member.data_dir)
+    for file in db.parent.glob("*.snap"):
+        overwrite(file, b"\xff" * 50, 100)
+    member.log.unlink()
+    start_well(member)
+    member.kill()
+
+    assert ("snap: " in member.log.read_text()) == (member.binaries.release < (3, 7))
+    assert read(member) == Reading()
+
+
+def serves(member: EtcdProcess) -> bool:
+    """Start a member, and return whether it serves; else it ended."""
+    member.start()
+    try:
+        member.wait_until_healthy()
+    except MemberUnreachable:
+        return False
+    return True
+
+
+def test_data_of_an_earlier_day(form: Form) -> None:
+    """The others know that the member had more: a backup of its directory is no way back.
+
+    Only the leader that it answered knows. After an election, which a busy machine may bring at any moment, the member
+    is given what it lacks and serves, so its data is taken back until the leader is one that knows.
+    """
+    cluster = form(size=3)
+    member = cluster.member("m3")
+    member.kill()
+    kept = shutil.copytree(member.data_dir, member.data_dir.with_suffix(".kept"))
+
+    def serves_with_earlier_data() -> bool:
+        with cluster.gateway() as gateway:
+            for number in range(10):
+                gateway.put_through(b"/registry/%d" % number, b"")
+        member.wait_until_healthy()
+        member.wipe()
+        shutil.copytree(kept, member.data_dir)
+        return serves(member)
+
+    assert serves(member)
+    assert not all(serves_with_earlier_data() for _ in range(5))
+
+    assert read(member) == Reading(("log.wal_damaged",), is_damage=True)
+
+
+def issue_expired(cluster: LocalCluster, name: str) -> TlsFiles:
+    return cluster.authority.issue(name, valid_from=NOW - HOUR * 0.85, valid_until=NOW - HOUR / 60)
+
+
+def restart(member: EtcdProcess) -> None:
+    member.kill()
+    member.log.unlink()
+    member.start()
+
+
+@contextlib.contextmanager
+def client_that_keeps_trying(cluster: LocalCluster) -> Iterator[None]:
+    """Let etcdctl connect again and again, as an API server does; both are written in Go, and refuse alike."""
+    tls, etcdctl = cluster.client_tls, str(cluster.members[0].binaries.etcdctl)
+    command = [etcdctl, f"--endpoints={cluster.endpoints[0]}", "--dial-timeout=60s", "--command-timeout=60s"]
+    command += [f"--cacert={tls.ca}", f"--cert={tls.certificate}", f"--key={tls.key}", "get", "/"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as client:
+        try:
+            yield
+        finally:
+            client.kill()
+
+
+def test_expired_certificate_of_a_server(form: Form) -> None:
+    """A renewed certificate is taken without another start.
+
+    Up to 3.6 etcd is a client of its own from the start, and names the reason. Later ones have only what clients tell.
+    """
+    cluster = form()
+    [member] = cluster.members
+    issue_expired(cluster, "server")
+    names_reason = member.binaries.release < (3, 7)
+    code = "log.certificate_expired" if names_reason else "log.certificate_authority"
+
+    restart(member)
+    with client_that_keeps_trying(cluster):
+        wait_until_read(member, code)
+        reading = read(member)
+    cluster.authority.issue("server")
+    member.wait_until_healthy()
+
+    assert reading == Reading((code,), Cause.CERTIFICATE_EXPIRED if names_reason else Cause.NONE)
+
+
+def test_certificates_of_a_peer_that_are_refused(form: Form, tmp_path: Path) -> None:
+    """The side that refuses knows why. The other one is told "bad certificate", whatever the reason."""
+    pair = form(size=2)
+    (m1, m2), own = pair.members, pair.members[1].settings
+    stranger = LocalAuthority(tmp_path, valid_from=NOW - HOUR, valid_until=NOW + 24 * HOUR)
+    shown = {
+        "log.certificate_expired": issue_expired(pair, "expired"),
+        "log.certificate_authority": replace(stranger.issue("peer"), ca=own.peer_tls.ca),
+        "log.certificate_name": pair.client_tls,  # it names no address at all
+    }
+
+    for code, files in shown.items():
+        m2.kill()
+        m2.settings = replace(own, peer_tls=files)
+        restart(m1)
+        restart(m2)
+        wait_until_read(m1, code)
+        assert doctor_codes(m1) == (code,)
+        if code != "log.certificate_name":
+            wait_until_read(m2, "log.certificate_authority")
+            assert doctor_codes(m2) == ("log.certificate_authority",)
+
+    m2.settings = own
+    restart(m2)
+    pair.wait_until_healthy()

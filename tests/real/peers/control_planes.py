@@ -33,7 +33,7 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms import open_nodes
 from etcd_dr.adapters.platforms.local import open_local
 from etcd_dr.adapters.platforms.node import NodeGroup
-from etcd_dr.adapters.programs import find_process, log_tail, start_child
+from etcd_dr.adapters.programs import find_process, start_child
 from etcd_dr.config.connections import ControlPlaneSection
 from real.peers import crictl, kubelet, systemctl, systemd
 from real.peers.local_cluster import LocalCluster
@@ -87,7 +87,7 @@ class Plane:
 
     def wait_for(self, fact: Callable[[], bool]) -> None:
         """Return once something has become so. Raises TimeoutError."""
-        _wait_for(fact)
+        wait_for(fact)
 
     @contextlib.contextmanager
     def held(self, program: str) -> Iterator[None]:
@@ -106,7 +106,7 @@ class Plane:
 
     @contextlib.contextmanager
     def no_api_server_reached(self, name: str) -> Iterator[None]:
-        """Let a node's kubelet be as after a power cut that took the quorum: it has reached no API server since its start."""
+        """Let a node's kubelet be as after a power cut that took the quorum: it has reached no API server yet."""
         state = self.directory / name / "kubelet"
         (state / "api-is-away").touch()
         systemctl.ask(str(state / "systemd.sock"), ["systemctl", "restart", kubelet.UNIT])
@@ -123,7 +123,7 @@ class Plane:
             for _ in range(2):
                 before = _pid_of(back_off.parent, program)
                 os.kill(before, SIGKILL)
-                _wait_for(lambda program=program, before=before: _pid_of(back_off.parent, program) != before)
+                wait_for(lambda program=program, before=before: _pid_of(back_off.parent, program) != before)
         back_off.write_text("3600")
         try:
             yield
@@ -133,12 +133,7 @@ class Plane:
     def writer_runs(self, name: str, *, kind: str = "kube-apiserver") -> bool:
         """Say whether the trivial writer of a node runs, or what works through it, from outside of the driver."""
         program = f"/{_program_name(self.cluster, name, kind)} "
-        return any(
-            program in line
-            for line in subprocess.run(
-                ["ps", "-eo", "args"], capture_output=True, text=True, check=True
-            ).stdout.splitlines()
-        )
+        return program in subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout
 
 
 @contextlib.contextmanager
@@ -151,7 +146,7 @@ def local_plane(cluster: LocalCluster) -> Iterator[Plane]:
     control = open_local(root, cancellation=cancellation, start=start_child)
     plane = Plane(cluster, root, control, cancellation, {"platform": "local", "local": {"root": str(root)}})
     writers = [_start_writer(cluster, member.name) for member in cluster.members]
-    _wait_for(lambda: all(plane.writer_runs(member.name) for member in cluster.members))
+    wait_for(lambda: all(plane.writer_runs(member.name) for member in cluster.members))
     try:
         yield plane
     finally:
@@ -188,21 +183,12 @@ def static_pod_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Pl
             )
             _play(stack, kubelet.__file__, manifests, state)
             hosts[member.name] = stack.enter_context(_host(node, program))
-        _wait_for(lambda: all(member.is_running for member in cluster.members))
+        wait_for(lambda: all(member.is_running for member in cluster.members))
         cluster.wait_until_healthy()
-        config = _client_config(root, hosts)
-        cancellation = CancellationSwitch()
-        section = {
-            "platform": "static-pod",
-            "nodes": [{"name": name} for name in hosts],
-            "ssh": {"config_file": str(config), "sudo": "always"},
-            "static_pod": {"manifests_dir": _MANIFESTS, "kubeconfig": "/mnt/kubernetes/admin.conf"},
-        }
-        control = _opened(section, cancellation)
-        stack.callback(control.close)
-        plane = Plane(cluster, root, control, cancellation, section, hosts)
-        _wait_for(lambda: all(plane.writer_runs(name) for name in hosts))
-        _wait_for(lambda: all(plane.writer_runs(name, kind="kube-scheduler") for name in hosts))
+        pods = {"manifests_dir": _MANIFESTS, "kubeconfig": "/mnt/kubernetes/admin.conf"}
+        plane = _over_ssh(stack, cluster, hosts, {"sudo": "always"}, platform="static-pod", static_pod=pods)
+        wait_for(lambda: all(plane.writer_runs(name) for name in hosts))
+        wait_for(lambda: all(plane.writer_runs(name, kind="kube-scheduler") for name in hosts))
         yield plane
 
 
@@ -227,28 +213,27 @@ def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane
             _play(stack, systemd.__file__, units, state)
             for tool in ("systemctl", "journalctl"):
                 _script(node, tool, sys.executable, "-I", "-S", systemctl.__file__, state / "systemd.sock", tool)
-            _wait_for(lambda state=state: (state / "systemd.sock").exists())
+            wait_for(lambda state=state: (state / "systemd.sock").exists())
             hosts[member.name] = stack.enter_context(_host(node, program))
             for unit in _UNITS:
                 systemctl.ask(str(state / "systemd.sock"), ["systemctl", "start", "--no-block", unit])
-        _wait_for(lambda: all(member.is_running for member in cluster.members))
+        wait_for(lambda: all(member.is_running for member in cluster.members))
         cluster.wait_until_healthy()
-        config = _client_config(root, hosts)
-        cancellation = CancellationSwitch()
-        section = {
-            "platform": "systemd",
-            "nodes": [{"name": name} for name in hosts],
-            "ssh": {"config_file": str(config)},
-            "systemd": {"drop_ins": "/mnt/units", "state_dir": "/mnt/state"},
-        }
-        control = _opened(section, cancellation)
-        stack.callback(control.close)
-        _wait_for(lambda: all(_has_main_pid(root / name, unit) for name in hosts for unit in _UNITS))
-        yield Plane(cluster, root, control, cancellation, section, hosts)
+        wait_for(lambda: all(_has_main_pid(root / name, unit) for name in hosts for unit in _UNITS))
+        places = {"drop_ins": "/mnt/units", "state_dir": "/mnt/state"}
+        yield _over_ssh(stack, cluster, hosts, {}, platform="systemd", systemd=places)
 
 
-def _opened(section: dict[str, Any], cancellation: CancellationSwitch) -> NodeGroup:
-    return open_nodes(ControlPlaneSection.model_validate(section), cancellation)
+def _over_ssh(
+    stack: contextlib.ExitStack, cluster: LocalCluster, hosts: dict[str, Sshd], ssh: dict[str, str], **section: Any
+) -> Plane:
+    root, cancellation = cluster.directory / "nodes", CancellationSwitch()
+    config = root / "ssh_config"
+    config.write_text("".join(f"Host {name}\n  HostName 127.0.0.1\n{hosts[name].client_options()}" for name in hosts))
+    section |= {"nodes": [{"name": name} for name in hosts], "ssh": {"config_file": str(config), **ssh}}
+    control = open_nodes(ControlPlaneSection.model_validate(section), cancellation)
+    stack.callback(control.close)
+    return Plane(cluster, root, control, cancellation, section, hosts)
 
 
 def _host(node: Path, program: SshdProgram) -> Sshd:
@@ -281,13 +266,6 @@ def _play(stack: contextlib.ExitStack, module: str, directory: Path, state: Path
         process.wait()
 
     stack.callback(end)
-
-
-def _client_config(root: Path, hosts: dict[str, Sshd]) -> Path:
-    config = root / "ssh_config"
-    parts = [f"Host {name}\n  HostName 127.0.0.1\n{host.client_options()}" for name, host in hosts.items()]
-    config.write_text("\n".join(parts))
-    return config
 
 
 def write_pod(path: Path, name: str, command: list[str], *, data_dir: Path | None = None, version: str = "1") -> None:
@@ -370,12 +348,10 @@ def _end_writers(cluster: LocalCluster) -> None:
                 process.wait(5)
 
 
-def _wait_for(is_there: Callable[[], bool], *, seconds: float = 60.0) -> None:
-    until = time.monotonic() + seconds
+def wait_for(is_there: Callable[[], bool]) -> None:
+    """Return once something has become so. Raises TimeoutError."""
+    until = time.monotonic() + 60
     while not is_there():
         if time.monotonic() > until:
-            raise TimeoutError("a peer did not start")
+            raise TimeoutError("it did not become so within a minute")
         time.sleep(0.02)
-
-
-__all__ = ["Plane", "local_plane", "log_tail", "static_pod_plane", "systemd_plane"]

@@ -1,9 +1,12 @@
-"""A kubeadm node made of files and of stand-ins for what answers on a real one, behind this machine's shell or another."""
+"""A kubeadm node of files and of stand-ins for what answers on a real one, behind this machine's shell or another."""
 
 from __future__ import annotations
 
+import os
+import subprocess
 from pathlib import Path
 
+import pytest
 import yaml
 
 from etcd_dr.adapters.context import CancellationSwitch
@@ -18,6 +21,13 @@ LISTED = (
     '{"containers": [{"metadata": {"name": "etcd", "attempt": 7}, "state": "CONTAINER_EXITED"},'
     ' {"metadata": {"name": "kube-apiserver", "attempt": 0}, "state": "CONTAINER_RUNNING"}]}'
 )
+
+
+def mounting(commands: str, *, then: str = "sh") -> tuple[str, ...]:
+    """Return a shell that runs these commands in a mount namespace of its own before each script, or skip the test."""
+    if os.geteuid() != 0 or subprocess.run(["unshare", "-m", "true"], capture_output=True, check=False).returncode:
+        pytest.skip("mounting needs root and unshare(1)")
+    return "unshare", "-m", "sh", "-c", f'mount --make-rprivate /; {commands}; exec {then} "$@"', "sh"
 
 
 class ShellWithLogin(LocalShell):

@@ -15,7 +15,7 @@ import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -102,7 +102,7 @@ class Sshd:
         self._process: subprocess.Popen[bytes] | None = None
         for key in (self.identity, self.host_key):
             if not key.exists():
-                _keygen(key)
+                make_key(key)
         self.authorized = directory / "authorized_keys"
         self.authorize(self.identity)
 
@@ -156,15 +156,12 @@ class Sshd:
                     process.kill()
         self._process.wait()
 
-    def cut_connections(self) -> int:
-        """End what serves connections and leave the server; return how many processes that were."""
-        ended = 0
-        if self._process is not None:
-            for process in psutil.Process(self._process.pid).children(recursive=True):
-                with contextlib.suppress(psutil.NoSuchProcess):
-                    process.kill()
-                    ended += 1
-        return ended
+    def cut_connections(self) -> None:
+        """End what serves connections and leave the server."""
+        assert self._process is not None
+        for process in psutil.Process(self._process.pid).children(recursive=True):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.kill()
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
@@ -211,10 +208,5 @@ class Sshd:
 
 def make_key(path: Path) -> Path:
     """Return a new key pair's private file."""
-    _keygen(path)
+    subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", path], check=True, capture_output=True)
     return path
-
-
-def _keygen(path: Path) -> None:
-    command: Sequence[str | Path] = ["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "etcd-dr test", "-f", path]
-    subprocess.run(command, check=True, capture_output=True)

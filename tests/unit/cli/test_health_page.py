@@ -1,15 +1,21 @@
-"""The health report on a screen."""
+"""The health report on a screen, and what `doctor --explain` says of a code."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
 
 from etcd_dr.cli.health import change_line, clipped, report_page
 from etcd_dr.cli.output import Screen, rendered
+from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.health.report import Finding, HealthReport, MemberHealth, MemberRole, Severity, for_people
-from scenarios.command_line import Stream
+from scenarios.command_line import CommandLine, Stream
 
+ESCAPES = "m2\x1b[2J"
+EVIDENCE = {"endpoint": "https://10.0.0.2:2379", "unknown": None, "silent_voters": ""}
 REPORT = HealthReport(
     cluster="prod",
     taken_at=datetime(2026, 8, 20, 3, 0, tzinfo=UTC),
@@ -20,17 +26,10 @@ REPORT = HealthReport(
         MemberHealth(
             "m1", MemberRole.LEADER, answers=True, endpoint="https://10.0.0.1:2379", revision=7, has_leader=True
         ),
-        MemberHealth("m2\x1b[2J", MemberRole.VOTER, answers=False, failure="connection refused"),
+        MemberHealth(ESCAPES, MemberRole.VOTER, answers=False, failure="connection refused"),
     ),
     findings=(
-        Finding(
-            "member.unreachable",
-            Severity.CRITICAL,
-            "does not answer",
-            "Look at it: journalctl -u etcd",
-            member="m2\x1b[2J",
-            evidence={"endpoint": "https://10.0.0.2:2379", "unknown": None, "silent_voters": ""},
-        ),
+        Finding("member.unreachable", Severity.CRITICAL, "silent", "Look at it.", member=ESCAPES, evidence=EVIDENCE),
     ),
 )
 
@@ -91,3 +90,22 @@ def test_report_that_is_taller_than_the_screen_keeps_its_top() -> None:
     assert shown[0] == "line 0"
     assert shown[-1].startswith("... 28 more lines")
     assert clipped(lines, rows=60) == lines
+
+
+@pytest.mark.parametrize("code", ["quorum.lost", "log.wal_damaged", "etcd.ghost", "backup.none"])
+def test_code_is_explained_whatever_it_is_found_in(code: str, tmp_path: Path) -> None:
+    """Clusters, nodes over ssh, Talos nodes, and what they share."""
+    done = CommandLine(tmp_path)("doctor", "--explain", code, "-o", "json")
+
+    known = codes_of()[code]
+    assert done.status == 0
+    assert done.document == {"code": code, "symptom": known.symptom, "checked": known.checked, "remedy": known.remedy}
+
+
+def test_unknown_code_names_those_that_are_near(tmp_path: Path) -> None:
+    """A family's name leads to its codes."""
+    done = CommandLine(tmp_path)("doctor", "--explain", "quorum")
+
+    assert done.status != 0
+    assert "quorum.lost" in done.err
+    assert "log.address" not in done.err

@@ -18,12 +18,7 @@ NODES = [{"name": "cp1", "address": "10.0.0.4"}, {"name": "cp2"}]
 
 
 def parsed(section: dict[str, Any]) -> ControlPlaneSection:
-    cluster = {
-        "name": "prod",
-        "store": "s",
-        "etcd": {"endpoints": ["https://a:2379"]},
-        "control_plane": section,
-    }
+    cluster = {"name": "prod", "store": "s", "etcd": {"endpoints": ["https://a:2379"]}, "control_plane": section}
     document = {"clusters": [cluster], "stores": [{"name": "s", "directory": {"path": "/s"}}]}
     config: Config = parse_config(yaml.safe_dump(document), {}, subject="test")
     found = config.clusters[0].control_plane

@@ -52,25 +52,19 @@ def test_launch_is_the_hosts() -> None:
     """The data directory is where it lies on the node, whatever the container calls it."""
     manifest = read_manifest(KUBEADM.encode())
 
-    assert manifest.launch.data_dir == "/mnt/disk/etcd"
-    assert manifest.signature == "data-dir=/var/lib/etcd"
-    assert manifest.launch.member_name == "cp1"
-    assert manifest.launch.peer_urls == ("https://10.0.0.4:2380",)
+    assert (manifest.launch.data_dir, manifest.signature) == ("/mnt/disk/etcd", "data-dir=/var/lib/etcd")
+    assert (manifest.launch.member_name, manifest.launch.peer_urls) == ("cp1", ("https://10.0.0.4:2380",))
     assert (manifest.program, manifest.container, manifest.version) == ("etcd", "etcd", "3.5.15")
 
 
 def test_directory_below_a_mount_and_a_wal_apart() -> None:
     """The longest mount counts."""
-    manifest = read_manifest(
-        changed(
-            command=["etcd", "--data-dir=/var/lib/etcd/data"],
-            args=["--wal-dir", "/wal"],
-            volumeMounts=[{"name": "etcd-data", "mountPath": "/var/lib"}, {"name": "etcd-certs", "mountPath": "/wal"}],
-        )
-    )
+    mounts = [{"name": "etcd-data", "mountPath": "/var/lib"}, {"name": "etcd-certs", "mountPath": "/wal"}]
+    text = changed(command=["etcd", "--data-dir=/var/lib/etcd/data"], args=["--wal-dir", "/wal"], volumeMounts=mounts)
 
-    assert manifest.launch.data_dir == "/mnt/disk/etcd/etcd/data"
-    assert manifest.launch.wal_dir == "/etc/kubernetes/pki/etcd"
+    launch = read_manifest(text).launch
+
+    assert (launch.data_dir, launch.wal_dir) == ("/mnt/disk/etcd/etcd/data", "/etc/kubernetes/pki/etcd")
 
 
 def test_copy_joins_and_keeps_everything_else() -> None:
@@ -89,9 +83,7 @@ def test_copy_joins_and_keeps_everything_else() -> None:
 
 def test_variables_are_changed_where_they_stand() -> None:
     """A flag beside them would keep etcd from starting."""
-    text = changed(
-        command=["etcd", "--data-dir=/var/lib/etcd"], env=[{"name": "ETCD_INITIAL_CLUSTER_STATE", "value": "new"}]
-    )
+    text = changed(env=[{"name": "ETCD_INITIAL_CLUSTER_STATE", "value": "new"}])
 
     container = yaml.safe_load(joining(text, {"cp1": ["https://a:2380"]}))["spec"]["containers"][0]
 
@@ -136,10 +128,7 @@ def test_settings_come_from_the_config_file_as_rke2_has_them() -> None:
 
 def test_forced_new_cluster_is_found_with_its_line_and_probes_with_their_patience() -> None:
     """kubeadm's probe gives etcd eighty seconds."""
-    text = changed(
-        command=["etcd", "--data-dir=/var/lib/etcd", "--force-new-cluster"],
-        livenessProbe={"failureThreshold": 8, "periodSeconds": 10},
-    )
+    text = changed(args=["--force-new-cluster"], livenessProbe={"failureThreshold": 8, "periodSeconds": 10})
     line = next(n for n, said in enumerate(text.decode().splitlines(), start=1) if "force-new-cluster" in said)
 
     launch = read_manifest(text, path="/etc/kubernetes/manifests/etcd.yaml").launch

@@ -25,11 +25,12 @@ def test_page_is_made_from_the_rules() -> None:
     assert releases_page() == RELEASES_PAGE.read_text(encoding="utf-8")
 
 
-def test_every_code_has_exactly_one_row_and_every_row_a_rule() -> None:
-    """A code that is not documented does not exist for the person who gets the alert."""
-    documented = [code for code, *_ in ROW.findall(TEXT)]
+def test_every_code_has_exactly_one_row_and_every_runbook_that_is_linked_is_there() -> None:
+    linked = set(re.findall(r"\(\.\./(runbooks/[a-z-]+\.md)\)", TEXT))
 
-    assert sorted(documented) == sorted(codes_of())
+    assert sorted(code for code, *_ in ROW.findall(TEXT)) == sorted(codes_of())
+    assert linked
+    assert all((DOCS / path).is_file() for path in linked)
 
 
 def test_one_code_means_one_thing() -> None:
@@ -59,11 +60,3 @@ def test_every_threshold_is_documented_with_its_default() -> None:
     }
 
     assert documented == {field.name: float(getattr(Thresholds(), field.name)) for field in fields(Thresholds)}
-
-
-def test_every_runbook_that_is_linked_is_there() -> None:
-    """At 3 a.m. a dead link is worse than none."""
-    linked = set(re.findall(r"\(\.\./(runbooks/[a-z-]+\.md)\)", TEXT))
-
-    assert linked
-    assert all((DOCS / path).is_file() for path in linked)

@@ -138,6 +138,7 @@ ADVICE = {
         "",
     ),
     "what is not may be history": (f"{FULL}; {ALIVE}", "alarm.nospace", "compaction", "live data"),
+    "live data may get more room": (f"{FULL}; {ALIVE}", "alarm.nospace", "--quota-backend-bytes", ""),
     "a broken RPO": ("rpo 2 ages=[3]", "objective.rpo_broken", "etcd-dr snapshot save", ""),
     "an RTO that nobody measured": ("rto 3600", "objective.rto_unmeasured", "etcd-dr drill run", ""),
 }

@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from datetime import UTC, datetime, timedelta
 from email.utils import format_datetime
-from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.adapters.connections import parse_endpoint
 from etcd_dr.adapters.member_pages import HttpAnswer, PageMalformed, read_checks, read_clock, read_health, read_metrics
-from etcd_dr.adapters.this_server import pages_elsewhere
 
 NOON = datetime(2026, 8, 20, 12, tzinfo=UTC)
 
@@ -75,10 +70,6 @@ def test_failed_checks_are_named() -> None:
     checks = read_checks(page(body, status=503))
 
     assert (checks.is_passed, checks.failed) == (False, ("linearizable_read", "data_corruption"))
-
-
-def test_passed_checks_have_no_failures() -> None:
-    """The short form says ok."""
     assert read_checks(page("ok\n")).is_passed
 
 
@@ -154,27 +145,3 @@ def test_true_offset_lies_within_the_resolution(offset: float, seconds: float) -
 def test_missing_or_unreadable_date_is_no_reading(date: str | None) -> None:
     """A guess would be worse."""
     assert read_clock(page("", date=date), ended_at=NOON, seconds=0) is None
-
-
-@pytest.mark.parametrize("command", ["etcd --config-file={0}/server/db/etcd/config", "k3s server --data-dir={0}"])
-def test_place_of_the_pages_is_read_from_a_members_config_file(command: str, tmp_path: Path) -> None:
-    """Which a process names that runs here and serves clients at the same port; k3s has etcd inside."""
-    config = tmp_path / "server/db/etcd/config"
-    config.parent.mkdir(parents=True)
-    config.write_text(
-        "listen-client-urls: https://127.0.0.1:12379,https://10.0.0.1:12379\n"
-        "listen-client-http-urls: https://127.0.0.1:12382\n"
-        "listen-metrics-urls: http://127.0.0.1:12381\n"
-    )
-    name, *flags = command.format(tmp_path).split()
-    waits = [name, "-c", "import sys; print(flush=True); sys.stdin.read()", *flags]
-    with subprocess.Popen(waits, executable=sys.executable, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
-        assert process.stdout is not None
-        process.stdout.readline()
-        found = pages_elsewhere(parse_endpoint("https://127.0.0.1:12379"))
-        at_another_port = pages_elsewhere(parse_endpoint("https://127.0.0.1:12380"))
-        process.communicate()
-
-    assert found == ["https://127.0.0.1:12382", "http://127.0.0.1:12381"]
-    assert at_another_port == []
-    assert pages_elsewhere(parse_endpoint("https://192.0.2.1:12379")) == []

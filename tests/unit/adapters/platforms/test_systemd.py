@@ -50,58 +50,33 @@ def test_settings_come_from_command_environment_and_files() -> None:
     assert (unit.main_pid, unit.owner, unit.exists) == (612, "etcd:", True)
 
 
-def test_unit_that_starts_a_shell_cannot_be_made_to_join() -> None:
+def unit_of(command: str) -> Unit:
+    starts = f"ExecStart={{ path={command.split(maxsplit=1)[0]} ; argv[]={command} ; ignore_errors=no ; }}"
+    return Unit.parse(f"LoadState=loaded\n{starts}\nEnvironmentFiles=/etc/default/k3s (ignore_errors=yes)\n")
+
+
+def test_unit_that_starts_a_shell_cannot_be_made_to_join_and_one_that_is_not_there_is_shown_all_the_same() -> None:
     """Flags that are added would be the shell's."""
-    unit = Unit.parse("LoadState=loaded\nExecStart={ path=/bin/sh ; argv[]=/bin/sh -c etcd ; ignore_errors=no ; }\n")
-
-    _, settings = unit.settings([])
-
-    assert "/bin/sh" in settings.problem
-
-
-def test_unit_of_k3s_leads_to_its_etcd() -> None:
-    """Whose settings lie in its data directory; k3s leaves `force-new-cluster` there after a reset, until it is started."""
-    unit = Unit.parse(
-        "LoadState=loaded\nExecStart={ path=/usr/local/bin/k3s ; argv[]=/usr/local/bin/k3s server --node-ip 10.0.0.1 ; ignore_errors=no ; }\n"
-        "EnvironmentFiles=/etc/default/k3s (ignore_errors=yes)\n"
-    )
-    files = {
-        "/etc/rancher/k3s/config.yaml": "data-dir: /data/k3s\n",
-        "/data/k3s/server/db/etcd/config": "name: cp1-0a1b2c3d\ndata-dir: /data/k3s/server/db/etcd\nforce-new-cluster: true\n",
-    }
-
-    program, settings, _ = read_settings(
-        unit,
-        lambda names: {name: files.get(name, "") for name in names},
-        read_config=lambda path: b"text\n" + files[path].encode(),
-    )
-    launch = launch_of(unit, settings, {})
-
-    assert program == ""
-    assert launch is not None
-    assert (launch.member_name, launch.data_dir) == ("cp1-0a1b2c3d", "/data/k3s/server/db/etcd")
-    assert launch.forces_new_cluster == ""
-    assert launch.server is not None
-    assert "k3s server --node-ip 10.0.0.1 --cluster-reset" in launch.server.restore("/root/etcd.db")
-
-
-def test_data_directory_of_k3s_is_known_without_its_data() -> None:
-    """etcd's settings lay in it."""
-    unit = Unit.parse(
-        "LoadState=loaded\nExecStart={ path=/k3s ; argv[]=/usr/local/bin/k3s server ; ignore_errors=no ; }\n"
-    )
-
-    _, settings, _ = read_settings(unit, lambda names: dict.fromkeys(names, ""), read_config=lambda _: b"missing\n")
-    launch = launch_of(unit, settings, {})
-
-    assert launch is not None
-    assert launch.data_dir == "/var/lib/rancher/k3s/server/db/etcd"
-
-
-def test_unit_that_is_not_there() -> None:
-    """systemctl shows it all the same."""
+    assert "/bin/sh" in unit_of("/bin/sh -c etcd").settings([""])[1].problem
     assert not Unit.parse("LoadState=not-found\nMainPID=0\n").exists
     assert not Unit.parse("").exists
+
+
+def test_unit_of_k3s_leads_to_its_etcd_whose_settings_lie_in_its_data_directory() -> None:
+    """k3s leaves `force-new-cluster` there after a reset, until it is started. Without them the directory is known."""
+    unit, data = unit_of("/usr/local/bin/k3s server --node-ip 10.0.0.1"), "/data/k3s/server/db/etcd"
+    files = {"/etc/rancher/k3s/config.yaml": "data-dir: /data/k3s\n"}
+    config = {f"{data}/config": f"text\nname: cp1-0a1b\ndata-dir: {data}\nforce-new-cluster: true\n".encode()}
+
+    program, settings, _ = read_settings(
+        unit, lambda names: {n: files.get(n, "") for n in names}, read_config=config.get
+    )
+    _, wiped, _ = read_settings(unit, lambda names: dict.fromkeys(names, ""), read_config=lambda _: b"missing\n")
+
+    launch = launch_of(unit, settings, {})
+    assert (program, launch.member_name, launch.data_dir, launch.forces_new_cluster) == ("", "cp1-0a1b", data, "")
+    assert "k3s server --node-ip 10.0.0.1 --cluster-reset" in launch.server.restore("/root/etcd.db")
+    assert launch_of(unit, wiped, {}).data_dir == "/var/lib/rancher/k3s/server/db/etcd"
 
 
 def test_environment_file_as_systemd_reads_it() -> None:
@@ -122,17 +97,13 @@ def test_last_command_as_written_counts() -> None:
     assert exec_start_as_written(cat, without="zy-etcd-dr-join-") == "/opt/etcd --name=%H"
 
 
-def test_drop_in_quotes_what_systemd_would_expand() -> None:
+def test_drop_in_quotes_what_systemd_would_expand_and_without_flags_leaves_the_command() -> None:
     """Percent and dollar mean something in a unit file."""
     text = joining_drop_in("/usr/bin/etcd", ["--initial-cluster=a=https://[fe80::1%eth0]:2380"], environment_file="/x")
 
     assert 'ExecStart=/usr/bin/etcd "--initial-cluster=a=https://[fe80::1%%eth0]:2380"' in text
     assert "ExecStart=\n" in text
     assert "EnvironmentFile=/x" in text
-
-
-def test_drop_in_without_flags_leaves_the_command() -> None:
-    """Where everything comes from the environment."""
     assert "ExecStart" not in joining_drop_in("/usr/bin/etcd", [], environment_file="/x")
 
 
