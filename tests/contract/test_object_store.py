@@ -8,9 +8,9 @@ that suddenly can is as much news as one that no longer can.
 from __future__ import annotations
 
 import itertools
+import random
 import threading
 import uuid
-from array import array
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -110,7 +110,7 @@ def store(subject: Subject) -> ObjectStore:
 
 def body_of(size: int) -> bytes:
     """Bytes that differ everywhere, so that a part in the wrong place shows."""
-    return array("Q", range(size // 8 + 1)).tobytes()[:size]
+    return random.Random(size).randbytes(size)
 
 
 def read_all(store: ObjectStore, key: str) -> bytes:
@@ -224,7 +224,7 @@ def test_upload_of_any_size_is_read_back_and_a_reader_may_leave_early(store: Obj
 
 def test_upload_is_seen_by_the_sweep_alone_and_leaves_nothing_when_aborted(store: ObjectStore) -> None:
     pending = store.begin_upload("v1/prod/data")
-    pending.write(body_of(PART_BYTES + 5))
+    pending.write(bytes(PART_BYTES + 5))
 
     assert keys(store) == []
     with pytest.raises(ObjectMissing):
@@ -241,7 +241,7 @@ def test_upload_is_seen_by_the_sweep_alone_and_leaves_nothing_when_aborted(store
 def test_upload_never_replaces_an_object(store: ObjectStore, size: int) -> None:
     store.put("v1/data", b"first", if_absent=True)
     pending = store.begin_upload("v1/data")
-    pending.write(body_of(size))
+    pending.write(bytes(size))
 
     with pytest.raises(ObjectExists):
         pending.commit()
@@ -269,7 +269,7 @@ def test_an_ended_upload_takes_nothing_more_and_undoes_nothing(store: ObjectStor
 def test_unfinished_uploads_are_found_below_their_prefix_and_ended(store: ObjectStore) -> None:
     """They name key and beginning, only those asked for are listed, and ending one twice is no error."""
     for cluster in ("prod", "test"):
-        store.begin_upload(f"v1/{cluster}/data").write(body_of(PART_BYTES))
+        store.begin_upload(f"v1/{cluster}/data").write(bytes(PART_BYTES))
 
     (found,) = store.unfinished_uploads("v1/prod/")
     store.abort_unfinished(found)

@@ -15,6 +15,7 @@ import dns.resolver
 import dns.rrset
 import pytest
 
+from fakes.etcd_section import authority_in
 from fakes.loopback import closed_port
 from rows import rows
 from scenarios.command_line import CommandLine
@@ -75,7 +76,9 @@ def asked(ports: dict[str, int], monkeypatch: pytest.MonkeyPatch) -> Iterator[li
 @rows("words, variables, found", FOUND)
 @pytest.mark.usefixtures("asked")
 def test_members_are_etcdctls(ports: Any, tmp_path: Path, words: str, variables: Any, found: list[str]) -> None:
-    done = CommandLine(tmp_path, variables)("members", *words.split(), "-o", "json")
+    ca = authority_in(tmp_path).ca  # this machine's authorities take long to load, for each connection
+
+    done = CommandLine(tmp_path, variables)("members", *words.split(), "--cacert", ca, "-o", "json")
 
     urls = [f"{scheme}://127.0.0.1:{ports[name]}" for scheme, name in map(str.split, found)]
     assert [member["endpoint"] for member in done.document["members"]] == urls
