@@ -113,6 +113,15 @@ def test_single_member_that_is_down_is_told_without_a_wait(member: Member) -> No
     assert member.balancer.connections >= 3
 
 
+def test_deadline_holds_while_another_thread_looks_for_a_connection(member: Member) -> None:
+    connection = member.connect()
+
+    with connection._connection._dialling, pytest.raises(MemberTimeout) as caught:
+        connection.status(deadline=0.01)
+
+    assert caught.value.context["reason"] == "deadline"
+
+
 def test_refused_login_is_not_tried_again(member: Member) -> None:
     """Every member has the same users."""
     said = "etcdserver: authentication failed, invalid user ID or password"

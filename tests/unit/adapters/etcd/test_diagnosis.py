@@ -21,7 +21,11 @@ from etcd_dr.adapters.connections import accepting_context, parse_endpoint, read
 from etcd_dr.adapters.etcd.connection import TlsRelay
 from etcd_dr.adapters.etcd.failures import explain_connection
 from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
+from etcd_dr.adapters.member_probe import HttpMemberProbe
+from etcd_dr.adapters.this_server import _is_here
+from etcd_dr.domain.health.observation import CertificateRole
 from etcd_dr.errors import MemberTimeout, MemberUnreachable, TlsRefused
+from fakes.clock import FakeClock
 from fakes.etcd_section import authority_in, connected, etcd_section
 from fakes.loopback import Serve, closed_port, listening
 from real.peers.silent_server import silent_port
@@ -107,6 +111,10 @@ def test_member_that_is_not_there_is_unreachable(authority: LocalAuthority, monk
     assert {type(error) for error in (refused, closed, unknown, too_long)} == {MemberUnreachable}
     assert "refused" in refused.message
     assert "etcd-0.invalid" in unknown.message
+    probe = HttpMemberProbe(etcd_section([url := "https://etcd-0.invalid:2379"]), clock=FakeClock())
+    failure = probe.certificate(url, role=CertificateRole.SERVER, deadline=120).failure
+    assert (failure.code, "etcd-0.invalid is not known" in failure.message) == (MemberUnreachable.code, True)
+    assert not _is_here("etcd-0.invalid")
 
 
 def test_web_server_is_no_etcd_and_no_server_of_tls(authority: LocalAuthority) -> None:

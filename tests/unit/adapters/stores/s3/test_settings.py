@@ -210,7 +210,7 @@ def test_aws_file_from_windows_is_mended(environment: pytest.MonkeyPatch, variab
     environment.setenv(variable, file := str(Path("its file").absolute()))
 
     with pytest.raises(StoreMisconfigured, match=file) as raised:
-        opened(region="eu-1")
+        opened(region="eu-1", endpoint=None)
     subprocess.run(["sh", "-c", raised.value.next_step.partition(": ")[2]], check=True)
 
-    assert opened(region="eu-1")._client._get_credentials().access_key == "A"
+    assert opened(region="eu-1", endpoint=None)._client._get_credentials().access_key == "A"
