@@ -222,7 +222,7 @@ def see_records_come_back(rig: Rig, operator: OperatorUnderTest) -> None:
     """A request that has had its time goes, and becomes a record; deleting that one makes it come back."""
     site = rig.site
     site.request("EtcdSnapshot", "short", ttlSecondsAfterFinished=1)
-    operator.wait_for(lambda: site.names("etcdsnapshots")[1].startswith("prod-"), "record", every=0.5)
+    operator.wait_for(lambda: site.names("etcdsnapshots")[-1].startswith("prod-"), "record", every=0.5)
     [_, record] = site.names("etcdsnapshots")
     shown = rig.answer(record)
     assert (shown["metadata"]["labels"]["etcd-dr.io/cluster"], shown["status"]["proven"]) == ("prod", "consistent")

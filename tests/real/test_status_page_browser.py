@@ -30,10 +30,19 @@ pytestmark = pytest.mark.skipif(
 
 
 @pytest.fixture(scope="module")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Chromium]:
+def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Chromium]:
     assert PROGRAM is not None
     with Chromium(PROGRAM, tmp_path_factory.mktemp("browser")) as browser:
         yield browser
+
+
+@pytest.fixture
+def browser(chromium: Chromium) -> Iterator[Chromium]:
+    """The tabs of a test are closed after it: they would go on renewing themselves."""
+    yield chromium
+    for target in chromium.ask("Target.getTargets")["targetInfos"]:
+        if target["type"] == "page" and target["url"] != "about:blank":
+            chromium.ask("Target.closeTarget", targetId=target["targetId"])
 
 
 @pytest.fixture

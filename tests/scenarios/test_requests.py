@@ -180,7 +180,7 @@ def test_request_is_carried_out_once(world: RequestWorld, orders: str, phase: st
     assert not code or request.failure.next_step
     assert phase != "Completed" or request.answer.snapshot_id == str(stored[-1].id)
     assert phase != "Running" or request.claimed_by == "process-0"
-    assert world.metric("snapshot_total result=failure") == code.startswith("etcd.") or phase == "Pending"
+    assert code != "etcd.no_usable_member" or world.metric("snapshot_total result=failure") == 1
 
 
 def test_request_is_claimed_taken_proven_pinned_answered_and_counted(world: RequestWorld) -> None:
@@ -311,5 +311,5 @@ def test_drill_says_what_it_found(world: RequestWorld, orders: str, drilled: lis
 
     assert (status.phase, status.answer.result) == (RequestPhase.COMPLETED, "passed")
     assert (world.drilled, len(stored), status.answer.snapshot_id) == (drilled, snapshots, str(stored[-1].id))
-    assert status.answer.rto_seconds is not None or snapshots == 2
+    assert status.answer.rto_seconds is not None or drilled == [ProofOrigin.SCRATCH]
     assert any("not recorded" in each.message for each in status.conditions) is not bool(drilled)

@@ -106,7 +106,7 @@ def test_port_that_refuses_and_one_that_says_nothing_are_trouble() -> None:
 
 def test_refusal_quotes_the_answer_without_the_address_and_no_redirect_is_followed(receiver: WebhookReceiver) -> None:
     receiver.answer(Answering(403, body=f"invalid_token for {receiver.url}".encode()))
-    receiver.answer(Answering(307, {"Location": f"{receiver.url}/elsewhere"}))
+    receiver.answer(Answering(302, {"Location": f"{receiver.url}/elsewhere"}))
 
     refused, _redirected = (failure_of(webhook(url=receiver.url), NotificationRefused) for _ in range(2))
 

@@ -178,7 +178,8 @@ def test_receivers_that_hang_hold_a_stop_up_for_two_seconds_together(world: Send
     hanging = [FakeNotifier(f"r{number}") for number in range(4)]
     for each in hanging:
         each.deliver = lambda _: (begun.release(), released.wait())
-    sender = world.sender(hanging)
+    receivers = [Receiver(each, AT_ONCE) for each in hanging]
+    sender = NotificationSender(receivers, board=world.board, metrics=world.metrics, context=world.context)
     sender.start()
     world.board.update("prod", **FAILING)
     assert all(begun.acquire(timeout=60) for _ in range(4))

@@ -358,16 +358,13 @@ def test_base_path_is_in_every_address_whether_the_proxy_takes_it_away_or_not() 
             assert (answer.status, [a for a in addresses if not a.startswith("/etcd-dr/")]) == (200, [])
 
 
-def test_error_of_ours_is_told_and_ends_with_the_request(client: PageClient) -> None:
-    client.board.update("prod", report=replace(report_of(healthy(3), "prod"), members=(None,)))
+def test_error_of_ours_is_told_and_ends_with_the_request() -> None:
+    with served() as client:
+        client.board.update("prod", report=replace(report_of(healthy(3), "prod"), members=(None,)))
 
-    answer = client.ask(PROD)
+        answer, next_one = client.ask(PROD), client.ask("/static/page.css")
 
-    assert (answer.status, "etcd-dr readiness" in answer.body, client.ask("/static/page.css").status) == (
-        500,
-        True,
-        200,
-    )
+    assert (answer.status, "etcd-dr readiness" in answer.body, next_one.status) == (500, True, 200)
     assert client.events.of("page.failed")
 
 
