@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from alerts.case import Case, Fired, Growing, steps
 from alerts.snapshots import PLACE
 
@@ -13,91 +15,42 @@ LIMIT = f"etcd_dr_changes_behind_limit_seconds{{{_PLACE}}}"
 GAP = f"etcd_dr_changes_gap_seconds{{{_PLACE}}}"
 GAP_ENDED = f"etcd_dr_changes_gap_ended_timestamp_seconds{{{_PLACE}}}"
 AGREE = f"etcd_dr_changes_agree{{{_PLACE}}}"
+ONE_OF_TWO = {f'etcd_dr_changes_recording{{{_PLACE}, pod="{pod}"}}': pod == "a" for pod in "ab"}
+
+STOPPED, BEHIND = partial(Case, "EtcdDRChangesStopped"), partial(Case, "EtcdDRChangesBehind")
+HAS_GAP, DISAGREE = partial(Case, "EtcdDRChangesGap"), partial(Case, "EtcdDRChangesDisagree")
 
 
-def recording(*, pod: str, does: bool) -> dict[str, float]:
-    return {f'etcd_dr_changes_recording{{{_PLACE}, pod="{pod}"}}': does}
+def fires(summary: str, description: str) -> tuple[Fired]:
+    return (Fired(f"{summary} {description}", PLACE),)
 
 
+NOT_RECORDED = fires(
+    "The changes of prod are not recorded.",
+    "No replica writes the log of changes into main: what is written after the last snapshot would be lost.",
+)
+IS_BEHIND = fires(
+    "The log of changes of prod is behind.",
+    "Its end in main is 9m 59s old. What came later is on the operator's disk, or nowhere.",
+)
+IS_GAP = fires("The log of changes of prod has a gap.", "It is 8m 0s long. Of that time there are the snapshots alone.")
+DIFFERS = fires(
+    "The log of changes of prod is not what its newest snapshot holds.",
+    "That part of the log in main is never used. The snapshot is as good as its proofs say.",
+)
 CHANGES = (
-    Case(
-        "EtcdDRChangesStopped",
-        "nobody records",
-        6,
-        {ENABLED: 1, RECORDING: 0},
-        (
-            Fired(
-                "The changes of prod are not recorded. "
-                "No replica writes the log of changes into main: what is written after the last snapshot would be lost.",
-                PLACE,
-            ),
-        ),
-    ),
-    Case("EtcdDRChangesStopped", "a change of hands", 4, {ENABLED: 1, RECORDING: 0}),
-    Case(
-        "EtcdDRChangesStopped",
-        "the store has refused the log from the beginning",
-        6,
-        {ENABLED: 1, RECORDING: 1, UNTIL: 0},
-        (
-            Fired(
-                "The changes of prod are not recorded. "
-                "No replica writes the log of changes into main: what is written after the last snapshot would be lost.",
-                PLACE,
-            ),
-        ),
-    ),
-    Case(
-        "EtcdDRChangesStopped",
-        "one of two replicas does it",
-        60,
-        {ENABLED: 1, **recording(pod="a", does=True), **recording(pod="b", does=False)},
-    ),
-    Case("EtcdDRChangesStopped", "it was turned off, and its log is still there", 60, {ENABLED: 0, RECORDING: 0}),
-    Case(
-        "EtcdDRChangesBehind",
-        "the store has taken nothing for ten minutes",
-        10,
-        {RECORDING: 1, UNTIL: 1, LIMIT: 180},
-        (
-            Fired(
-                "The log of changes of prod is behind. "
-                "Its end in main is 9m 59s old. What came later is on the operator's disk, or nowhere.",
-                PLACE,
-            ),
-        ),
-    ),
-    Case("EtcdDRChangesBehind", "it follows", 60, {RECORDING: 1, UNTIL: Growing(60), LIMIT: 180}),
-    Case("EtcdDRChangesBehind", "it caught up", 30, {RECORDING: 1, UNTIL: steps((0, 1), (29, 1740)), LIMIT: 180}),
-    Case(
-        "EtcdDRChangesBehind", "nobody records, which has an alert of its own", 60, {RECORDING: 0, UNTIL: 1, LIMIT: 180}
-    ),
-    Case("EtcdDRChangesBehind", "nothing is recorded yet", 60, {RECORDING: 1, UNTIL: 0, LIMIT: 180}),
-    Case(
-        "EtcdDRChangesGap",
-        "one that ended half an hour ago",
-        40,
-        {GAP: 480, GAP_ENDED: 600},
-        (
-            Fired(
-                "The log of changes of prod has a gap. It is 8m 0s long. Of that time there are the snapshots alone.",
-                PLACE,
-            ),
-        ),
-    ),
-    Case("EtcdDRChangesGap", "an old one", 80, {GAP: 480, GAP_ENDED: 600}),
-    Case(
-        "EtcdDRChangesDisagree",
-        "records differ",
-        1,
-        {AGREE: 0},
-        (
-            Fired(
-                "The log of changes of prod is not what its newest snapshot holds. "
-                "That part of the log in main is never used. The snapshot is as good as its proofs say.",
-                PLACE,
-            ),
-        ),
-    ),
-    Case("EtcdDRChangesDisagree", "they are equal", 60, {AGREE: 1}),
+    STOPPED("nobody records", 6, {ENABLED: 1, RECORDING: 0}, NOT_RECORDED),
+    STOPPED("a change of hands", 4, {ENABLED: 1, RECORDING: 0}),
+    STOPPED("the store has refused the log from the beginning", 6, {ENABLED: 1, RECORDING: 1, UNTIL: 0}, NOT_RECORDED),
+    STOPPED("one of two replicas does it", 60, {ENABLED: 1, **ONE_OF_TWO}),
+    STOPPED("it was turned off, and its log is still there", 60, {ENABLED: 0, RECORDING: 0}),
+    BEHIND("the store has taken nothing for ten minutes", 10, {RECORDING: 1, UNTIL: 1, LIMIT: 180}, IS_BEHIND),
+    BEHIND("it follows", 60, {RECORDING: 1, UNTIL: Growing(60), LIMIT: 180}),
+    BEHIND("it caught up", 30, {RECORDING: 1, UNTIL: steps((0, 1), (29, 1740)), LIMIT: 180}),
+    BEHIND("nobody records, which has an alert of its own", 60, {RECORDING: 0, UNTIL: 1, LIMIT: 180}),
+    BEHIND("nothing is recorded yet", 60, {RECORDING: 1, UNTIL: 0, LIMIT: 180}),
+    HAS_GAP("one that ended half an hour ago", 40, {GAP: 480, GAP_ENDED: 600}, IS_GAP),
+    HAS_GAP("an old one", 80, {GAP: 480, GAP_ENDED: 600}),
+    DISAGREE("records differ", 1, {AGREE: 0}, DIFFERS),
+    DISAGREE("they are equal", 60, {AGREE: 1}),
 )

@@ -37,14 +37,9 @@ def compared(
     late: tuple[LateTime, ...] = (),
 ) -> Snapshot:
     """Return the snapshot as one that was compared with the log behind `base`. `stretch`: where that log began, unless there."""
-    changes = ComparedChanges(
-        stretch=str((stretch or base).id),
-        after=revision_of(base),
-        records=9,
-        agrees=agrees,
-        detail="" if agrees else "1 record is missing in the log",
-        late=late,
-    )
+    detail = "" if agrees else "1 record is missing in the log"
+    behind = {"stretch": str((stretch or base).id), "after": revision_of(base)}
+    changes = ComparedChanges(**behind, records=9, agrees=agrees, detail=detail, late=late)
     return replace(plain, manifest=plain.manifest.but(changes=changes))
 
 

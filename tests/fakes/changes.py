@@ -1,4 +1,4 @@
-"""A log of changes as the operator records it, for stories that only read one. What is written to a database goes into it.
+"""A log of changes as the operator records it, for stories that only read one: it follows a database.
 
 database = EtcdDatabase.of_keys(100)                 # a snapshot of it is `base`
 log = RecordedLog(archive, base, database)
@@ -30,25 +30,18 @@ class RecordedLog:
     """`revision` is the last one that it has seen."""
 
     def __init__(
-        self,
-        archive: Archive,
-        base: Snapshot,
-        database: EtcdDatabase,
-        *,
-        encoder: Encoder | None = None,
+        self, archive: Archive, base: Snapshot, database: EtcdDatabase, *, encoder: Encoder | None = None
     ) -> None:
         self.revision = revision_of(base)
         self._archive, self._stretch = archive, base.id
         self._database, self._encoder = database, encoder or FakeEncoder()
         self._since = base.taken_at
-        self._previous: PreviousSegment | None = None
+        self._last: PreviousSegment | None = None
         self._begin()
 
     def follow(self, *, at: datetime) -> int:
         """Take in what was written to the database since the last time, and return its revision."""
-        new = [
-            (place, record) for place, record in sorted(self._database.records.items()) if _main(place) > self.revision
-        ]
+        new = sorted(row for row in self._database.records.items() if _main(row[0]) > self.revision)
         for revision, found in groupby(new, key=lambda row: _main(row[0])):
             events = [_event(place, record) for place, record in found]
             self._writer.revision(events, received_ms=int(at.timestamp() * 1000))
@@ -57,17 +50,10 @@ class RecordedLog:
 
     def store(self, *, until: datetime) -> Segment:
         """Store what came since the last time as one segment, also where that is nothing."""
-        recorded = Recorded(
-            first=self._first,
-            last=self.revision,
-            since=self._since,
-            until=until,
-            changes=self._writer.changes,
-            payload=self._writer.payload(),
-            cluster_id="cdf818194e3a8c32",
-        )
-        segment, self._previous = store_segment(
-            self._archive, self._stretch, recorded, encoder=self._encoder, previous=self._previous
+        changes, payload = self._writer.changes, self._writer.payload()
+        piece = Recorded(self._first, self.revision, self._since, until, changes, payload, "cdf818194e3a8c32")
+        segment, self._last = store_segment(
+            self._archive, self._stretch, piece, encoder=self._encoder, previous=self._last
         )
         self._since = until
         self._begin()

@@ -5,9 +5,15 @@ The database has what was written until `flush`. `purge` begins the log anew beh
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
+from etcd_dr.adapters.local_files import MemoryScratch
+from etcd_dr.ports.etcd import KeyHistory
+from etcd_dr.workflows.objects.data_directory import find_data_directory, open_data_directory
 from fakes.bolt_file import BoltFile
+from fakes.context import fake_context
 from fakes.etcd_history import EtcdHistory
 from fakes.member_log import MemberLogFile, Request, delete, put, txn
 
@@ -52,3 +58,13 @@ class FakeDataDirectory:
 
     def _save(self) -> None:
         self.log_file.write_bytes(self.log.sealed())
+
+
+@contextmanager
+def opened(path: Path, *, wal: Path | None = None, notes: list[str] | None = None) -> Iterator[KeyHistory]:
+    """Lend what the product reads in a data directory. It may have something to say only where there are `notes`."""
+    found, told = find_data_directory(path, wal=wal), [] if notes is None else notes
+    scratch = MemoryScratch(limit_bytes=1 << 28)
+    with open_data_directory(found, scratch=scratch, tell=told.append, context=fake_context()) as database:
+        yield database.versions
+    assert notes is not None or not told, told

@@ -33,6 +33,12 @@ def text(field: int, value: bytes) -> bytes:
     return varint(field << 3 | 2) + varint(len(value)) + value
 
 
+def framed(record: bytes) -> bytes:
+    """Return a record as etcd's encoder writes it: its length with the padding in the top byte, itself, the padding."""
+    padding = -len(record) % 8
+    return struct.pack("<Q", len(record) | ((0x80 | padding) << 56 if padding else 0)) + record + bytes(padding)
+
+
 def put(key: bytes, value: bytes, *, lease: int = 0) -> Request:
     return 4, text(1, key) + text(2, value) + (number(3, lease) if lease else b"")
 
@@ -80,7 +86,7 @@ class MemberLogFile:
         self.index = first - 1
         self.data = bytearray()
         self._checksum = checksum
-        self._frame(number(1, 4) + number(2, checksum))
+        self.data += framed(number(1, 4) + number(2, checksum))
         self.record(1, number(1, 7) + number(2, 8))
         if not sequence:
             self.record(5, number(1, 0) + number(2, 0))
@@ -101,7 +107,7 @@ class MemberLogFile:
 
     def record(self, kind: int, data: bytes) -> None:
         self._checksum = crc32c.crc32c(data, self._checksum)
-        self._frame(number(1, kind) + number(2, self._checksum) + text(3, data))
+        self.data += framed(number(1, kind) + number(2, self._checksum) + text(3, data))
 
     def next(self, *, sequence: int) -> MemberLogFile:
         return MemberLogFile(first=self.index + 1, sequence=sequence, checksum=self._checksum)
@@ -114,9 +120,3 @@ class MemberLogFile:
         del self.data[size:]
         self._checksum = checksum
         return whole
-
-    def _frame(self, record: bytes) -> None:
-        padding = -len(record) % 8
-        self.data += (
-            struct.pack("<Q", len(record) | ((0x80 | padding) << 56 if padding else 0)) + record + bytes(padding)
-        )

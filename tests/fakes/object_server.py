@@ -1,8 +1,8 @@
 """An API server in memory for single objects, to be bent: it vanishes, refuses a kind, or fails for a while.
 
 Rules this fake keeps:
-- It says no wherever the real one does (contract/test_object_server.py runs over both): names and addresses that are taken, stale
-  versions, namespaces that are missing or going, fields that cannot be changed.
+- It says no wherever the real one does (contract/test_object_server.py runs over both): names and addresses that
+  are taken, stale versions, namespaces that are missing or going, fields that cannot be changed.
 - It has no controllers: `finish` is what they do when a namespace or an object is to go.
 - One call after the other, from whatever thread; `after_write` runs in the thread that wrote.
 - Bodies are understood as far as `fakes.stored_objects` has a schema for them.
@@ -33,33 +33,24 @@ from etcd_dr.errors import (
 )
 from fakes.stored_objects import Document, document_of
 
-_VERBS = frozenset({"create", "delete", "get", "list", "patch", "update"})
+VERBS = frozenset({"create", "delete", "get", "list", "patch", "update"})
 _KINDS = {
-    Resource(group, version, kind, plural, is_namespaced, _VERBS, has_status)
-    for group, version, kind, plural, is_namespaced, has_status in (
-        ("", "v1", "Namespace", "namespaces", False, True),
-        ("", "v1", "ConfigMap", "configmaps", True, False),
-        ("", "v1", "Secret", "secrets", True, False),
-        ("", "v1", "Service", "services", True, True),
-        ("", "v1", "ServiceAccount", "serviceaccounts", True, False),
-        ("", "v1", "Pod", "pods", True, True),
-        ("", "v1", "PersistentVolume", "persistentvolumes", False, True),
-        ("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims", True, True),
-        ("apps", "v1", "Deployment", "deployments", True, True),
-        ("apps", "v1", "ReplicaSet", "replicasets", True, True),
-        ("apps", "v1", "StatefulSet", "statefulsets", True, True),
-        ("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", False, False),
-    )
+    *(Resource("", "v1", kind, f"{kind.lower()}s", True, VERBS) for kind in ("ConfigMap", "Secret", "ServiceAccount")),
+    *(
+        Resource(group, "v1", kind, f"{kind.lower()}s", is_namespaced, VERBS, has_status=True)
+        for group, is_namespaced, kinds in (
+            ("", False, ("Namespace", "PersistentVolume")),
+            ("", True, ("Service", "Pod", "PersistentVolumeClaim")),
+            ("apps", True, ("Deployment", "ReplicaSet", "StatefulSet")),
+        )
+        for kind in kinds
+    ),
+    Resource("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", False, VERBS),
 }
-_STATUS: dict[int, type[KubernetesError]] = {
-    400: ResourceInvalid,
-    403: ApiDenied,
-    404: ResourceMissing,
-    409: ResourceConflict,
-    422: ResourceInvalid,
-    500: ApiUnreachable,
-}
+_STATUS = {403: ApiDenied, 404: ResourceMissing, 409: ResourceConflict, 500: ApiUnreachable}
+_STATUS |= dict.fromkeys((400, 422), ResourceInvalid)
 _UNCHANGEABLE = {"Secret": ("type",), "PersistentVolumeClaim": ("spec",)}
+_NOW = "2026-08-20T03:00:00Z"
 _NEVER_SERVED = ("deletionTimestamp", "deletionGracePeriodSeconds", "selfLink")
 Place = tuple[str, str, str]
 """Label of the collection, namespace and name."""
@@ -103,15 +94,19 @@ class FakeObjectServer:
 
     def make(self, document: Document) -> Document:
         """Create an object as somebody else would."""
-        api_version, kind = document["apiVersion"], document["kind"]
-        resource = next(each for each in self._resources if (each.api_version, each.kind) == (api_version, kind))
+        resource = self.resource(document["kind"])
         made = self.create(resource, document["metadata"].get("namespace", ""), json.dumps(document).encode())
         self.written.pop()
         return made
 
-    def fail(self, error: KubernetesError, *, call: str = "", kind: str = "", times: int = 1 << 30, is_late: bool = False) -> None:  # fmt: skip
+    def fail(
+        self, error: KubernetesError, *, call: str = "", kind: str = "", times: int = 1 << 30, is_late: bool = False
+    ) -> None:
         """Let the next calls of a name and kind end so; both empty: all of them."""
         self._troubles.append(Trouble(error, call, kind, times, is_late))
+
+    def resource(self, kind: str) -> Resource:
+        return next(each for each in self._resources if each.kind == kind)
 
     def recover(self) -> None:
         """Let nothing fail any more."""
@@ -194,7 +189,7 @@ class FakeObjectServer:
             live = self._live(place)
             if live["metadata"]["uid"] != uid:
                 raise refusal(409, "the UID in the precondition does not match the UID in record")
-            going = _merged(live, {"metadata": {"deletionTimestamp": "2026-08-20T03:00:00Z"}})
+            going = _merged(live, {"metadata": {"deletionTimestamp": _NOW}})
             if resource.kind == "Namespace":
                 going["status"] = {"phase": "Terminating"}
             self._keep(place, going)
@@ -250,7 +245,8 @@ class FakeObjectServer:
         if live is None:
             raise refusal(404, f'namespaces "{namespace}" not found')
         if "deletionTimestamp" in live["metadata"]:
-            raise refusal(403, f'"{name}" is forbidden: unable to create new content in namespace {namespace} because it is being terminated')  # fmt: skip
+            why = f"unable to create new content in namespace {namespace} because it is being terminated"
+            raise refusal(403, f'"{name}" is forbidden: {why}')
 
     def _check_version(self, said: Mapping[str, Any], live: Document, *, is_demanded: bool = False) -> None:
         metadata = said.get("metadata") or {}
@@ -258,9 +254,7 @@ class FakeObjectServer:
         if is_demanded and not version:
             raise refusal(422, 'metadata.resourceVersion: Invalid value: "": must be specified for an update')
         if version and version != live["metadata"]["resourceVersion"]:
-            raise refusal(
-                409, "the object has been modified; please apply your changes to the latest version and try again"
-            )
+            raise refusal(409, "the object has been modified; please apply your changes to the latest version")
         if uid and uid != live["metadata"]["uid"]:
             raise refusal(409, f"Precondition failed: UID in precondition: {uid}")
 
@@ -289,7 +283,7 @@ class FakeObjectServer:
         """Return an object with what the server gives it; its status, and the marks of an old deletion, are dropped."""
         made = _without(said, ("status",) if resource.has_status else ())
         uid = str(UUID(int=next(self._uids)))
-        made["metadata"] = _without(said["metadata"], _NEVER_SERVED) | {"uid": uid, "creationTimestamp": "2026-08-20T03:00:00Z"}  # fmt: skip
+        made["metadata"] = _without(said["metadata"], _NEVER_SERVED) | {"uid": uid, "creationTimestamp": _NOW}
         if resource.kind == "Namespace":
             made |= {"spec": {"finalizers": ["kubernetes"]}, "status": {"phase": "Active"}}
         return made
@@ -311,9 +305,7 @@ class FakeObjectServer:
 def _understood(body: bytes, resource: Resource, namespace: str) -> Document:
     said = document_of(body)
     if (said["apiVersion"], said["kind"]) != (resource.api_version, resource.kind):
-        raise refusal(
-            400, f"the API version in the data ({said['apiVersion']}) does not match the expected API version"
-        )
+        raise refusal(400, f"the API version in the data ({said['apiVersion']}) is not the expected one")
     if said["metadata"].setdefault("namespace", namespace) != namespace:
         raise refusal(400, "the namespace of the provided object does not match the namespace sent on the request")
     if not namespace:

@@ -22,7 +22,7 @@ from etcd_dr.domain.protobuf import encoded_field, fields, signed
 
 Document = dict[str, Any]
 Schema = Mapping[str, tuple[int, Any]]
-"""Number and type of each field: `text`, `number`, `flag`, `time`, `raw`, `port`, `map`, `bytes map`, `quantities`, another
+"""Number and type of each field: `text`, `number`, `flag`, `time`, `raw`, `port`, `map`, `bytes map`, another
 schema, or one of these in a list."""
 
 _OWNER: Schema = {
@@ -82,20 +82,24 @@ _POD: Schema = {
 }
 _TEMPLATE: Schema = {"metadata": (1, METADATA), "spec": (2, _POD)}
 _CONDITION: Schema = {"type": (1, "text"), "status": (2, "text")}
-_PORT: Schema = {
-    "name": (1, "text"),
-    "protocol": (2, "text"),
-    "port": (3, "number"),
-    "targetPort": (4, "port"),
-    "nodePort": (5, "number"),
-}
-_CLAIM: Schema = {
-    "accessModes": (1, ["text"]),
-    "resources": (2, {"requests": (2, "quantities")}),
-    "volumeName": (3, "text"),
-    "storageClassName": (5, "text"),
-}
+_PORT: Schema = {"port": (3, "number"), "nodePort": (5, "number")}
+_CLAIM: Schema = {"accessModes": (1, ["text"]), "volumeName": (3, "text"), "storageClassName": (5, "text")}
 _REPLICATED: Schema = {"replicas": (1, "number"), "selector": (2, _SELECTOR), "template": (3, _TEMPLATE)}
+_STATEFUL: Schema = {
+    **_REPLICATED,
+    "volumeClaimTemplates": (4, [{"metadata": (1, METADATA), "spec": (2, _CLAIM)}]),
+    "ordinals": (11, {"start": (1, "number")}),
+}
+_VOLUME: Schema = {"claimRef": (4, _REFERENCE)}
+_SERVICE: Schema = {
+    "ports": (1, [_PORT]),
+    "clusterIP": (3, "text"),
+    "type": (4, "text"),
+    "healthCheckNodePort": (12, "number"),
+    "ipFamilyPolicy": (17, "text"),
+    "clusterIPs": (18, ["text"]),
+    "ipFamilies": (19, ["text"]),
+}
 _OLD_BACKEND: Schema = {"serviceName": (1, "text"), "servicePort": (2, "port")}
 _SERVICE_PORT: Schema = {"name": (1, "text"), "number": (2, "number")}
 _BACKEND: Schema = {"service": (4, {"name": (1, "text"), "port": (2, _SERVICE_PORT)})}
@@ -130,49 +134,15 @@ _KINDS: Mapping[str, Schema] = {
     "Namespace": {"spec": (2, {"finalizers": (1, ["text"])}), "status": (3, {"phase": (1, "text")})},
     "PriorityClass": {"value": (2, "number")},
     "StorageClass": {"provisioner": (2, "text")},
-    "PersistentVolume": {
-        "spec": (
-            2,
-            {
-                "capacity": (1, "quantities"),
-                "persistentVolumeSource": (2, {"hostPath": (3, {"path": (1, "text")})}),
-                "accessModes": (3, ["text"]),
-                "claimRef": (4, _REFERENCE),
-            },
-        )
-    },
+    "PersistentVolume": {"spec": (2, _VOLUME)},
     "PersistentVolumeClaim": {"spec": (2, _CLAIM), "status": (3, {"phase": (1, "text")})},
     "PodDisruptionBudget": {"spec": (2, {"selector": (2, _SELECTOR)})},
     "Pod": {"spec": (2, _POD), "status": (3, {"phase": (1, "text")})},
     "ReplicaSet": {"spec": (2, _REPLICATED)},
     "Secret": {"data": (2, "bytes map"), "type": (3, "text"), "immutable": (5, "flag")},
-    "Service": {
-        "spec": (
-            2,
-            {
-                "ports": (1, [_PORT]),
-                "selector": (2, "map"),
-                "clusterIP": (3, "text"),
-                "type": (4, "text"),
-                "healthCheckNodePort": (12, "number"),
-                "ipFamilyPolicy": (17, "text"),
-                "clusterIPs": (18, ["text"]),
-                "ipFamilies": (19, ["text"]),
-            },
-        )
-    },
+    "Service": {"spec": (2, _SERVICE)},
     "ServiceAccount": {"secrets": (2, [_REFERENCE]), "imagePullSecrets": (3, [_NAMED])},
-    "StatefulSet": {
-        "spec": (
-            2,
-            {
-                **_REPLICATED,
-                "volumeClaimTemplates": (4, [{"metadata": (1, METADATA), "spec": (2, _CLAIM)}]),
-                "serviceName": (5, "text"),
-                "ordinals": (11, {"start": (1, "number")}),
-            },
-        )
-    },
+    "StatefulSet": {"spec": (2, _STATEFUL)},
 }
 
 
@@ -180,7 +150,7 @@ def _schema(api_version: str, kind: str) -> Schema | None:
     if kind == "Ingress":
         is_v1 = api_version == "networking.k8s.io/v1"
         more = _ingress("defaultBackend", _BACKEND) if is_v1 else _ingress("backend", _OLD_BACKEND)
-    elif kind in _KINDS:
+    elif kind in _KINDS and (api_version.count(".") == 0 or ".k8s.io" in api_version):
         more = _KINDS[kind]
     else:
         return None
@@ -241,7 +211,7 @@ def protobuf_of(document: Mapping[str, Any], schema: Schema) -> bytes:
 def _written(number: int, value: Any, kind: Any) -> bytes:
     if isinstance(kind, Mapping):
         return encoded_field(number, protobuf_of(value, kind))
-    if kind in ("map", "bytes map", "quantities"):
+    if kind in ("map", "bytes map"):
         return b"".join(
             encoded_field(number, encoded_field(1, name) + encoded_field(2, _entry(each, kind)))
             for name, each in value.items()
@@ -260,9 +230,7 @@ def _written(number: int, value: Any, kind: Any) -> bytes:
 
 
 def _entry(value: str, kind: str) -> str | bytes:
-    if kind == "bytes map":
-        return b64decode(value)
-    return encoded_field(1, value) if kind == "quantities" else value
+    return b64decode(value) if kind == "bytes map" else value
 
 
 def _document(raw: bytes, schema: Schema) -> Document:
@@ -276,7 +244,7 @@ def _document(raw: bytes, schema: Schema) -> Document:
             found |= said
         elif is_list:
             found.setdefault(name, []).append(said)
-        elif kind in ("map", "bytes map", "quantities"):
+        elif kind in ("map", "bytes map"):
             found.setdefault(name, {}).update(said)
         elif said not in ("", None):
             found[name] = said
@@ -294,8 +262,6 @@ def _read(value: int | bytes, kind: Any) -> Any:
             return {_text(inner[1]): _text(inner.get(2, b""))}
         case "bytes map":
             return {_text(inner[1]): b64encode(_raw(inner.get(2, b""))).decode()}
-        case "quantities":
-            return {_text(inner[1]): _text(dict(fields(_raw(inner[2])))[1])}
         case "time":
             return f"{datetime.fromtimestamp(int(inner[1]), UTC):%Y-%m-%dT%H:%M:%SZ}" if inner else None
         case "raw":

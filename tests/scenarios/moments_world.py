@@ -1,31 +1,34 @@
 """A cluster whose changes are recorded: a snapshot, and behind it a key that is written and deleted.
 
 world = RecordedWorld(tmp_path)
-cli("snapshot", "fetch", "--at-revision", world.written, "--store", world.keep_in(tmp_path / "kept"))
+world.run("snapshot", "status", "--at-revision", world.written)
 """
 
 from __future__ import annotations
 
 from datetime import timedelta
 from pathlib import Path
+from typing import Any
 
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.domain.changes.change_log import Moment, Segment
 from etcd_dr.domain.changes.choosing import select_moment
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment
 from etcd_dr.workflows.changes.read import read_change_log
 from fakes.changes import RecordedLog
+from scenarios.command_line import CommandLine, Done
 from scenarios.world import World
 
 SECOND = timedelta(seconds=1)
 
 
 class RecordedWorld(World):
-    """A snapshot, and behind it two segments: a key written, then deleted. `leases` keys of the snapshot have one each."""
+    """A snapshot, and behind it two segments: a key written, then deleted. `leases` of its keys have one each."""
 
     def __init__(self, directory: Path, *, leases: int = 0) -> None:
-        super().__init__(directory)
+        super().__init__(directory, keys=200)
         self.database.leases = tuple(range(1, leases + 1))
         for lease in self.database.leases:
             self.database.put(b"/registry/events/shop/%03d" % lease, b"x", lease=lease)
@@ -43,11 +46,25 @@ class RecordedWorld(World):
         self.log.follow(at=self.base.taken_at + 15 * SECOND)
         self.log.store(until=self.base.taken_at + 20 * SECOND)
 
-    def build(self, selector: AtTime | AtRevision, destination: Path) -> BuiltMoment:
-        found = select_moment(self.catalogue, read_change_log(self.archive), selector)
-        return fetch_moment(
-            found.moment, destination, archive=self.archive, decoder=self.decoder, files=PartFiles(), overwrite=True
-        )
+    @property
+    def segments(self) -> tuple[Segment, ...]:
+        return read_change_log(self.archive).spans[0].segments
+
+    def key(self, segment: Segment) -> str:
+        return f"{self.layout.stretch(segment.stretch)}{segment.name}"
+
+    def moment(self, selector: AtTime | AtRevision) -> Moment:
+        return select_moment(self.catalogue, read_change_log(self.archive), selector).moment
+
+    def build(self, moment: Moment, **options: Any) -> BuiltMoment:
+        """Build a moment as `then.db`."""
+        file = self.directory / "then.db"
+        return fetch_moment(moment, file, archive=self.archive, decoder=self.decoder, files=PartFiles(), **options)
+
+    def run(self, *words: object) -> Done:
+        """Run a command on what is stored by now."""
+        store = self.keep_in(self.directory / "kept")
+        return CommandLine(self.directory, {"KUBECONFIG": "/nonexistent"})(*words, "--store", store)
 
     def keep_in(self, directory: Path) -> str:
         """Put all that is stored into a directory, as a command reads it, and return that."""

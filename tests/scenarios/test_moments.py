@@ -1,109 +1,186 @@
-"""Any moment between two snapshots can be had again, as an ordinary snapshot file."""
+"""Any moment between two snapshots can be had again as an ordinary snapshot file, and a damaged log makes none."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from etcd_dr import boltdb
-from etcd_dr.adapters.local_files import PartFiles
-from etcd_dr.domain.changes.choosing import select_moment
+from etcd_dr.domain.changes.change_log import Segment
+from etcd_dr.domain.cluster import NEARLY_FULL
 from etcd_dr.domain.database import HashKv
+from etcd_dr.domain.documents import time_document
 from etcd_dr.domain.snapshots.catalogue import DataPresence
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
-from etcd_dr.errors import SnapshotDamaged
-from etcd_dr.workflows.changes.build import fetch_moment
-from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.errors import ProofFailed, SnapshotDamaged, SnapshotNotFound, UsageError
 from fakes.changes import RecordedLog
+from rows import rows
 from scenarios.moments_world import SECOND, RecordedWorld
 
 
-def test_a_second_before_a_deletion_is_built_as_it_was(tmp_path: Path) -> None:
-    """The file has what the members had, and etcd's trailer."""
-    world = RecordedWorld(tmp_path)
-
-    built = world.build(AtTime(world.base.taken_at + 12 * SECOND), tmp_path / "before.db")
-
-    found = boltdb.examine(built.path, with_hash_kv=True, check_trailer=True)
-    then = boltdb.examine(world.state_then, with_hash_kv=True)
-    assert found.is_intact
-    assert found.trailer.matches
-    assert found.status is not None
-    assert then.status is not None
-    assert (built.revision, built.at) == (world.written, world.written_at)
-    assert (found.status.hash_kv, found.status.live_key_count) == (then.status.hash_kv, then.status.live_key_count)
+@pytest.fixture
+def world(tmp_path: Path) -> RecordedWorld:
+    return RecordedWorld(tmp_path)
 
 
-@pytest.mark.parametrize("leases", [1, 28, 400])
-def test_a_moment_has_the_leases_of_its_snapshot(leases: int, tmp_path: Path) -> None:
-    """However many: a key whose lease is unknown never expires."""
+def at(world: RecordedWorld, seconds: int) -> str:
+    return time_document(world.base.taken_at + seconds * SECOND)
+
+
+@pytest.mark.parametrize("leases", [0, 1, 28, 400])
+def test_a_second_before_a_deletion_is_built_as_it_was(tmp_path: Path, leases: int) -> None:
+    """With etcd's trailer, and the leases of its snapshot however many: a key whose lease is unknown never expires."""
     world = RecordedWorld(tmp_path, leases=leases)
 
-    built = world.build(AtRevision(world.written), tmp_path / "then.db")
+    built = world.build(world.moment(AtTime(world.base.taken_at + 12 * SECOND)))
 
-    def of(database: bytes | Path) -> list[tuple[bytes, bytes]]:
-        return list(boltdb.iter_records(database, b"lease"))
+    ours = boltdb.examine(built.path, with_hash_kv=True, check_trailer=True)
+    then = boltdb.examine(world.state_then, with_hash_kv=True).status
+    assert (ours.is_intact, ours.trailer.matches) == (True, True)
+    assert (built.revision, built.at) == (world.written, world.written_at)
+    assert (ours.status.hash_kv, ours.status.live_key_count) == (then.hash_kv, then.live_key_count)
+    kept, granted = (list(boltdb.iter_records(each, b"lease")) for each in (built.path, world.state_then))
+    assert (kept, len(kept)) == (granted, leases)
 
-    assert of(built.path) == of(world.state_then)
-    assert len(of(built.path)) == leases
 
-
-@pytest.mark.parametrize("behind", [0, 1, 2])
-def test_each_revision_behind_a_snapshot_can_be_named(tmp_path: Path, behind: int) -> None:
+def test_each_revision_behind_a_snapshot_can_be_named(world: RecordedWorld) -> None:
     """Also the snapshot's own, for which no change is needed."""
-    world = RecordedWorld(tmp_path)
-    revision = world.written - 1 + behind
+    for behind, revision in enumerate(range(world.written - 1, world.deleted + 1)):
+        built = world.build(world.moment(AtRevision(revision)), overwrite=True)
 
-    built = world.build(AtRevision(revision), tmp_path / "then.db")
-
-    assert (built.revision, built.changes) == (revision, behind)
+        assert (built.revision, built.changes) == (revision, behind)
 
 
-@pytest.mark.parametrize("selector", ["revision", "time"])
-def test_a_damaged_segment_is_done_without_where_another_replica_has_what_is_wanted(
-    selector: str, tmp_path: Path
-) -> None:
-    """What comes later in the damaged one is not asked for."""
-    world = RecordedWorld(tmp_path)
-    *_, last = read_change_log(world.archive).spans[0].segments
+def record_again(world: RecordedWorld) -> Segment:
+    """Store all changes once more in one segment, as another replica does."""
     other = RecordedLog(world.archive, world.base, world.database, encoder=world.encoder)
     other.follow(at=world.written_at)
-    both = other.store(until=world.base.taken_at + 20 * SECOND)
-    world.store.delete(f"{world.layout.stretch(last.stretch)}{last.name}")
-    world.store.plant(f"{world.layout.stretch(both.stretch)}{both.name}", bytes(both.size_bytes))
-
-    wanted = AtRevision(world.written) if selector == "revision" else AtTime(world.base.taken_at + 9 * SECOND)
-
-    assert world.build(wanted, tmp_path / "then.db").revision == world.written
+    return other.store(until=world.base.taken_at + 20 * SECOND)
 
 
-def test_a_damaged_snapshot_says_nothing_against_a_moment(tmp_path: Path) -> None:
-    """What a corrupt member had at a revision is not what the cluster had."""
-    world = RecordedWorld(tmp_path)
-    later = world.take().snapshot
-    hashed = later.manifest.database.but(hash_kv=HashKv(1, world.deleted, -1))
-    corrupt = replace(later, manifest=later.manifest.but(database=hashed), data=DataPresence.SIZE_DIFFERS)
-    found = select_moment(world.catalogue, read_change_log(world.archive), AtRevision(world.deleted)).moment
-    moment = replace(found, snapshot=world.base, segments=read_change_log(world.archive).spans[0].segments)
-    ports: dict[str, Any] = {"archive": world.archive, "decoder": world.decoder, "files": PartFiles()}
+def test_what_another_replica_recorded_takes_the_place_of_a_damaged_segment(world: RecordedWorld) -> None:
+    record_again(world)
+    key = world.key(world.moment(AtRevision(world.deleted)).segments[0])
+    world.store.plant(key, world.store.body(key)[:-1] + b"?")
 
-    built = fetch_moment(moment, tmp_path / "x.db", known=(corrupt,), **ports)
+    built = world.build(world.moment(AtRevision(world.deleted)))
 
-    assert built.revision == world.deleted
-    with pytest.raises(SnapshotDamaged, match="HashKV"):
-        fetch_moment(moment, tmp_path / "y.db", known=(replace(corrupt, data=DataPresence.PRESENT),), **ports)
+    assert boltdb.hash_kv(built.path) == boltdb.hash_kv(world.database.to_bytes())
 
 
-def test_a_missing_segment_makes_no_file(tmp_path: Path) -> None:
-    """What vanishes between the listing and the reading is an error; nothing is left at the destination."""
-    world = RecordedWorld(tmp_path)
-    moment = select_moment(world.catalogue, read_change_log(world.archive), AtRevision(world.deleted)).moment
-    missing = replace(moment, segments=moment.segments[1:])
+def test_what_comes_later_in_a_damaged_segment_is_not_asked_for(world: RecordedWorld) -> None:
+    world.store.delete(world.key(world.segments[-1]))
+    both = record_again(world)
+    world.store.plant(world.key(both), bytes(both.size_bytes))
 
+    for wanted in (AtRevision(world.written), AtTime(world.base.taken_at + 9 * SECOND)):
+        assert world.build(world.moment(wanted), overwrite=True).revision == world.written
+
+
+def test_a_copied_or_missing_segment_makes_no_file(world: RecordedWorld) -> None:
+    """The first one lies in the place of the second: the error names that, and the last revision that can be had."""
+    first, second = world.segments
     with pytest.raises(SnapshotDamaged, match="missing"):
-        fetch_moment(missing, tmp_path / "x.db", archive=world.archive, decoder=world.decoder, files=PartFiles())
+        world.build(replace(world.moment(AtRevision(world.deleted)), segments=(second,)))
+    world.store.plant(world.key(second), world.store.body(world.key(first)))
 
-    assert not (tmp_path / "x.db").exists()
+    with pytest.raises(SnapshotDamaged) as refused:
+        world.build(world.moment(AtRevision(world.deleted)))
+
+    assert (str(second.name) in str(refused.value), refused.value.context["revision"]) == (True, world.written)
+    assert not (world.directory / "then.db").exists()
+
+
+def test_a_damaged_snapshot_says_nothing_against_a_moment(world: RecordedWorld) -> None:
+    """What a corrupt member had at a revision is not what the cluster had."""
+    moment, later = world.moment(AtRevision(world.deleted)), world.take().snapshot
+    hashed = later.manifest.database.but(hash_kv=HashKv(1, world.deleted, -1))
+    other = replace(later, manifest=later.manifest.but(database=hashed))
+
+    with pytest.raises(SnapshotDamaged, match="HashKV"):
+        world.build(moment, known=(other,))
+    assert world.build(moment, known=(replace(other, data=DataPresence.SIZE_DIFFERS),)).revision == world.deleted
+
+
+def test_fetched_moment_says_how_it_is_restored(world: RecordedWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where the changes took it above the default quota, it would refuse the first write."""
+    file = world.directory / "x.db"
+    words = ("snapshot", "fetch", "--at", at(world, 12), "--overwrite", "--to", file)
+
+    done, before = world.run(*words, "-o", "json"), world.run(*words)
+    monkeypatch.setattr("etcd_dr.domain.cluster.DEFAULT_QUOTA_BYTES", int(file.stat().st_size / NEARLY_FULL))
+    grown = world.run(*words)
+
+    assert (done.status, done.document["moment"]["revision"]) == (0, world.written)
+    assert "--bump-revision" in done.document["restore_command"]
+    assert ("etcdctl defrag" in before.out, "etcdctl defrag" in grown.out) == (False, True)
+    with boltdb.open_versions(file) as versions:
+        assert versions.at({b"/registry/configmaps/shop/settings": world.written})
+
+
+def test_status_and_verify_examine_a_moment(world: RecordedWorld) -> None:
+    status = world.run("snapshot", "status", "--at-revision", world.written, "-o", "json").document
+    verified = world.run("snapshot", "verify", "--at", at(world, 12), "-o", "json").document
+
+    assert status["status"]["revision"] == verified["status"]["hash_kv"]["revision"] == world.written
+    assert verified["is_intact"]
+
+
+def test_list_says_of_which_time_every_moment_can_be_had(world: RecordedWorld) -> None:
+    """And that nothing is recorded any more: the last word is months old."""
+    shown, listed = world.run("snapshot", "list"), world.run("snapshot", "list", "-o", "json")
+
+    revisions = {"first_revision": world.written, "last_revision": world.deleted}
+    covered = {"since": at(world, 0), "until": at(world, 20), **revisions}
+    assert "and: every moment from" in shown.out
+    assert listed.document["changes"] == {"is_recorded": False, "covered": [covered]}
+
+
+NOT_COVERED = {
+    "before all": ("2026-08-20T03:00:00Z", SnapshotNotFound.exit_status, "can be had: --at 2026-08-20T03:01:00Z"),
+    "behind the end of the log": ("2026-08-20T03:02:00Z", 0, "2026-08-20T03:01:20Z is taken, 40 s before it"),
+    "in the future": ("2099-01-01T00:00:00Z", UsageError.exit_status, "--at 2026-08-20T03:01:20Z"),
+    "a time of day": ("00:00", 0, "was read as UTC, today"),
+}
+
+
+@rows("moment, status, said", NOT_COVERED)
+def test_moment_that_is_not_covered_is_answered(world: RecordedWorld, moment: str, status: int, said: str) -> None:
+    done = world.run("snapshot", "show", "--at", moment)
+
+    assert (done.status, said in done.err) == (status, True), done.err
+
+
+@pytest.mark.parametrize(("recorded", "result"), [(b"one", "passed"), (b"two", "failed")])
+def test_log_is_proven_to_lead_to_the_next_snapshot(world: RecordedWorld, recorded: bytes, result: str) -> None:
+    """By HashKV. Where it leads elsewhere, both snapshots are sound all the same."""
+    place = world.database.put(b"/registry/configmaps/shop/other", b"one").to_bytes(8) + b"_" + bytes(8)
+    record = world.database.records[place]
+    world.database.records[place] = record.replace(b"one", recorded)
+    world.log.follow(at=world.base.taken_at + 25 * SECOND)
+    world.log.store(until=world.base.taken_at + 30 * SECOND)
+    world.database.records[place] = record
+    world.share(world.database)
+
+    done = world.run("snapshot", "verify", world.take().snapshot.id, "-o", "json")
+
+    [verified], has_failed = done.document["verified"], result == "failed"
+    assert (done.status, verified["is_damaged"]) == (ProofFailed.exit_status * has_failed, False)
+    assert verified["changes"]["result"] == result
+    assert "HashKV" in verified["changes"]["detail"] if has_failed else verified["changes"]["changes"] == 3
+
+
+def test_a_person_is_told_which_moments_go_with_a_snapshot(world: RecordedWorld) -> None:
+    """Also by a machine whose configuration does not record: it cannot know how long they are to be had."""
+    newer = world.take().snapshot
+
+    deleted = world.run("snapshot", "delete", world.base.id, "--dry-run", "-o", "json")
+    pruned = world.run("snapshot", "prune", "--keep-last", "1", "--dry-run")
+    other = world.run("snapshot", "delete", newer.id, "--force", "--dry-run", "-o", "json")
+
+    assert deleted.document["moments_lost"] == [{"since": at(world, 0), "until": at(world, 20)}]
+    assert "can be had any more" in deleted.err
+    assert "name the operator's configuration" in pruned.err
+    assert other.document["moments_lost"] == []

@@ -1,102 +1,105 @@
-"""What a plan says of single objects, and what it notes for the restore that follows."""
+"""What a plan says of single objects, what it misses, and that nothing is written over which nobody was shown."""
 
 from __future__ import annotations
 
-import json
+from collections.abc import Sequence
+from copy import deepcopy
 from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.plan import ObjectAction
+from etcd_dr.domain.objects.plan import ObjectAction, Outcome, Planned, Restored
+from etcd_dr.domain.objects.readable import FieldChange
 from etcd_dr.domain.objects.resources import Resource
 from etcd_dr.domain.objects.rules import Word
-from etcd_dr.domain.objects.stored import StoredObject, read_object
+from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.domain.objects.wanted import Wanted
+from etcd_dr.workflows.objects.draft import Unmet, find_kept_away, find_unmet
+from etcd_dr.workflows.objects.find import FoundObjects
+from etcd_dr.workflows.objects.plan import RestoreTerms, plan_restore
+from etcd_dr.workflows.objects.restore import CarriedOut, carry_out_confirmed
 from fakes.object_server import FakeObjectServer
-from scenarios.objects_world import CONFIGS, SECRET, World, found
+from fakes.objects import found, owned, read
+from rows import bend, rows
+from scenarios.objects_world import CONFIGS, NAMESPACE, SECRET, ObjectsWorld, not_created
 
-VERBS = frozenset({"create", "get", "list", "patch", "update"})
-RUNS = Resource("example.com", "v1", "Run", "runs", is_namespaced=True, verbs=VERBS, has_status=True)
-DEFINITIONS = Resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions", is_namespaced=False, verbs=VERBS)  # fmt: skip
+RUN, RUNS = "example.com/v1 Run", "serve 'example.com/v1 Run' runs is_namespaced=True has_status=True"
+FINISHED = found(RUN, status={"phase": "Succeeded"})
+DEFINITION = "CustomResourceDefinition/widgets.example.com"
+OTHER_TYPE = found("Secret", data={"x": "Yg=="}, type="other")
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> ObjectsWorld:
+    return ObjectsWorld()
 
 
-def custom(name: str, document: dict[str, Any]) -> StoredObject:
-    read = read_object(f"/registry/{name}".encode(), json.dumps(document).encode())
-    assert read is not None
-    return read
+DENIED = {
+    "nothing is written where nobody sees what is": ("fail forbidden kind=Secret", "changed create refused"),
+    "the namespace is no object of who has rights in it": ("fail forbidden kind=Namespace", "skip create create"),
+}
 
 
-FINISHED = custom("example.com/runs/shop/a", {"apiVersion": "example.com/v1", "kind": "Run", "metadata": {"name": "a", "namespace": "shop"}, "status": {"phase": "Succeeded"}})  # fmt: skip
-DEFINITION = custom("apiextensions.k8s.io/customresourcedefinitions/runs.example.com", {"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "runs.example.com"}})  # fmt: skip
+@rows("orders, actions", DENIED)
+def test_what_may_not_be_read_takes_nothing_from_the_rest(world: ObjectsWorld, orders: str, actions: str) -> None:
+    world.restore(NAMESPACE)
+
+    plan = bend(world, orders).plan(NAMESPACE, CONFIGS[0], SECRET)
+
+    assert " ".join(each.action for each in plan) == actions
+    assert not_created(world.carry_out(plan)) == ""
 
 
-@pytest.mark.parametrize("is_served", [True, False], ids=["served", "after its definition"])
-def test_finished_work_waits_for_a_word(world: World, is_served: bool) -> None:
-    """Also where its definition went with it. The plan names the field that says so; what is there is no matter."""
-    world.server.serve(DEFINITIONS)
-    if is_served:
-        world.server.serve(RUNS)
+def test_webhook_that_fails_in_the_plan_takes_nothing_from_the_others(world: ObjectsWorld) -> None:
+    """What still exists cannot be compared; what is missing can be created, perhaps the webhook's own workload."""
+    world.restore(CONFIGS[0])
 
-    asked, allowed = (
-        {each.identity.kind: each for each in world.plan(DEFINITION, FINISHED, allowed=word)}["Run"]
-        for word in (None, Word.RUN_AGAIN)
-    )
+    assert [each.action for each in bend(world, "fail webhook replace").plan(*CONFIGS)][1:] == [ObjectAction.CREATE] * 2
+
+
+@rows("forbidden", {"in one list": "get", "one by one by who may not list": "list"})
+def test_many_objects_are_asked_for(world: ObjectsWorld, forbidden: str) -> None:
+    """One by one, thousands take a minute."""
+    many = [found(f"ConfigMap/n{number}", data={"x": "1"}) for number in range(60)]
+    world.restore(*many[1:])
+    world.fail("forbidden", forbidden, "ConfigMap")
+
+    actions = {each.identity.name: each.action for each in world.plan(*many)}
+
+    assert actions == {each.name: ObjectAction.CREATE if each is many[0] else ObjectAction.EQUAL for each in many}
+
+
+@pytest.mark.parametrize(("strategy", "action"), [("None", "create"), ("Webhook", "refused")])
+def test_old_version_is_not_sent_half_understood(world: ObjectsWorld, strategy: str, action: str) -> None:
+    """Where a webhook translates, versions have other fields, and the server drops those that it does not know."""
+    bend(world, "serve_definitions; serve Widget widgets").make(DEFINITION, spec={"conversion": {"strategy": strategy}})
+
+    assert [each.action for each in world.plan(found("example.com/v1alpha1 Widget", namespace=""))] == [action]
+
+
+@rows("orders", {"served": RUNS, "after its definition": ""})
+def test_finished_work_waits_for_a_word(world: ObjectsWorld, orders: str) -> None:
+    bend(world, f"serve_definitions; {orders}")
+    definition = found("CustomResourceDefinition/runs.example.com")
+
+    asked, allowed = (world.planned(FINISHED, definition, allowed=word) for word in (None, Word.RUN_AGAIN))
 
     assert (asked.action, asked.needs, asked.is_left_out) == (ObjectAction.ASK, Word.RUN_AGAIN, True)
     assert "status.phase: Succeeded" in asked.reason
     assert allowed.action is ObjectAction.CREATE
 
 
-def test_finished_work_that_is_there_needs_no_word(world: World) -> None:
-    """It does not run again."""
-    world.server.serve(RUNS)
-    world.server.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
-    world.server.make({"apiVersion": "example.com/v1", "kind": "Run", "metadata": {"name": "a", "namespace": "shop"}})
-
-    [planned] = world.plan(FINISHED)
+def test_finished_work_that_is_there_needs_no_word(world: ObjectsWorld) -> None:
+    [planned] = bend(world, f"{RUNS}; make Namespace/shop; make '{RUN}'").plan(FINISHED)
 
     assert (planned.action, planned.is_left_out) == (ObjectAction.EQUAL, False)
 
 
-class BusyServer(FakeObjectServer):
-    """A controller writes to the ConfigMap `a` right after it was read for the first time."""
-
-    is_quiet = True
-
-    def get(self, resource: Resource, namespace: str, name: str) -> dict[str, Any] | None:
-        live = super().get(resource, namespace, name)
-        if resource.kind == "ConfigMap" and not self.is_quiet:
-            self.is_quiet = True
-            self.merge(resource, namespace, name, {"data": {"y": "added"}})
-        return live
-
-
-def test_plan_notes_which_version_was_compared_and_all_that_differs(world: World) -> None:
-    """Only over that one the old state may be written, so it is not the one that was read first."""
-    world.server = server = BusyServer()
-    world.restore(CONFIGS[0])
-    server.objects["configmaps", "shop", "a"]["data"] = {"x": "new"}
-    server.is_quiet = False
-
-    [planned] = world.plan(CONFIGS[0], puts_back=True)
-
-    compared = server.objects["configmaps", "shop", "a"]["metadata"]["resourceVersion"]
-    assert (planned.action, planned.compared_version) == (ObjectAction.PUT_BACK, compared)
-    assert {each.path: (each.then, each.now) for each in planned.shown} == {
-        "data.x": ("a", "new"),
-        "data.y": (None, "added"),
-    }
-
-
-def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: World) -> None:
+def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: ObjectsWorld) -> None:
     """What differs and was not meant is none of it."""
-    claim = found("PersistentVolumeClaim", "persistentvolumeclaims", "data", spec={"storageClassName": "fast"})
+    claim = found("PersistentVolumeClaim", spec={"storageClassName": "fast"})
     world.restore(claim)
-    world.server.objects["persistentvolumeclaims", "shop", "data"]["spec"] = {"storageClassName": "slow"}
+    world.live("PersistentVolumeClaim")["spec"] = {"storageClassName": "slow"}
 
     [asked], [left] = world.plan(claim, puts_back=True), world.plan(claim)
 
@@ -104,13 +107,208 @@ def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: Wor
     assert (left.action, left.is_left_out) == (ObjectAction.CHANGED, False)
 
 
-def test_encrypted_object_is_left_out_only_where_it_is_missing_or_named(world: World) -> None:
-    """Its name is known from the key."""
-    sealed = read_object(b"/registry/secrets/shop/a", b"k8s:enc:aescbc:v1:key1:x")
-    assert sealed is not None
-
+def test_encrypted_object_is_left_out_only_where_it_is_missing_or_named(world: ObjectsWorld) -> None:
+    sealed = read(b"/registry/secrets/shop/a", b"k8s:enc:aescbc:v1:key1:x")
     [_, missing] = world.plan(sealed)
     world.restore(SECRET)
+
     [there], [named] = world.plan(sealed), world.plan(sealed, puts_back=True)
 
     assert [each.is_left_out for each in (missing, there, named)] == [True, False, True]
+
+
+def test_only_what_is_named_itself_gets_its_old_state(world: ObjectsWorld) -> None:
+    """Whoever names a namespace has not named what is in it, and a name may be that of several objects."""
+    world.restore(*CONFIGS)
+    for name in "abc":
+        world.live(f"ConfigMap/{name}")["data"] = {"x": "new"}
+    elsewhere = found("ConfigMap/b", namespace="default", data={"x": "b"})
+
+    def changed(*names: tuple[str, str], namespaces: tuple[str, ...] = ()) -> list[str]:
+        terms = RestoreTerms(named=Wanted(names=names, namespaces=namespaces))
+        plan = plan_restore(FoundObjects((*CONFIGS, elsewhere)), server=world.server, terms=terms)
+        return [each.identity.name for each in plan if each.action is ObjectAction.PUT_BACK]
+
+    belongs = FoundObjects((CONFIGS[0],), owned=frozenset({CONFIGS[0].identity}))
+    [beside] = plan_restore(belongs, server=world.server, terms=RestoreTerms(puts_back=True))
+
+    assert beside.action is ObjectAction.CHANGED
+    assert changed(("namespace", "shop")) == []
+    assert changed(("cm", "a"), ("cm", "b")) == ["a"]
+    assert changed(("cm", "a"), ("cm", "b"), namespaces=("shop",)) == ["a", "b"]
+
+
+REPLACED = {
+    "what cannot be created again": ("fail invalid create", Outcome.FAILED),
+    "what a tool has made in its place since": ("delete Secret; make Secret", Outcome.CHANGED_SINCE),
+}
+
+
+@rows("orders, outcome", REPLACED)
+def test_replacement_is_shown_and_does_not_delete(world: ObjectsWorld, orders: str, outcome: Outcome) -> None:
+    world.restore(SECRET)
+    asked = world.planned(OTHER_TYPE, puts_back=True)
+    plan = world.plan(OTHER_TYPE, puts_back=True, allowed=Word.REPLACE)
+    there = deepcopy(bend(world, orders).live("Secret"))
+
+    assert (asked.needs, "type: Opaque now, other then" in asked.reason) == (Word.REPLACE, True)
+    assert (world.carry_out(plan)["secret/a"].outcome, world.live("Secret")) == (outcome, there)
+
+
+@pytest.mark.parametrize(("is_asked_for", "outcome"), [(True, "changed-since"), (False, "exists")])
+def test_object_that_was_made_meanwhile_is_left_alone(world: ObjectsWorld, is_asked_for: bool, outcome: str) -> None:
+    """Whoever wants the old state is told that they do not have it; others have what they wanted."""
+    plan = bend(world, "make Namespace/shop").plan(*CONFIGS, puts_back=is_asked_for)
+    world.make("ConfigMap/a", data={"x": "other"})
+    world.make("ConfigMap/b", data={"x": "b"})
+
+    results = world.carry_out(plan)
+
+    assert not_created(results) == f"{outcome} configmap/a, exists configmap/b"
+    assert results["configmap/b"].detail == "was made meanwhile, and is equal"
+    assert is_asked_for or results["configmap/a"].detail == "was made meanwhile, and differs: data.x: other now, a then"
+    assert world.live("ConfigMap/a")["data"] == {"x": "other"}
+
+
+class EditedWorld(ObjectsWorld):
+    """All is there, and the ConfigMap `a` was changed since. `shown` is what each later question showed."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.restore(*CONFIGS, SECRET)
+        self.edit(x="bad")
+        self.shown: list[list[object]] = []
+
+    def edit_after_the_next_read(self, **data: str) -> None:
+        def get(resource: Resource, namespace: str, name: str) -> dict[str, Any] | None:
+            live = FakeObjectServer.get(self.server, resource, namespace, name)
+            if resource.kind == "ConfigMap":
+                del self.server.get
+                self.edit(**data)
+            return live
+
+        self.server.get = get  # type: ignore[method-assign]
+
+    def confirm(self, edits: list[str], *, agrees: bool) -> CarriedOut:
+        """Carry out a plan that was confirmed once, while a colleague makes one of the edits before each write."""
+        wanted, terms = FoundObjects((*CONFIGS, SECRET)), RestoreTerms(puts_back=True)
+
+        def write(plan: Sequence[Planned]) -> list[Restored]:
+            if not edits:
+                return list(self.carry_out(plan).values())
+            self.edit(x=edits.pop(0))
+            return [Restored(each, Outcome.CHANGED_SINCE) for each in plan if each.action.writes]
+
+        def confirms(plan: Sequence[Planned]) -> bool:
+            self.shown.append([change.now for each in plan for change in each.shown])
+            return agrees
+
+        plan = plan_restore(wanted, server=self.server, terms=terms)
+        return carry_out_confirmed(plan, wanted, server=self.server, terms=terms, write=write, confirms=confirms)
+
+
+def test_plan_notes_which_version_was_compared_and_all_that_differs() -> None:
+    """Only over that one the old state may be written, so it is not the one that was read first."""
+    world = bend(EditedWorld(), "edit_after_the_next_read y=added")
+
+    [planned] = world.plan(CONFIGS[0], puts_back=True)
+
+    compared = world.live("ConfigMap/a")["metadata"]["resourceVersion"]
+    assert (planned.action, planned.compared_version) == (ObjectAction.PUT_BACK, compared)
+    assert planned.shown == (FieldChange("data.x", "a", "bad"), FieldChange("data.y", None, "added"))
+
+
+@rows("orders", {"before": "edit y=hotfix", "in the last moment": "edit_after_the_next_read y=hotfix"})
+def test_edit_that_nobody_was_shown_is_told_and_not_overwritten(orders: str) -> None:
+    world = EditedWorld()
+    plan = world.plan(CONFIGS[0], puts_back=True)
+
+    result = bend(world, orders).carry_out(plan)["configmap/a"]
+
+    assert (result.outcome, "data.y" in result.detail, "data.x" in result.detail) == ("changed-since", True, False)
+    assert world.live("ConfigMap/a")["data"] == {"x": "bad", "y": "hotfix"}
+
+
+def test_newer_version_that_says_the_same_is_put_back() -> None:
+    """Controllers write statuses and labels of their own all the time, and a person has seen all that is lost."""
+    world = EditedWorld()
+    plan = world.plan(CONFIGS[0], puts_back=True)
+    world.live("ConfigMap/a")["metadata"]["resourceVersion"] = "999"
+
+    assert world.carry_out(plan)["configmap/a"].outcome is Outcome.PUT_BACK
+    assert world.live("ConfigMap/a")["data"] == {"x": "a"}
+
+
+CONFIRMED = {
+    "an edit is shown before it is written over": ("hotfix", True, "hotfix", ["put-back"], "a"),
+    "an edit that is not confirmed stays": ("hotfix", False, "hotfix", ["changed-since"], "hotfix"),
+    "a tool that writes all the time ends the questions": ("0 1 2 3 4", True, "0 1 2", ["changed-since"], "3"),
+    "an edit that brought the old state leaves nothing to ask": ("a", True, "", [], "a"),
+}
+
+
+@rows("edits, agrees, shown, outcomes, left", CONFIRMED)
+def test_edit_after_the_confirmation(edits: str, agrees: bool, shown: str, outcomes: list[str], left: str) -> None:
+    world = EditedWorld()
+
+    done = world.confirm(edits.split(), agrees=agrees)
+
+    assert world.shown == [[each] for each in shown.split()]
+    assert ([each.outcome for each in done.results], world.live("ConfigMap/a")["data"]) == (outcomes, {"x": left})
+    assert agrees or "hotfix" in done.results[0].detail
+    assert outcomes or {each.action for each in done.plan} == {ObjectAction.EQUAL}
+
+
+NAMES = ("cm", "a"), ("cm", "typo"), ("secret", "a")
+UNMET = {
+    "a namespace deleted days before": ("", Wanted(("shop", "cart", "default")), True, Unmet(namespaces=("cart",))),
+    "a name that fits nothing and does not live": ("", Wanted(names=NAMES), True, Unmet(names=("cm/typo",))),
+    "the same in a namespace": ("", Wanted(("shop",), names=NAMES), True, Unmet(names=("cm/typo",))),
+    "not what may not be read": ("fail forbidden get", Wanted(("cart",)), True, Unmet()),
+    "an old state of what only lives now": ("", Wanted(("shop", "default")), False, Unmet(namespaces=("default",))),
+}
+
+
+@rows("orders, wanted, is_undo, unmet", UNMET)
+def test_what_was_named_and_not_found_is_told(orders: str, wanted: Wanted, is_undo: bool, unmet: Unmet) -> None:
+    """Else a person takes the rest for all of it."""
+    world = bend(ObjectsWorld(), f"make Namespace/shop; make Secret; {orders}")
+
+    assert find_unmet(FoundObjects(tuple(CONFIGS)), wanted, server=world.server, is_undo=is_undo) == unmet
+
+
+LABELS = {"tier": "front"}
+BY_LABEL = Wanted(labels=tuple(LABELS.items()))
+EVERYTHING = [
+    *(found(what, labels=LABELS) for what in ("Namespace/shop", "ConfigMap/picked", DEFINITION)),
+    *(found(what) for what in ("ConfigMap/settings", "ServiceAccount/default")),
+    owned("Pod/web-1", "ReplicaSet/web"),
+    found("Widget/w", namespace="elsewhere"),
+]
+
+
+def kept_away(world: ObjectsWorld, wanted: Wanted, *objects: StoredObject) -> dict[str, list[str]]:
+    def find(wanted: Wanted) -> FoundObjects:
+        return FoundObjects(tuple(filter(wanted.has, EVERYTHING)))
+
+    picked = FoundObjects(objects) if objects else find(wanted)
+    plan = plan_restore(picked, server=world.server, terms=RestoreTerms())
+    missing = find_kept_away(plan, picked, server=world.server, find=find)
+    return {name: [str(each.identity) for each in objects] for name, objects in missing.items()}
+
+
+def test_what_a_label_does_not_bring_back_with_its_namespace_or_definition_is_named(world: ObjectsWorld) -> None:
+    """Until it is there; not what comes by itself, or what somebody deleted in a namespace that never went."""
+    missing = {"namespace/shop": ["configmap/settings"], "crd/widgets.example.com": ["widget/w"]}
+    bend(world, "serve_definitions; make Namespace/elsewhere")
+    assert kept_away(world, BY_LABEL) == missing
+    assert kept_away(world, Wanted(namespaces=("shop",))) == {}
+    assert kept_away(world, Wanted(names=(("ns", "shop"), ("crd", "widgets.example.com")))) == {}
+
+    world.restore(*filter(BY_LABEL.has, EVERYTHING))
+    world.serve("Widget", "widgets", is_namespaced=True)
+    same = found("Namespace/shop", uid=world.live("Namespace/shop")["metadata"]["uid"], labels=LABELS)
+    assert (kept_away(world, BY_LABEL), kept_away(world, BY_LABEL, same)) == (missing, {})
+
+    world.restore(*EVERYTHING)
+    assert kept_away(world, BY_LABEL) == {}

@@ -1,400 +1,325 @@
-"""Restores of single objects through an API that fails in the middle: nothing is lost without a word, nothing is made twice."""
+"""Restores of single objects through an API that fails or is slow: nothing is lost unsaid, nothing is made twice.
+
+A trouble in a row is an order of `ObjectsWorld`: `fail TROUBLE CALL KIND`.
+"""
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Callable
+from copy import deepcopy
+from functools import partial
+from threading import Barrier, Event
+from typing import Any
 
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.objects.plan import ObjectAction, Outcome
 from etcd_dr.domain.objects.resources import Resource
-from etcd_dr.domain.objects.rules import Word
-from etcd_dr.domain.objects.stored import read_object
-from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.errors import ApiUnreachable, Cancelled
-from etcd_dr.workflows.objects.find import FoundObjects
-from etcd_dr.workflows.objects.plan import RestoreTerms, plan_restore
 from etcd_dr.workflows.objects.restore import look_again
 from etcd_dr.workflows.objects.write import find_hold
-from fakes.object_server import refusal
-from fakes.stored_objects import stored
-from scenarios.objects_world import CONFIGS, NAMESPACE, SECRET, WEBHOOK, World, found
+from fakes.object_server import managed
+from fakes.objects import found, owned, owner
+from fakes.stored_objects import document_of
+from rows import bend, rows
+from scenarios.objects_world import CONFIGS, NAMESPACE, SECRET, ObjectsWorld, not_created
 
-GONE = ApiUnreachable("connection refused", subject="https://fake")
+PRIORITY = found("PriorityClass/high", value=1000)
+POD = found("Pod/web", spec={"containers": [{"name": "web"}], "priorityClassName": "high"})
+OWNER_UID = "11111111-2222-3333-4444-555555555555"
+OWNER, OWNED = found("ConfigMap/a", uid=OWNER_UID), owned("Secret/b", "ConfigMap/a", OWNER_UID, type="Opaque")
+DEFINITION = "CustomResourceDefinition/widgets.example.com"
+SECONDS = 60.0
 
 
 @pytest.fixture
-def world() -> World:
-    return World()
+def world() -> ObjectsWorld:
+    return ObjectsWorld()
 
 
-def after(count: int, act: Callable[[], object]) -> Callable[[], object]:
-    """Return what acts after so many writes."""
-    written = iter(range(1, 1000))
-    return lambda: act() if next(written) == count else None
-
-
-def test_deleted_namespace_comes_back_once(world: World) -> None:
-    """A second restore finds all of it, and writes nothing."""
+def test_deleted_namespace_comes_back_once(world: ObjectsWorld) -> None:
     assert set(world.restore(*CONFIGS, SECRET).values()) == {Outcome.CREATED}
     written = list(world.server.written)
 
     assert world.restore(*CONFIGS, SECRET) == {}
-
     assert world.server.written == written
     assert {each.action for each in world.plan(*CONFIGS, SECRET)} == {ObjectAction.EQUAL}
 
 
-@pytest.mark.parametrize("is_late", [False, True], ids=["request lost", "answer lost"])
-def test_api_that_vanishes_in_the_middle_is_told_and_the_rest_comes_later(world: World, is_late: bool) -> None:
-    """What was made stays, also where only the answer was lost."""
-    plan = world.plan(*CONFIGS)
-    world.server.after_write = after(2, lambda: world.server.fail(GONE, call="create", is_late=is_late))
+@rows("is_late", {"request lost": False, "answer lost": True})
+def test_api_that_vanishes_in_the_middle_is_told_and_the_rest_comes_later(world: ObjectsWorld, is_late: bool) -> None:
+    world.after_writes(2, lambda: world.fail("gone", "create", is_late=is_late))
 
     with pytest.raises(ApiUnreachable):
-        world.carry_out(plan)
+        world.restore(*CONFIGS)
     world.server.recover()
-    made = world.names("ConfigMap")
-    uids = {name: world.server.objects["configmaps", "shop", name]["metadata"]["uid"] for name in made}
-
+    made = deepcopy(world.server.objects)
+    assert 0 < len(world.names("ConfigMap")) < 3
     world.restore(*CONFIGS)
 
-    assert 0 < len(made) < 3
     assert world.names("ConfigMap") == ["a", "b", "c"]
-    assert uids.items() <= {n: world.server.objects["configmaps", "shop", n]["metadata"]["uid"] for n in "abc"}.items()
+    assert {place: world.server.objects[place] for place in made} == made
 
 
-def test_stopped_restore_goes_on_where_it_was(world: World) -> None:
-    """A person presses Ctrl-C between two objects, and repeats the command."""
-    world.server.after_write = after(2, lambda: world.switch.cancel("SIGINT"))
+def test_stopped_restore_goes_on_where_it_was(world: ObjectsWorld) -> None:
+    world.after_writes(2, lambda: world.cancellation.cancel("SIGINT"))
+
     with pytest.raises(Cancelled):
         world.restore(*CONFIGS)
     assert world.names("ConfigMap") == ["a"]
+    world.cancellation = CancellationSwitch()
 
-    world.switch = CancellationSwitch()
     assert list(world.restore(*CONFIGS)) == ["configmap/b", "configmap/c"]
-
     assert world.server.written == ["create Namespace", *["create ConfigMap"] * 3]
 
 
-def test_webhook_that_fails_for_some_seconds_is_waited_for(world: World) -> None:
-    """Its pod may be one of those that are restored."""
-    world.server.fail(WEBHOOK, call="create", kind="ConfigMap", times=7)
-
-    assert set(world.restore(*CONFIGS).values()) == {Outcome.CREATED}
-
-    assert any("policy.example.com" in each for each in world.told)
-
-
-def test_object_that_a_controller_makes_in_the_last_moment_is_not_waited_for(world: World) -> None:
-    """Each new namespace gets its account so, between the question for it and the write."""
-    taken = refusal(409, 'serviceaccounts "default" already exists')
-    world.server.fail(taken, call="create", kind="ServiceAccount", times=1, is_late=True)
-
-    results = world.restore(found("ServiceAccount", "serviceaccounts", "default"))
-
-    assert results["serviceaccount/default"] is Outcome.EXISTS
-    assert world.told == []
+PASSING = {
+    "the pod of a webhook may be among the restored": ("fail webhook create ConfigMap times=7", "policy.example.com"),
+    "without its class a pod is refused for good": ("fail webhook create PriorityClass times=2", "policy.example.com"),
+    "admission hears of a class a moment later": (
+        "fail no-class create Pod times=2",
+        "^waiting: pod/web the server knows no priorityclass/high yet$",
+    ),
+    "a server says 500 while etcd elects a leader": ("fail busy get Namespace times=1", ""),
+}
 
 
-PRIORITY = found("PriorityClass", "priorityclasses", "high", api_version="scheduling.k8s.io/v1", value=1000)
-POD = found("Pod", "pods", "web", spec={"containers": [{"name": "web"}], "priorityClassName": "high"})
-UNHEARD_OF = refusal(403, 'pods "web" is forbidden: no PriorityClass with name high was found')
+@rows("trouble, told", PASSING)
+def test_trouble_that_passes_is_waited_for(world: ObjectsWorld, trouble: str, told: str) -> None:
+    plan = bend(world, "make Namespace/shop").plan(*CONFIGS, PRIORITY, POD)
+
+    assert not_created(bend(world, trouble).carry_out(plan)) == ""
+    assert re.search(told, " ".join(world.told))
+    assert world.server.written.index("create PriorityClass") < world.server.written.index("create Pod")
 
 
-def test_pod_waits_until_the_server_knows_the_priority_class_that_came_with_it(world: World) -> None:
-    """Admission hears of a new class a moment after its creation."""
-    world.server.fail(UNHEARD_OF, call="create", kind="Pod", times=2)
-
-    assert set(world.restore(PRIORITY, POD).values()) == {Outcome.CREATED}
-
-    assert world.told == ["waiting: pod/web the server knows no priorityclass/high yet"]
-
-
-def test_pod_waits_for_a_priority_class_that_is_held_up_itself(world: World) -> None:
-    """Without its class it would be refused for good."""
-    world.server.fail(WEBHOOK, call="create", kind="PriorityClass", times=2)
-
-    assert set(world.restore(PRIORITY, POD).values()) == {Outcome.CREATED}
-
-    assert world.server.written == ["create Namespace", "create PriorityClass", "create Pod"]
+LASTING = {
+    "a webhook that goes on failing": ("fail webhook create ConfigMap", "waits configmap/a", "policy.example.com"),
+    "a kind that may not be written": ("fail forbidden create Secret", "failed secret/a", "^it is forbidden$"),
+    "a class that nobody brings": ("fail no-class create Pod", "failed pod/web", "^pods .* high was found$"),
+    "a faster controller": ("fail exists create ServiceAccount times=1 is_late=True", "exists serviceaccount/a", ""),
+}
 
 
-def test_pod_whose_priority_class_nobody_brings_is_refused_at_once(world: World) -> None:
-    """The person is told which one is missing."""
-    world.server.fail(UNHEARD_OF, call="create", kind="Pod")
+@rows("trouble, result, detail", LASTING)
+def test_trouble_of_one_object_is_named_and_the_rest_comes(trouble: str, result: str, detail: str) -> None:
+    """Only what may pass is waited for."""
+    world = bend(ObjectsWorld(), trouble)
     begun = world.clock.monotonic()
 
-    result = world.carry_out(world.plan(POD))["pod/web"]
+    results = world.carry_out(world.plan(CONFIGS[0], SECRET, POD, found("ServiceAccount")))
 
-    assert (result.outcome, result.detail) == (Outcome.FAILED, UNHEARD_OF.message)
-    assert world.clock.monotonic() == begun
-
-
-def test_webhook_that_goes_on_failing_is_named_in_the_end(world: World) -> None:
-    """The rest comes all the same, and the restore ends."""
-    world.server.fail(WEBHOOK, call="create", kind="ConfigMap")
-
-    results = world.carry_out(world.plan(CONFIGS[0], SECRET))
-
-    assert (results["configmap/a"].outcome, results["secret/a"].outcome) == (Outcome.WAITS, Outcome.CREATED)
-    assert "policy.example.com" in results["configmap/a"].detail
+    assert not_created(results) == result
+    assert re.search(detail, results[result.split()[1]].detail)
+    assert (world.clock.monotonic() > begun) == bool(world.told) == result.startswith("waits")
 
 
-def test_kind_that_may_not_be_written_takes_nothing_from_the_others(world: World) -> None:
-    """The person is told what they lack."""
-    world.server.fail(refusal(403, "secrets is forbidden"), call="create", kind="Secret")
+def test_account_that_came_with_its_namespace_gets_its_pull_secrets_and_labels(world: ObjectsWorld) -> None:
+    had = {"labels": {"app": "shop"}, "imagePullSecrets": [{"name": "registry"}]}
+    world.after_writes(1, lambda: world.make("ServiceAccount/default"))
 
-    results = world.carry_out(world.plan(CONFIGS[0], SECRET))
-
-    assert (results["configmap/a"].outcome, results["secret/a"].outcome) == (Outcome.CREATED, Outcome.FAILED)
-    assert results["secret/a"].detail == "secrets is forbidden"
-
-
-def test_kind_that_may_not_be_read_is_refused_in_the_plan(world: World) -> None:
-    """Nothing is written where nobody can see what is there."""
-    world.server.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
-    world.server.fail(refusal(403, "secrets is forbidden"), kind="Secret")
-
-    actions = {each.identity.kind: each.action for each in world.plan(CONFIGS[0], SECRET)}
-
-    assert actions == {"ConfigMap": ObjectAction.CREATE, "Secret": ObjectAction.REFUSED}
+    assert world.restore(found("ServiceAccount/default", **had))["serviceaccount/default"] is Outcome.EXISTS
+    live = world.live("ServiceAccount/default")
+    assert (live["metadata"]["labels"], live["imagePullSecrets"]) == (*had.values(),)
 
 
-@pytest.mark.parametrize("may_list", [True, False])
-def test_many_objects_are_asked_for_at_once(world: World, may_list: bool) -> None:
-    """One by one, thousands take a minute; who may not list them gets them so."""
-    many = [found("ConfigMap", "configmaps", f"n{number}", data={"x": "1"}) for number in range(60)]
-    world.restore(*many[1:])
-    trouble = refusal(403, "configmaps is forbidden")
-    world.server.fail(trouble, call="get" if may_list else "list", kind="ConfigMap")
-
-    actions = {each.identity.name: each.action for each in world.plan(*many)}
-
-    assert actions == {each.name: ObjectAction.CREATE if each is many[0] else ObjectAction.EQUAL for each in many}
-
-
-def test_person_with_rights_in_a_namespace_alone_can_restore_all_of_it(world: World) -> None:
-    """The namespace itself is no object of theirs."""
-    world.server.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
-    world.server.fail(refusal(403, "namespaces is forbidden"), kind="Namespace")
-
-    plan = world.plan(NAMESPACE, *CONFIGS)
-
-    assert [each.action for each in plan] == [ObjectAction.SKIP, *[ObjectAction.CREATE] * 3]
-    assert {each.outcome for each in world.carry_out(plan).values()} == {Outcome.CREATED}
-
-
-def test_namespace_that_is_still_going_is_waited_for(world: World) -> None:
-    """Its controller takes it away while the restore waits; then all of it is made anew."""
-    live = world.server.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
-    world.server.make({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "namespace": "shop"}})
-    [namespace] = [each for each in world.server.resources().all if each.kind == "Namespace"]
-    world.server.delete(namespace, "", "shop", uid=live["metadata"]["uid"])
-    plan = world.plan(NAMESPACE, *CONFIGS)
-
+def test_namespace_that_is_still_going_is_waited_for(world: ObjectsWorld) -> None:
+    plan = bend(world, "make Namespace/shop; make ConfigMap/a; delete Namespace/shop").plan(NAMESPACE, *CONFIGS)
     world.pause = lambda _: world.server.finish("shop")
-    results = world.carry_out(plan)
 
-    assert {each.outcome for each in results.values()} == {Outcome.CREATED}
+    assert not_created(world.carry_out(plan)) == ""
     assert world.names("ConfigMap") == ["a", "b", "c"]
 
 
-def test_owner_that_lives_under_another_uid_is_found(world: World) -> None:
-    """What it owns gets the new uid; without that it would be collected some seconds later."""
-    uid = "11111111-2222-3333-4444-555555555555"
-    owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": "a", "uid": uid}
-    parent = found("ConfigMap", "configmaps", "a", uid=uid)
-    child = found("Secret", "secrets", "b", metadata={"ownerReferences": [owner]}, type="Opaque")
+@rows("orders", {"gone": "", "still going": "make ConfigMap/a finalizers=\"['example.com/audit']\"; delete ConfigMap"})
+def test_what_is_owned_gets_the_new_uid_of_its_owner(world: ObjectsWorld, orders: str) -> None:
+    """With the old one it would be collected some seconds later."""
+    plan = bend(world, f"make Namespace/shop; {orders}").plan(OWNED, OWNER)
+    world.pause = lambda _: world.server.objects.pop(("configmaps", "shop", "a"), None)
 
-    world.restore(child, parent)
+    results = world.carry_out(plan)
 
-    new = world.server.objects["configmaps", "shop", "a"]["metadata"]["uid"]
-    assert world.server.objects["secrets", "shop", "b"]["metadata"]["ownerReferences"] == [{**owner, "uid": new}]
-
-
-VERBS = frozenset({"create", "get", "list", "patch", "update"})
-WIDGETS = Resource("example.com", "v1", "Widget", "widgets", is_namespaced=False, verbs=VERBS)
-DEFINITIONS = Resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "customresourcedefinitions", is_namespaced=False, verbs=VERBS)  # fmt: skip
-DEFINITION = {"apiVersion": DEFINITIONS.api_version, "kind": DEFINITIONS.kind, "metadata": {"name": WIDGETS.label}, "spec": {}}  # fmt: skip
+    assert not_created(results) == ""
+    assert results["configmap/a"].uid == world.live("ConfigMap/a")["metadata"]["uid"]
+    assert world.live("Secret/b")["metadata"]["ownerReferences"] == [owner("ConfigMap/a", results["configmap/a"].uid)]
 
 
-def test_definition_whose_resources_come_back_by_themselves_is_not_waited_for(world: World) -> None:
+def test_owner_that_may_not_be_read_is_left_out_and_told(world: ObjectsWorld) -> None:
+    """It may belong to no namespace, and the person have rights in one."""
+    plan = world.plan(OWNED)
+
+    results = bend(world, "fail forbidden get ConfigMap").carry_out(plan)
+
+    assert (not_created(results), "configmap/a" in results["secret/b"].detail) == ("", True)
+
+
+def test_definition_whose_resources_come_back_by_themselves_is_not_waited_for(world: ObjectsWorld) -> None:
     """Their tool makes them as soon as the server takes them."""
-    world.server.serve(DEFINITIONS)
-
-    def sync() -> None:
-        world.server.serve(WIDGETS)
-        world.server.make({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "a"}})
-
-    world.server.after_write = after(1, sync)
-    read = read_object(
-        b"/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com", stored(DEFINITION)
-    )
-    assert read is not None
+    world.serve_definitions()
+    world.after_writes(1, lambda: bend(world, "serve Widget widgets; make Widget namespace=None"))
     begun = world.clock.monotonic()
 
-    assert list(world.restore(read).values()) == [Outcome.CREATED]
-
+    assert list(world.restore(found(DEFINITION, spec={})).values()) == [Outcome.CREATED]
     assert world.clock.monotonic() - begun < 1
 
 
-def test_definition_that_does_not_go_is_told_with_the_resource_that_holds_it(world: World) -> None:
+def test_definition_that_does_not_go_is_told_with_the_resource_that_holds_it(world: ObjectsWorld) -> None:
     """Its own finalizer is only the sign of that, and is never to be taken off by hand."""
-    world.server.serve(DEFINITIONS)
-    world.server.serve(WIDGETS)
-    cleanup = {"name": WIDGETS.label, "finalizers": ["customresourcecleanup.apiextensions.k8s.io"]}
-    live = world.server.make({**DEFINITION, "metadata": cleanup})
-    held = {"name": "a", "finalizers": ["example.com/hold"]}
-    world.server.make({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": held})
+    definitions, _ = world.serve_definitions(), world.serve("Widget", "widgets")
+    live = world.make(DEFINITION, spec={}, finalizers=["customresourcecleanup.apiextensions.k8s.io"])
+    world.make("Widget", namespace="", finalizers=["example.com/hold"])
 
-    hold = find_hold(live, DEFINITIONS, world.server)
+    hold = find_hold(live, definitions, world.server)
 
     assert "example.com/hold" in hold.cause
     assert "kubectl patch widgets.example.com a --type=json" in hold.way_on
 
 
-@pytest.mark.parametrize(("strategy", "action"), [("None", ObjectAction.CREATE), ("Webhook", ObjectAction.REFUSED)])
-def test_resource_of_an_old_version_is_not_sent_half_understood(
-    world: World, strategy: str, action: ObjectAction
-) -> None:
-    """Where a webhook translates, versions have other fields, and the server drops those that it does not know."""
-    world.server.serve(DEFINITIONS)
-    world.server.serve(WIDGETS)
-    spec = {"conversion": {"strategy": strategy}}
-    world.server.make({**DEFINITION, "spec": spec})
-    old = {"apiVersion": "example.com/v1alpha1", "kind": "Widget", "metadata": {"name": "a"}}
-    read = read_object(b"/registry/example.com/widgets/a", stored(old))
-    assert read is not None
-
-    assert [each.action for each in world.plan(read)] == [action]
-
-
-OWNER = {"apiVersion": "v1", "kind": "ConfigMap", "name": "a", "uid": "11111111-2222-3333-4444-555555555555"}
-OWNED = found("Secret", "secrets", "b", metadata={"ownerReferences": [OWNER]}, type="Opaque")
-
-
-def test_object_waits_for_an_owner_that_is_still_going(world: World) -> None:
-    """It would go with it."""
-    world.server.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
-    place = {"name": "a", "namespace": "shop", "finalizers": ["example.com/audit"]}
-    old = world.server.make({"apiVersion": "v1", "kind": "ConfigMap", "metadata": place})
-    [config_maps] = [each for each in world.server.resources().all if each.kind == "ConfigMap"]
-    world.server.delete(config_maps, "shop", "a", uid=old["metadata"]["uid"])
-    plan = world.plan(found("ConfigMap", "configmaps", "a", uid=str(OWNER["uid"])), OWNED)
-
-    world.pause = lambda _: world.server.objects.pop(("configmaps", "shop", "a"), None)
-    results = world.carry_out(plan)
-
-    new = results["configmap/a"].uid
-    assert {each.outcome for each in results.values()} == {Outcome.CREATED}
-    assert world.server.objects["secrets", "shop", "b"]["metadata"]["ownerReferences"] == [{**OWNER, "uid": new}]
-
-
-def test_owner_that_may_not_be_read_is_left_out_and_told(world: World) -> None:
-    """It may belong to no namespace, and the person have rights in one."""
-    plan = world.plan(OWNED)
-    world.server.fail(refusal(403, "configmaps is forbidden"), call="get", kind="ConfigMap")
-
-    result = world.carry_out(plan)["secret/b"]
-
-    assert result.outcome is Outcome.CREATED
-    assert "configmap/a" in result.detail
-
-
-def test_object_that_controllers_remove_again_is_not_called_restored(world: World) -> None:
-    """201 is no success."""
+def test_object_that_controllers_remove_again_is_not_called_restored(world: ObjectsWorld) -> None:
     results = world.carry_out(world.plan(*CONFIGS))
-    del world.server.objects["configmaps", "shop", "b"]
+    world.delete("ConfigMap/b")
 
     seen = look_again(results.values(), server=world.server)
 
     assert [str(each.planned.identity) for each in seen if each.outcome is Outcome.GONE_AGAIN] == ["configmap/b"]
 
 
-def test_object_that_cannot_be_created_again_is_not_deleted(world: World) -> None:
-    """What is there is better than nothing."""
-    world.restore(SECRET)
-    changed = found("Secret", "secrets", data={"x": "YQ=="}, type="other")
-    plan = world.plan(changed, puts_back=True, allowed=Word.REPLACE)
-    world.server.fail(refusal(422, "denied by policy"), call="create")
+def test_results_are_told_although_the_second_look_fails(world: ObjectsWorld) -> None:
+    world.after_writes(4, lambda: world.fail("busy", "get", times=1))
 
-    assert world.carry_out(plan)["secret/a"].outcome is Outcome.FAILED
-
-    assert world.names("Secret") == ["a"]
+    assert not_created(world.carry_out(world.plan(*CONFIGS))) == ""
 
 
-def test_only_what_is_named_itself_gets_its_old_state(world: World) -> None:
-    """Whoever names a namespace has not named what is in it, and a name may be that of several objects."""
-    world.restore(*CONFIGS)
-    for name in "abc":
-        world.server.objects["configmaps", "shop", name]["data"] = {"x": "new"}
-    elsewhere = found("ConfigMap", "configmaps", "b", metadata={"namespace": "default"}, data={"x": "b"})
-
-    def changed(*names: tuple[str, str], namespaces: tuple[str, ...] = ()) -> list[str]:
-        terms = RestoreTerms(named=Wanted(names=names, namespaces=namespaces))
-        plan = plan_restore(FoundObjects((*CONFIGS, elsewhere)), server=world.server, terms=terms)
-        return [each.identity.name for each in plan if each.action is ObjectAction.PUT_BACK]
-
-    belongs = FoundObjects((CONFIGS[0],), owned=frozenset({CONFIGS[0].identity}))
-    [beside] = plan_restore(belongs, server=world.server, terms=RestoreTerms(puts_back=True))
-    assert beside.action is ObjectAction.CHANGED
-    assert changed(("namespace", "shop")) == []
-    assert changed(("cm", "a"), ("cm", "b")) == ["a"]
-    assert changed(("cm", "a"), ("cm", "b"), namespaces=("shop",)) == ["a", "b"]
-
-
-def test_only_the_object_that_was_looked_at_is_deleted(world: World) -> None:
-    """What a GitOps tool has made in its place since is another one, and stays until a person has seen it."""
-    world.restore(SECRET)
-    plan = world.plan(
-        found("Secret", "secrets", data={"x": "YQ=="}, type="other"), puts_back=True, allowed=Word.REPLACE
-    )
-    del world.server.objects["secrets", "shop", "a"]
-    made = world.server.make({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a", "namespace": "shop"}})
-
-    assert world.carry_out(plan)["secret/a"].outcome is Outcome.CHANGED_SINCE
-
-    assert world.server.objects["secrets", "shop", "a"]["metadata"]["uid"] == made["metadata"]["uid"]
-
-
-def test_webhook_that_fails_in_the_plan_takes_nothing_from_the_others(world: World) -> None:
-    """What still exists cannot be compared; what is missing can be created, perhaps the webhook's own workload."""
-    world.restore(CONFIGS[0])
-    world.server.fail(WEBHOOK, call="replace")
-
-    actions = {str(each.identity): each.action for each in world.plan(*CONFIGS)}
-
-    assert (actions["configmap/b"], actions["configmap/c"]) == (ObjectAction.CREATE, ObjectAction.CREATE)
-
-
-def test_object_whose_second_write_fails_is_still_created(world: World) -> None:
+def test_object_whose_second_write_fails_is_still_created(world: ObjectsWorld) -> None:
     """Who manages which fields is written once the webhook answers."""
     manager = {"manager": "argocd", "operation": "Apply", "fieldsV1": {"f:data": {}}}
-    world.server.fail(WEBHOOK, call="merge", times=1)
+    world.fail("webhook", "merge", times=1)
 
-    results = world.restore(found("ConfigMap", "configmaps", metadata={"managedFields": [manager]}))
-
-    assert results["configmap/a"] is Outcome.CREATED
-    assert world.server.objects["configmaps", "shop", "a"]["metadata"]["managedFields"] == [manager]
+    assert world.restore(found("ConfigMap", managedFields=[manager]))["configmap/a"] is Outcome.CREATED
+    assert world.live("ConfigMap")["metadata"]["managedFields"] == [manager]
 
 
-BUSY = refusal(500, "etcdserver: leader changed")
+class BusyWorld(ObjectsWorld):
+    """Eight at a time, of which none is waited for long. `before` is given each call, and may hold it up."""
+
+    at_once, slow_seconds = 8, 0.02
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.asked = Counter[str]()
+        self.before: Callable[[str, str], object] = lambda _call, _name: None
+        for call in ("get", "create", "merge"):
+            setattr(self.server, call, partial(self._noted, call, getattr(self.server, call)))
+
+    def _noted(self, call: str, work: Callable[..., Any], resource: Resource, *words: Any, **more: Any) -> Any:
+        self.asked[f"{call} {resource.kind}"] += 1
+        name = document_of(words[1])["metadata"]["name"] if call == "create" else words[1]
+        self.before(f"{call} {resource.kind}", name)
+        return work(resource, *words, **more)
+
+    def hold_b_until(self, has_come: Callable[[], object]) -> Event:
+        """Let the creation of the ConfigMap `b` hang, as behind a webhook, until a write has made that true."""
+        there = Event()
+        self.before = lambda call, name: there.wait(SECONDS) if (call, name) == ("create ConfigMap", "b") else None
+        self.server.after_write = lambda: there.set() if has_come() else None
+        return there
 
 
-def test_one_bad_answer_about_a_namespace_ends_nothing(world: World) -> None:
-    """An API server says 500 while etcd elects a leader."""
-    world.server.make({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}})
-    plan = world.plan(*CONFIGS)
-    world.server.fail(BUSY, call="get", kind="Namespace", times=1)
-
-    assert {each.outcome for each in world.carry_out(plan).values()} == {Outcome.CREATED}
+@pytest.fixture
+def busy() -> BusyWorld:
+    return BusyWorld()
 
 
-def test_results_are_told_although_the_second_look_fails(world: World) -> None:
-    """All was restored: a person must not be left without a word of it."""
-    plan = world.plan(*CONFIGS)
-    world.server.after_write = after(4, lambda: world.server.fail(BUSY, call="get", times=1))
+def test_objects_that_do_not_need_one_another_are_written_together(busy: BusyWorld) -> None:
+    """Three requests wait for each other here, which ends only if all of them are on their way."""
+    together = Barrier(3, timeout=SECONDS)
+    busy.before = lambda call, _: together.wait() if call == "create ConfigMap" else None
 
-    assert {each.outcome for each in world.carry_out(plan).values()} == {Outcome.CREATED}
+    results = busy.carry_out(busy.plan(*CONFIGS))
+
+    assert (list(results), not_created(results)) == (["namespace/shop", *(f"configmap/{n}" for n in "abc")], "")
+
+
+def test_what_the_plan_saw_to_be_missing_costs_one_request(busy: BusyWorld) -> None:
+    """Who made it with one command is said in the same request, and counts as before."""
+    manager = {"manager": "kubectl-create", "operation": "Update", "apiVersion": "v1", "fieldsType": "FieldsV1"}
+    manager["fieldsV1"] = managed({"data": {"x": "1"}})
+    plan = busy.plan(*(found(f"ConfigMap/n{n}", data={"x": "1"}, managedFields=[manager]) for n in range(20)))
+    busy.asked.clear()
+
+    busy.carry_out(plan)
+
+    assert {call: times for call, times in busy.asked.items() if "ConfigMap" in call} == {"create ConfigMap": 20}
+    assert busy.live("ConfigMap/n0")["metadata"]["managedFields"] == [manager]
+
+
+def test_slow_object_holds_up_nothing_else_and_its_webhook_is_named(busy: BusyWorld) -> None:
+    """It is answered only when all the others are there. Of three webhooks, one is asked about new ConfigMaps."""
+    asked = {"a.example.com": ["CREATE", "configmaps"], "b": ["DELETE", "configmaps"], "c": ["CREATE", "pods"]}
+    webhooks = [
+        {"name": name, "rules": [{"operations": [verb], "apiGroups": [""], "resources": [plural]}]}
+        for name, (verb, plural) in asked.items()
+    ]
+    policy = "admissionregistration.k8s.io/v1 ValidatingWebhookConfiguration/policy"
+    busy.serve(policy, "validatingwebhookconfigurations")
+    busy.make(policy, namespace="", webhooks=webhooks)
+    there = busy.hold_b_until(lambda: len(busy.server.objects) == 3 + 4)
+
+    results = busy.carry_out(busy.plan(*CONFIGS, SECRET, found("PersistentVolumeClaim", spec={})))
+
+    assert (not_created(results), there.is_set()) == ("", True)
+    *_, told = (each for each in busy.told if "configmap/b" in each)
+    assert ("policy/a.example.com" in told, "policy/b" in told) == (True, False)
+
+
+def test_slow_object_takes_no_time_from_those_that_wait(busy: BusyWorld) -> None:
+    """A webhook's pod needs a minute to start, while another request hangs."""
+    busy.hold_b_until(lambda: ("secrets", "shop", "a") in busy.server.objects)
+    busy.fail("webhook", "create", "Secret", times=40)
+
+    assert not_created(busy.carry_out(busy.plan(*CONFIGS, SECRET))) == ""
+
+
+UNANSWERED = {
+    "not written": ("times=1", "", 2),
+    "written all the same": ("times=1 is_late=True", "", 1),
+    "not tried for ever": ("", "waits secret/a", 3),
+}
+
+
+@rows("how, result, tries", UNANSWERED)
+def test_object_without_an_answer_is_looked_at_and_tried_again(how: str, result: str, tries: int) -> None:
+    busy = bend(BusyWorld(), f"fail slow create Secret {how}")
+
+    results = busy.carry_out(busy.plan(*CONFIGS, SECRET))
+
+    assert (not_created(results), busy.asked["create Secret"]) == (result, tries)
+    assert ("kubectl get mutatingwebhookconfigurations" in results["secret/a"].way_on) == bool(result)
+
+
+def test_slow_refusals_end_the_tries_all_the_same(busy: BusyWorld) -> None:
+    """While one of two is refused, the other one is on its way again: there is no moment without a request."""
+
+    def refuse_late(call: str, _: str) -> None:
+        assert busy.asked[call] < 50
+        if call == "create ConfigMap":
+            Event().wait(busy.slow_seconds * 2)
+
+    busy.before, busy.pause = refuse_late, lambda _: busy.clock.advance(30)
+    busy.fail("webhook", "create", "ConfigMap")
+
+    assert list(busy.restore(NAMESPACE, *CONFIGS).values()) == [Outcome.CREATED, *[Outcome.WAITS] * 3]
+
+
+def test_person_who_stops_does_not_wait_for_a_server_that_hangs(busy: BusyWorld) -> None:
+    goes_on, stop = Event(), busy.cancellation.cancel
+    busy.before = lambda call, _: call == "create Secret" and (stop("SIGINT"), goes_on.wait(SECONDS))
+
+    with pytest.raises(Cancelled):
+        busy.restore(NAMESPACE, SECRET)
+
+    assert (busy.names("Secret"), busy.told[-1]) == ([], "1 object brought back until then")
+    goes_on.set()

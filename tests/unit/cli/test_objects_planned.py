@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from typing import Any
 
 import pytest
 
@@ -10,36 +10,50 @@ from etcd_dr.cli.objects.restore import called, ways_on
 from etcd_dr.cli.output import Screen, rendered
 from etcd_dr.domain.objects.plan import Account, ObjectAction, Outcome, Planned, Restored
 from etcd_dr.domain.objects.rules import Word
+from fakes.objects import found
+from rows import rows
 from scenarios.command_line import Stream
-from scenarios.objects_world import CONFIGS, SECRET, found
+from scenarios.objects_world import CONFIGS, SECRET
 
-THERE = Planned(CONFIGS[0], ObjectAction.EQUAL)
-DIFFERS = Planned(CONFIGS[1], ObjectAction.CHANGED)
-MADE_AGAIN = Planned(CONFIGS[2], ObjectAction.SKIP)
-CREATED = Restored(Planned(SECRET, ObjectAction.CREATE), Outcome.CREATED)
+CREATE = Planned(SECRET, ObjectAction.CREATE)
+SETTLED = tuple(map(Planned, CONFIGS, (ObjectAction.EQUAL, ObjectAction.CHANGED, ObjectAction.SKIP)))
 
 
-@pytest.mark.parametrize(
-    "left",
-    [
-        Planned(SECRET, ObjectAction.ASK, needs=Word.EMPTY_VOLUMES),
-        Planned(SECRET, ObjectAction.REFUSED),
-        Planned(SECRET, ObjectAction.CHANGED, is_asked_for=True),
-    ],
-    ids=lambda each: each.action.value,
-)
-def test_what_needs_a_word_or_cannot_be_done_ends_in_1(left: Planned) -> None:
-    """Although all else is there, was created, or would be."""
-    account = Account("here", (THERE, DIFFERS, MADE_AGAIN, left), (CREATED,))
-
-    assert (account.exit_status, account.left_out) == (1, [left])
-    assert replace(account, results=()).exit_status == 1
+def planned(action: ObjectAction, **more: Any) -> dict[str, Any]:
+    return {"plan": (*SETTLED, Planned(SECRET, action, **more))}
 
 
-def test_same_command_once_more_is_no_failure() -> None:
-    """What is there, equal or not, or is made again, is no rest."""
-    assert Account("here", (THERE, DIFFERS, MADE_AGAIN)).exit_status == 0
-    assert Account("here", (THERE,), (CREATED,)).exit_status == 0
+def ended(outcome: Outcome, way_on: str = "") -> dict[str, Any]:
+    return {"results": (Restored(CREATE, Outcome.CREATED), Restored(CREATE, outcome, way_on=way_on))}
+
+
+def tried(said: str) -> dict[str, Any]:
+    return {"tried": {SECRET.identity: said}}
+
+
+# What differs from an account in which all is settled, the exit status, and whether the Secret is told as left out.
+ENDS = {
+    "what is there, equal or not, or is made again": ({}, 0, False),
+    "a word is needed": (planned(ObjectAction.ASK, needs=Word.EMPTY_VOLUMES), 1, True),
+    "it is refused, and all else created": (planned(ObjectAction.REFUSED) | ended(Outcome.CREATED), 1, True),
+    "an old state cannot be given": (planned(ObjectAction.CHANGED, is_asked_for=True), 1, True),
+    "a definition came back empty": ({"kept_away": {"crd/widgets.example.com": (SECRET,)}}, 1, False),
+    "a name was found nowhere": ({"unmet": {"namespace/cart": ""}}, 1, False),
+    **{each: (ended(Outcome(each)), 1, False) for each in ("failed", "gone-again", "changed-since")},
+    "it exists": (ended(Outcome.EXISTS), 0, False),
+    "it exists, and a person has to choose": (ended(Outcome.EXISTS, "kubectl scale"), 1, False),
+    "the same command helps later": (ended(Outcome.WAITS, "kubectl describe pvc data"), 75, False),
+    "a dry run passes": (tried("the server would take it"), 0, False),
+    "a dry run is refused": (tried("the server says no: denied by policy"), 1, True),
+    "another namespace has other rules": (tried("the server says no (tried in namespace default): quota"), 0, False),
+}
+
+
+@rows("fields, status, is_left_out", ENDS)
+def test_restore_ends_with_its_status(fields: dict[str, Any], status: int, is_left_out: bool) -> None:
+    account = Account("here", **{"plan": (*SETTLED, CREATE), **fields})
+
+    assert (account.exit_status, [each.found for each in account.left_out]) == (status, [SECRET] * is_left_out)
 
 
 def test_commands_for_a_person_go_to_the_server_that_was_written_to() -> None:
@@ -66,59 +80,8 @@ def test_command_for_a_person_stays_in_one_line_on_a_terminal(monkeypatch: pytes
     assert shown.splitlines() == steps
 
 
-def test_resources_that_stay_away_end_in_1() -> None:
-    """Their definition came back by its label, and is empty."""
-    assert Account("here", (THERE,), kept_away={"crd/widgets.example.com": (SECRET,)}).exit_status == 1
-
-
-def test_what_was_named_and_found_nowhere_ends_in_1() -> None:
-    """All else being there is not what was asked for."""
-    assert Account("here", (THERE,), unmet={"namespace/cart": ""}).exit_status == 1
-
-
 def test_object_is_called_what_can_be_typed_for_it() -> None:
-    """`service/web` means Kubernetes' own, to us and to kubectl."""
-    knative = found("Service", "services", "web", api_version="serving.knative.dev/v1")
-    widget = found("Widget", "widgets", "web", api_version="example.com/v1")
+    """`service/a` means Kubernetes' own, to us and to kubectl."""
+    kinds = ("Service", "serving.knative.dev/v1 Service", "Widget")
 
-    assert called(found("Service", "services", "web")) == "service/web"
-    assert called(knative) == "service.serving.knative.dev/web"
-    assert called(widget) == "widget/web"
-
-
-@pytest.mark.parametrize(
-    ("result", "status"),
-    [
-        (replace(CREATED, outcome=Outcome.FAILED), 1),
-        (replace(CREATED, outcome=Outcome.GONE_AGAIN), 1),
-        (replace(CREATED, outcome=Outcome.CHANGED_SINCE), 1),
-        (replace(CREATED, outcome=Outcome.EXISTS, way_on="kubectl scale statefulset db --replicas=0"), 1),
-        (replace(CREATED, outcome=Outcome.WAITS, way_on="kubectl describe pvc data"), 75),
-        (replace(CREATED, outcome=Outcome.EXISTS), 0),
-    ],
-    ids=["failed", "gone again", "edited since", "exists, and a person has to choose", "waits", "exists"],
-)
-def test_each_result_counts(result: Restored, status: int) -> None:
-    """75 only where the same command helps later."""
-    assert Account("here", (THERE,), (CREATED, result)).exit_status == status
-
-
-@pytest.mark.parametrize(
-    ("said", "status"),
-    [
-        ("the server would take it", 0),
-        ("the server says no: denied by policy", 1),
-        ("the server says no (tried in namespace default): exceeded quota", 0),
-    ],
-)
-def test_dry_run_ends_as_the_restore_would(said: str, status: int) -> None:
-    """As far as that is known: another namespace has other rules."""
-    assert Account("here", (THERE,), tried={SECRET.identity: said}).exit_status == status
-
-
-def test_what_the_server_refuses_in_a_dry_run_is_left_out() -> None:
-    """Among sixty objects, a row in the middle is not seen."""
-    refused = Planned(SECRET, ObjectAction.CREATE)
-    account = Account("here", (THERE, refused), tried={SECRET.identity: "the server says no: denied by policy"})
-
-    assert account.left_out == [refused]
+    assert [called(found(each)) for each in kinds] == ["service/a", "service.serving.knative.dev/a", "widget/a"]

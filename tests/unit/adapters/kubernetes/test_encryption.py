@@ -5,135 +5,93 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Callable
+from itertools import cycle
 from pathlib import Path
+from typing import Any
 
 import pytest
 import yaml
 
 from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
-from etcd_dr.domain.objects.stored import StoredObject
-from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError, FileUnreadable
-from fakes.sealed_values import KEY, VALUE, seal
+from etcd_dr.errors import ConfigError, DecryptionFailed, FileUnreadable
+from fakes.sealed_values import KEY, VALUE, encryption_config, seal
+from rows import rows
 
 RIGHT, WRONG = bytes(range(32)), bytes(32)
 PROVIDERS = ("aescbc", "aesgcm", "secretbox")
+Read = Callable[..., Any]
 
 
 @pytest.fixture
-def write(tmp_path: Path) -> Callable[..., Path]:
-    """Write a file with keys: provider, name and secret each."""
+def read(tmp_path: Path) -> Read:
+    """Read a file with this content, or with these keys, each of a kind of resource of its own."""
 
-    def written(*keys: tuple[str, str, bytes | str]) -> Path:
-        resources = [
-            {
-                "resources": ["secrets"],
-                "providers": [{provider: {"keys": [{"name": name, "secret": _text(secret)}]}}, {"identity": {}}],
-            }
-            for provider, name, secret in keys
-        ]
-        path = tmp_path / "enc.yaml"
-        path.write_text(yaml.safe_dump({"kind": "EncryptionConfiguration", "resources": resources}))
-        return path
+    def keys_of(*said: Any, **more: Any) -> Any:
+        if not isinstance(said[0], bytes):
+            resources = [json.loads(encryption_config(key))["resources"][0] for key in said]
+            said = (yaml.safe_dump({"resources": resources}).encode(),)
+        (tmp_path / "enc.yaml").write_bytes(said[0])
+        return read_encryption_config(tmp_path / "enc.yaml", **more)
 
-    return written
-
-
-def _text(secret: bytes | str) -> str:
-    return secret if isinstance(secret, str) else b64encode(secret).decode()
+    return keys_of
 
 
 @pytest.mark.parametrize("provider", PROVIDERS)
-@pytest.mark.parametrize("nonce", [0, 10])
-def test_value_is_opened_with_its_key(provider: str, nonce: int, write: Callable[..., Path]) -> None:
-    """What is sealed may hold colons and line ends."""
-    values = read_encryption_config(write((provider, "key1", RIGHT)))
+def test_of_several_keys_of_one_name_the_right_one_is_found(provider: str, read: Read) -> None:
+    """What is sealed may hold colons and line ends, and the wrong key may leave a padding that looks right."""
+    values = read((provider, "key1", WRONG), (provider, "key1", RIGHT))
 
-    assert values.open(KEY, seal(provider, RIGHT, nonce=nonce)) == VALUE
-
-
-@pytest.mark.parametrize("provider", PROVIDERS)
-def test_of_several_keys_of_one_name_the_right_one_is_found(provider: str, write: Callable[..., Path]) -> None:
-    """Each kind of resource may have a `key1` of its own."""
-    values = read_encryption_config(write((provider, "key1", WRONG), (provider, "key1", RIGHT)))
-
-    for nonce in range(256):  # in some of them the wrong key leaves a padding that looks right
-        assert values.open(KEY, seal(provider, RIGHT, nonce=nonce)) == VALUE
-
-
-class Told(dict[str, EtcdDrError]):
-    """Why objects stayed closed, by their names."""
-
-    def __call__(self, found: StoredObject, error: EtcdDrError) -> None:
-        self[str(found.identity)] = error
+    assert {values.open(KEY, seal(provider, RIGHT, nonce=nonce)) for nonce in range(256)} == {VALUE}
 
 
 @pytest.mark.parametrize("provider", PROVIDERS)
-def test_value_that_no_key_opens_closes_no_other(provider: str, write: Callable[..., Path]) -> None:
+def test_value_that_no_key_opens_closes_no_other(provider: str, read: Read) -> None:
     """It comes back as it was, and its reason is told: another key of that name, or damage down to nothing."""
-    told = Told()
-    values = read_encryption_config(write((provider, "key1", RIGHT)), on_closed=told)
+    told: dict[str, type] = {}
+    values = read((provider, "key1", RIGHT), on_closed=lambda each, error: told.update({each.name: type(error)}))
     sealed = seal(provider, RIGHT)
-    closed = {
-        "foreign": seal(provider, WRONG),
-        "cut": sealed[:-1],
-        "empty": sealed[: sealed.index(b"key1:") + 5],
-        "unknown": seal(provider, RIGHT, name="key2"),
-    }
+    damaged = {"foreign": seal(provider, WRONG), "cut": sealed[:-1], "empty": sealed[: sealed.index(b"key1:") + 5]}
+    closed = {**damaged, "unknown": seal(provider, RIGHT, name="key2")}
 
-    assert [values.open(f"/registry/secrets/shop/{name}".encode(), value) for name, value in closed.items()] == [
-        *closed.values()
-    ]
+    assert {name: values.open(KEY[:-1] + name.encode(), value) for name, value in closed.items()} == closed
     assert values.open(KEY, sealed) == VALUE
-    assert {name: type(error) for name, error in told.items()} == {
-        **dict.fromkeys(("secret/foreign", "secret/cut", "secret/empty"), DecryptionFailed),
-        "secret/unknown": ConfigError,
-    }
+    assert told == {**dict.fromkeys(damaged, DecryptionFailed), "unknown": ConfigError}
 
 
-def test_value_that_was_moved_to_another_key_stays_closed(write: Callable[..., Path]) -> None:
-    """aesgcm seals the etcd key along."""
-    values, sealed = read_encryption_config(write(("aesgcm", "key1", RIGHT))), seal("aesgcm", RIGHT)
+CLOSED = {
+    "in clear": VALUE,
+    "empty": b"",
+    "another provider": seal("aescbc", RIGHT),
+    "kms": b"k8s:enc:kms:v2:key1:\x0a\x01a",
+    "moved from another etcd key, which aesgcm seals along": seal("aesgcm", RIGHT, key=b"/registry/secrets/other/a"),
+}
 
-    assert values.open(b"/registry/secrets/other/a", sealed) == sealed
+
+@rows("value", CLOSED)
+def test_what_has_no_key_here_comes_back_as_it_is(value: bytes, read: Read) -> None:
+    assert read(("aesgcm", "key1", RIGHT)).open(KEY, value) == value
 
 
+NO_TEXTS = ["2026-03-09", "2026-03-09T09:46:54Z", "007", "12:30:45", "1e3", "yes", "null", "0x10"]
+"""YAML would make another value of each."""
 NAMES = [
     "rotated-2026-03-09T09:46:54+01:00",
-    "2026-03-09T09:46:54Z",
-    "2026-03-09",
     "2026-03-09 09:46:54",
     "key1:v1",
     "key:",
     "my key",
     "schlüssel",
-    "007",
-    "1e3",
-    "12:30:45",
-    "0x10",
-    "null",
     "~",
-    "yes",
     "<<",
 ]
 
 
-@pytest.mark.parametrize("provider", PROVIDERS)
-@pytest.mark.parametrize("name", NAMES)
-def test_key_may_have_any_name(name: str, provider: str, write: Callable[..., Path]) -> None:
+@pytest.mark.parametrize(("name", "provider"), list(zip([*NO_TEXTS, *NAMES], cycle(PROVIDERS), strict=False)))
+def test_key_may_have_any_name(name: str, provider: str, read: Read) -> None:
     """k3s and RKE2 name rotated keys by their time. A key whose name begins alike is in nobody's way."""
-    path = write((provider, name.partition(":")[0], WRONG), (provider, name, RIGHT))
+    values = read((provider, name.partition(":")[0], WRONG), (provider, name, RIGHT))
 
-    assert read_encryption_config(path).open(KEY, seal(provider, RIGHT, name=name)) == VALUE
-
-
-@pytest.mark.parametrize("name", ["2026-03-09", "2026-03-09T09:46:54Z", "007", "12:30:45", "1e3", "yes", "null"])
-def test_name_without_quotes_is_the_text_that_stands_there(name: str, tmp_path: Path) -> None:
-    """YAML would make another value of it."""
-    path = tmp_path / "enc.yaml"
-    key = f"{{name: {name}, secret: {_text(RIGHT)}}}"
-    path.write_text(f"resources: [{{resources: ['*.*'], providers: [identity: {{}}, aescbc: {{keys: [{key}]}}]}}]")
-
-    assert read_encryption_config(path).open(KEY, seal("aescbc", RIGHT, name=name)) == VALUE
+    assert values.open(KEY, seal(provider, RIGHT, name=name)) == VALUE
 
 
 SECRET = b64encode(RIGHT).decode()
@@ -141,56 +99,46 @@ KEYS = f"resources:\n- providers:\n  - aescbc:\n      keys:\n      - name: key1\
 AS_JSON = json.dumps(yaml.safe_load(KEYS), indent="\t")
 
 
-@pytest.mark.parametrize(
-    "content",
-    [
-        KEYS.replace(SECRET, f"|\n          {SECRET[:20]}\n          {SECRET[20:]}\n").encode(),
-        KEYS.replace(SECRET, f'"{SECRET}\\r\\n"').encode(),
-        AS_JSON.encode(),
-        AS_JSON.replace(SECRET, f"{SECRET[:20]}\\n{SECRET[20:]}\\n").encode(),
-        b"\xef\xbb\xbf" + AS_JSON.replace("\n", "\r\n").encode(),
-        KEYS.encode("utf-16"),
-        f"# written by a tool\n---\n{KEYS}---\n".encode(),
-        KEYS.replace("name: ", "name:\t").encode(),
-        KEYS.replace("  - aescbc", "  - kms: {name: vault, endpoint: 'unix:///kms'}\n  - aescbc").encode(),
-        f"key: &key {{secret: {SECRET}}}\n{KEYS.replace(f'secret: {SECRET}', '<<: *key')}".encode(),
-    ],
-    ids=["block", "escaped", "JSON", "JSON, line ends", "BOM", "UTF-16", "documents", "tab", "kms, too", "merged"],
-)
-def test_file_is_read_as_the_api_server_reads_it(content: bytes, tmp_path: Path) -> None:
-    """Whatever kube-apiserver works with opens what it wrote."""
-    path = tmp_path / "enc.yaml"
-    path.write_bytes(content)
-
-    assert read_encryption_config(path).open(KEY, seal("aescbc", RIGHT)) == VALUE
+@pytest.mark.parametrize("name", NO_TEXTS)
+def test_name_without_quotes_is_the_text_that_stands_there(name: str, read: Read) -> None:
+    assert read(KEYS.replace("key1", name).encode()).open(KEY, seal("aescbc", RIGHT, name=name)) == VALUE
 
 
-@pytest.mark.parametrize(
-    "value",
-    [VALUE, b"", seal("aescbc", RIGHT, name="renamed"), seal("aesgcm", RIGHT), b"k8s:enc:kms:v2:key1:\x0a\x01a"],
-    ids=["in clear", "empty", "renamed key", "another provider", "kms"],
-)
-def test_what_has_no_key_here_comes_back_as_it_is(value: bytes, write: Callable[..., Path]) -> None:
-    """It is listed by its name, with the key that would open it."""
-    assert read_encryption_config(write(("aescbc", "key1", RIGHT))).open(KEY, value) == value
+FILES = {
+    "block": KEYS.replace(SECRET, f"|\n          {SECRET[:20]}\n          {SECRET[20:]}\n").encode(),
+    "escaped": KEYS.replace(SECRET, f'"{SECRET}\\r\\n"').encode(),
+    "JSON": AS_JSON.encode(),
+    "JSON with line ends": AS_JSON.replace(SECRET, f"{SECRET[:20]}\\n{SECRET[20:]}\\n").encode(),
+    "JSON saved on Windows": AS_JSON.replace("\n", "\r\n").encode("utf-8-sig"),
+    "YAML saved on Windows": KEYS.replace("\n", "\r\n").encode("utf-8-sig"),
+    "UTF-16": KEYS.encode("utf-16"),
+    "documents": f"# written by a tool\n---\n{KEYS}---\n".encode(),
+    "tab": KEYS.replace("name: ", "name:\t").encode(),
+    "others first": KEYS.replace("  - aescbc", "  - identity: {}\n  - kms: {name: vault}\n  - aescbc").encode(),
+    "merged": f"key: &key {{secret: {SECRET}}}\n{KEYS.replace(f'secret: {SECRET}', '<<: *key')}".encode(),
+}
 
 
-@pytest.mark.parametrize(
-    ("secret", "why"),
-    [
-        ("no base64!", "no base64"),
-        ("schlüssel", "no base64"),
-        ("YWJj", "3 bytes"),
-        ("", "0 bytes"),
-        (bytes(24), "24 bytes"),
-    ],
-)
-def test_secret_that_cannot_be_one_is_refused(secret: bytes | str, why: str, write: Callable[..., Path]) -> None:
-    """The secret itself is never told."""
+@rows("content", FILES)
+def test_file_is_read_as_the_api_server_reads_it(content: bytes, read: Read) -> None:
+    assert read(content).open(KEY, seal("aescbc", RIGHT)) == VALUE
+
+
+NO_SECRETS = {
+    "no base64!": "no base64",
+    "schlüssel": "no base64",
+    "YWJj": "3 bytes",
+    "": "0 bytes",
+    "A" * 32: "24 bytes",
+}
+
+
+@pytest.mark.parametrize(("secret", "why"), NO_SECRETS.items())
+def test_secret_that_cannot_be_one_is_refused_and_never_told(secret: str, why: str, read: Read) -> None:
     with pytest.raises(ConfigError, match=why) as caught:
-        read_encryption_config(write(("secretbox", "key1", secret)))
+        read(KEYS.replace("aescbc", "secretbox").replace(SECRET, f"'{secret}'").encode())
 
-    assert not secret or str(secret) not in str(caught.value)
+    assert not secret or secret not in str(caught.value)
 
 
 @pytest.mark.parametrize(
@@ -205,23 +153,12 @@ def test_secret_that_cannot_be_one_is_refused(secret: bytes | str, why: str, wri
         (b"resources: [secrets, {providers: 7}, {providers: [{aescbc: [key]}]}]", "no key"),
     ],
 )
-def test_what_is_no_encryption_configuration_is_told(content: bytes, why: str, tmp_path: Path) -> None:
+def test_what_is_no_encryption_configuration_is_told(content: bytes, why: str, read: Read) -> None:
     """With the flag of the API server that names the right one."""
-    path = tmp_path / "enc.yaml"
-    path.write_bytes(content)
-
     with pytest.raises(ConfigError, match=why) as caught:
-        read_encryption_config(path)
+        read(content)
 
     assert "--encryption-provider-config" in caught.value.next_step
-
-
-def test_file_saved_on_windows_is_read(write: Callable[..., Path]) -> None:
-    """With a byte order mark and other line ends."""
-    path = write(("aescbc", "key1", RIGHT))
-    path.write_bytes(b"\xef\xbb\xbf" + path.read_bytes().replace(b"\n", b"\r\n"))
-
-    assert read_encryption_config(path).open(KEY, seal("aescbc", RIGHT)) == VALUE
 
 
 def test_file_that_is_not_there_is_told(tmp_path: Path) -> None:

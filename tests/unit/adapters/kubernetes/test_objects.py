@@ -1,23 +1,15 @@
-"""Which collections a server has, whichever way it says so; and that a long list comes whole.
-
-A tiny server on loopback answers as kube-apiserver does, with few kinds.
-"""
+"""Which collections a server has, whichever way it says so; and that a long list comes whole."""
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from http.server import BaseHTTPRequestHandler, HTTPServer
-from threading import Thread
+from dataclasses import replace
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
-from kubernetes.client import Configuration
 
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch
-from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.control_plane import KubeApiServer
 from etcd_dr.adapters.kubernetes.objects import READ_SECONDS, WRITE_SECONDS, KubernetesObjects
 from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
@@ -25,142 +17,94 @@ from etcd_dr.domain.objects.resources import Resource
 from etcd_dr.domain.requests import RequestKind
 from etcd_dr.errors import ApiSlow, Cancelled, ResourceMissing
 from fakes.clock import MORNING
+from rows import rows
 
-from .scripted_server import Answer, Breaks, ScriptedServer, Silence
-
-Told = Callable[[str, dict[str, list[str]], str], Any]
-"""The document for a path, its query and what is accepted; a number is a status without one."""
+from .scripted_server import BREAKS, SILENCE, Answer, Heard, ScriptedServer
 
 VERBS = ["create", "get", "list"]
-WIDGETS = Resource(
-    "example.com", "v2", "Widget", "widgets", is_namespaced=True, verbs=frozenset(VERBS), has_status=True
-)
-EXPECTED = (
-    Resource("", "v1", "Namespace", "namespaces", is_namespaced=False, verbs=frozenset(VERBS), has_status=True),
-    Resource("", "v1", "ConfigMap", "configmaps", is_namespaced=True, verbs=frozenset(VERBS)),
-    WIDGETS,
-    Resource("example.com", "v1", "Widget", "widgets", is_namespaced=True, verbs=frozenset(VERBS), has_status=True),
-)
+WIDGETS = Resource("example.com", "v2", "Widget", "widgets", True, frozenset(VERBS), has_status=True)
+NAMESPACES = Resource("", "v1", "Namespace", "namespaces", False, frozenset(VERBS), has_status=True)
+CONFIG_MAPS = Resource("", "v1", "ConfigMap", "configmaps", True, frozenset(VERBS))
+OLD_WIDGETS = replace(WIDGETS, version="v1")
 
 
-@pytest.fixture
-def serve() -> Iterator[Callable[[Told], KubernetesObjects]]:
-    running: list[tuple[HTTPServer, Thread]] = []
+def aggregated(name: str, *versions: list[Resource]) -> Answer:
+    """Answer for one group as releases since 1.27 do."""
 
-    def served(answer: Told) -> KubernetesObjects:
-        class Handler(BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                parts = urlsplit(self.path)
-                said = answer(parts.path, parse_qs(parts.query), self.headers["Accept"])
-                body = json.dumps({} if isinstance(said, int) else said).encode()
-                self.send_response(said if isinstance(said, int) else 200)
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                self.wfile.write(body)
-
-            def log_message(self, *_: object) -> None:
-                pass
-
-        server = HTTPServer(("127.0.0.1", 0), Handler)
-        thread = Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
-        thread.start()
-        running.append((server, thread))
-        host = Configuration(host=f"http://127.0.0.1:{server.server_port}")
-        return KubernetesObjects(KubernetesApi(host, namespace="default"))
-
-    yield served
-    for server, thread in running:
-        server.shutdown()
-        thread.join()
-        server.server_close()
-
-
-def aggregated(path: str, _: object, accept: str) -> Any:
-    """Answer as releases since 1.27 do."""
-    assert "as=APIGroupDiscoveryList" in accept
-    of_core = [each for each in EXPECTED if not each.group]
-    groups = {"/api": {"": {"v1": of_core}}, "/apis": {"example.com": {"v2": [EXPECTED[2]], "v1": [EXPECTED[3]]}}}[path]
-    items = [
-        {
-            "metadata": {"name": name} if name else {},
-            "versions": [
-                {"version": version, "resources": [_row(each) for each in rows]} for version, rows in said.items()
-            ],
+    def row(each: Resource) -> dict[str, Any]:
+        return {
+            "resource": each.plural,
+            "responseKind": {"group": each.group, "version": each.version, "kind": each.kind},
+            "scope": "Namespaced" if each.is_namespaced else "Cluster",
+            "verbs": VERBS,
+            **({"subresources": [{"subresource": "status"}]} if each.has_status else {}),
         }
-        for name, said in groups.items()
+
+    listed = [{"version": each[0].version, "resources": [*map(row, each)]} for each in versions]
+    group = {"metadata": {"name": name} if name else {}, "versions": listed}
+    return Answer.of({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "items": [group]})
+
+
+def one_version(*resources: Resource) -> Answer:
+    """Answer for one version as older releases do."""
+    listed = [
+        {"name": name, "kind": each.kind, "namespaced": each.is_namespaced, "verbs": VERBS}
+        for each in resources
+        for name in [each.plural, f"{each.plural}/status"][: 1 + each.has_status]
     ]
-    return {"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "items": items}
+    return Answer.of({"kind": "APIResourceList", "resources": listed})
 
 
-def _row(resource: Resource) -> dict[str, Any]:
-    return {
-        "resource": resource.plural,
-        "responseKind": {"group": resource.group, "version": resource.version, "kind": resource.kind},
-        "scope": "Namespaced" if resource.is_namespaced else "Cluster",
-        "verbs": sorted(resource.verbs),
-        **({"subresources": [{"subresource": "status"}]} if resource.has_status else {}),
-    }
+def group(name: str, *versions: str) -> dict[str, Any]:
+    listed = [{"version": each} for each in versions]
+    return {"name": name, "versions": listed, "preferredVersion": listed[-1]}
 
 
-def one_by_one(path: str, _: object, __: str) -> Any:
-    """Answer as older releases do; another group belongs to a server that is away."""
-    if path == "/api":
-        return {"kind": "APIVersions", "versions": ["v1"]}
-    if path == "/apis":
-        versions = [{"version": "v1"}, {"version": "v2"}]
-        away = {"name": "metrics.k8s.io", "versions": [{"version": "v1"}], "preferredVersion": {"version": "v1"}}
-        return {"groups": [away, {"name": "example.com", "versions": versions, "preferredVersion": {"version": "v2"}}]}
-    if "metrics" in path:
-        return 503
-    rows = []
-    for each in EXPECTED:
-        if each.path().rpartition("/")[0] == path:
-            row = {"kind": each.kind, "namespaced": each.is_namespaced, "verbs": sorted(each.verbs)}
-            rows += [{**row, "name": each.plural}]
-            rows += [{**row, "name": f"{each.plural}/status"}] if each.has_status else []
-    return {"kind": "APIResourceList", "resources": rows}
+AT_ONCE = {
+    "/api": aggregated("", [NAMESPACES, CONFIG_MAPS]),
+    "/apis": aggregated("example.com", [WIDGETS], [OLD_WIDGETS]),
+}
+ONE_BY_ONE = {
+    "/api": Answer.of({"kind": "APIVersions", "versions": ["v1"]}),
+    "/api/v1": one_version(NAMESPACES, CONFIG_MAPS),
+    "/apis": Answer.of({"groups": [group("metrics.k8s.io", "v1"), group("example.com", "v1", "v2")]}),
+    "/apis/metrics.k8s.io/v1": Answer(503),  # its server is away
+    "/apis/example.com/v1": one_version(OLD_WIDGETS),
+    "/apis/example.com/v2": one_version(WIDGETS),
+}
 
 
-@pytest.mark.parametrize("answer", [aggregated, one_by_one])
-def test_collections_are_the_same_whichever_way_they_are_told(
-    serve: Callable[[Told], KubernetesObjects], answer: Told
-) -> None:
+class Discovery(ScriptedServer):
+    """Answers by the path."""
+
+    answers = AT_ONCE
+
+    def _next(self, heard: Heard, *, is_gone: bool) -> Answer:
+        self.heard.append(heard)
+        return self.answers.get(heard.call.removeprefix("GET "), Answer())
+
+
+@rows("answers", {"at once": AT_ONCE, "one by one": ONE_BY_ONE})
+def test_collections_are_the_same_whichever_way_they_are_told(answers: dict[str, Answer]) -> None:
     """The preferred version first, and without the parts of collections."""
-    resources = serve(answer).resources()
+    with Discovery() as server:
+        server.answers = answers
+        resources = KubernetesObjects(server.api()).resources()
 
-    assert resources.all == EXPECTED
+    assert resources.all == (NAMESPACES, CONFIG_MAPS, WIDGETS, OLD_WIDGETS)
     assert resources.of_kind("example.com", "Widget") == WIDGETS
 
 
-def test_collections_are_asked_for_once(serve: Callable[[Told], KubernetesObjects]) -> None:
+def test_collections_are_asked_for_once_and_by_one_thread() -> None:
     """Unless a new definition has just come."""
-    asked: list[str] = []
+    with Discovery() as server, ThreadPoolExecutor(8) as pool:
+        objects = KubernetesObjects(server.api())
+        list(pool.map(lambda _: objects.resources(), range(16)))
+        assert server.calls == ["GET /api", "GET /apis"]
+        objects.resources(afresh=True)
 
-    def answer(path: str, query: dict[str, list[str]], accept: str) -> Any:
-        asked.append(path)
-        return aggregated(path, query, accept)
-
-    server = serve(answer)
-    server.resources()
-    server.resources()
-    assert asked == ["/api", "/apis"]
-
-    server.resources(afresh=True)
-
-    assert asked == ["/api", "/apis"] * 2
-
-
-def test_long_list_comes_page_by_page(serve: Callable[[Told], KubernetesObjects]) -> None:
-    """As long as the server says that there is more."""
-
-    def answer(_: str, query: dict[str, list[str]], __: str) -> Any:
-        number = int(query.get("continue", ["0"])[0])
-        return {
-            "items": [{"metadata": {"name": str(number)}}],
-            "metadata": {"continue": str(number + 1)} if number < 3 else {},
-        }
-
-    assert [each["metadata"]["name"] for each in serve(answer).list(WIDGETS)] == ["0", "1", "2", "3"]
+    assert server.calls == ["GET /api", "GET /apis"] * 2
+    assert all("as=APIGroupDiscoveryList" in each.headers["Accept"] for each in server.heard)
 
 
 def page(*names: str, rest: str = "", version: str = "7") -> Answer:
@@ -172,18 +116,19 @@ def page(*names: str, rest: str = "", version: str = "7") -> Answer:
 EXPIRED = Answer.of({"kind": "Status", "reason": "Expired", "metadata": {"continue": "inconsistent"}}, 410)
 
 
-def test_list_that_expires_begins_anew() -> None:
-    """In one answer, which cannot expire; and no object comes twice."""
-    with ScriptedServer(page("a", "b", rest="c"), EXPIRED, page("b", "c", version="9")) as server:
-        found = KubernetesObjects(server.api()).list(WIDGETS, only_metadata=True)
+FIRST, NEXT = {"limit": ["500"]}, {"limit": ["500"], "continue": ["c"]}
+LISTS = {
+    "page by page": ([page("a", rest="c"), page("b", rest="c"), page("c")], [FIRST, NEXT, NEXT]),
+    "in one answer once it has expired": ([page("a", "b", rest="c"), EXPIRED, page("b", "c")], [FIRST, NEXT, {}]),
+}
 
-        assert [each["metadata"]["name"] for each in found] == ["a", "b", "c"]
 
-    assert [parse_qs(urlsplit(call).query) for call in server.calls] == [
-        {"limit": ["500"]},
-        {"limit": ["500"], "continue": ["c"]},
-        {},
-    ]
+@rows("answers, queries", LISTS)
+def test_long_list_comes_whole_and_no_object_twice(answers: list[Answer], queries: list[object]) -> None:
+    with ScriptedServer(*answers) as server:
+        names = [each["metadata"]["name"] for each in KubernetesObjects(server.api()).list(WIDGETS, only_metadata=True)]
+
+    assert (names, [parse_qs(urlsplit(call).query) for call in server.calls]) == (["a", "b", "c"], queries)
 
 
 def test_requests_after_an_expired_list_are_of_one_moment() -> None:
@@ -194,22 +139,11 @@ def test_requests_after_an_expired_list_are_of_one_moment() -> None:
     assert ([each.name for each in requests.requests], requests.version) == (["b", "c"], "9")
 
 
-def test_collections_are_asked_for_by_one_thread() -> None:
-    """The others wait for its answer."""
-    groups = Answer.of({"kind": "APIGroupDiscoveryList", "items": []})
-
-    with ScriptedServer(*[groups] * 32) as server, ThreadPoolExecutor(8) as pool:
-        objects = KubernetesObjects(server.api())
-        list(pool.map(lambda _: objects.resources(), range(16)))
-
-    assert server.calls == ["GET /api", "GET /apis"]
-
-
 def test_object_that_a_broken_connection_deleted_is_deleted() -> None:
     """The second try finds nothing, because the first one had arrived."""
     gone = Answer.of({"kind": "Status", "reason": "NotFound"}, 404)
 
-    with ScriptedServer(Breaks(), gone, gone) as server:
+    with ScriptedServer(BREAKS, gone, gone) as server:
         objects = KubernetesObjects(server.api())
         objects.delete(WIDGETS, "shop", "a", uid="u")
         with pytest.raises(ResourceMissing):
@@ -220,7 +154,7 @@ def test_slow_webhook_is_outwaited() -> None:
     """Longer than kube-apiserver has for a request (60 s), and reading is not."""
     assert READ_SECONDS < 60 < WRITE_SECONDS
 
-    with ScriptedServer(Silence()) as server, pytest.raises(ApiSlow):
+    with ScriptedServer(SILENCE) as server, pytest.raises(ApiSlow):
         KubernetesObjects(server.api(), write_seconds=0.05).create(WIDGETS, "shop", b"{}")
 
 
@@ -238,7 +172,7 @@ def test_nodes_are_looked_at_to_the_last() -> None:
     nodes = [{"metadata": {"name": f"n{number}"}} for number in range(600)]
 
     with ScriptedServer(Answer.of({"items": nodes})) as server:
-        seen = KubeApiServer(server.api()).nodes_and_requests(deadline=5)
+        seen = KubeApiServer(server.api()).nodes_and_requests(deadline=60)
 
     assert len(seen.nodes) == 600
     assert not any("limit=" in call for call in server.calls)

@@ -1,19 +1,26 @@
-"""Which moments the log of changes covers, and from what each is built."""
+"""Which moments the log of changes covers, from what each is built, and what is taken and told where it covers none."""
 
 from __future__ import annotations
 
-from dataclasses import replace
+import re
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from itertools import pairwise
+from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Segment, SegmentName
+from etcd_dr.domain.changes.choosing import MomentSelection, select_moment
 from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.manifest import ComparedChanges
-from fakes.catalogue import snapshot
+from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Latest, parse_moment
+from etcd_dr.errors import RevisionAmbiguous, UsageError
+from fakes.catalogue import catalogue_of, snapshot, trusting_catalogue
+from fakes.change_log import compared
+from rows import rows
 
 NOON = datetime(2026, 8, 20, 12, tzinfo=UTC)
 
@@ -22,110 +29,89 @@ def at(seconds: float) -> datetime:
     return NOON + timedelta(seconds=seconds)
 
 
-def taken(seconds: int, revision: int, **more: object) -> Snapshot:
-    return snapshot(at(seconds), revision=revision, entries=revision, **more)  # type: ignore[arg-type]
+def taken(seconds: int, revision: int, **more: Any) -> Snapshot:
+    return snapshot(at(seconds), revision=revision, **{"entries": revision, **more})
 
 
 def segment(base: Snapshot, first: int, last: int, since: int, until: int) -> Segment:
     return Segment(base.id, SegmentName(first, last, at(since), at(until)), 100)
 
 
-def compared(one: Snapshot, *, stretch: Snapshot, after: int, agrees: bool) -> Snapshot:
-    """Return the snapshot as it is when it was compared with the log."""
-    found = ComparedChanges(stretch=str(stretch.id), after=after, records=1, agrees=agrees)
-    return replace(one, manifest=one.manifest.but(changes=found))
-
-
 FIRST, SECOND = taken(0, 100), taken(60, 160)
 SEGMENTS = [segment(FIRST, 101 + start, 110 + start, start, start + 10) for start in range(0, 100, 10)]
 """One change a second, from the first snapshot on."""
+BOTH = [FIRST, SECOND]
+REFUTED = [FIRST, compared(SECOND, FIRST, agrees=False)]
+ELSEWHERE = compared(SECOND, FIRST, agrees=False, stretch=SECOND)
+LATER = compared(taken(90, 190), taken(30, 130), agrees=False, stretch=FIRST)
+HOLE = SEGMENTS[:3] + SEGMENTS[4:]
+LONG = [segment(FIRST, 99, 700, -1, 600)]
+ANEW = segment(SECOND, 161, 460, 60, 360)
+AHEAD = [*SEGMENTS[:3], segment(FIRST, 131, 135, 30, 275), segment(FIRST, 136, 140, 275, 280), ANEW]
+"""Four minutes ahead for ten seconds: the log seems to know those minutes, and then comes another recording in them."""
+BEGAN_AHEAD = [segment(FIRST, 101, 160, 240, 300), ANEW]
+QUIET = [segment(FIRST, 101, 100, start, start + 60) for start in range(0, 600, 60)]
+QUIET += [segment(FIRST, *each) for each in ((101, 110, 600, 610), (111, 110, 610, 900), (111, 120, 900, 910))]
+RESTORED = taken(60, 160, cluster_id="1111111111111111")
+
+# Segments, snapshots, a second or a revision; the revisions of the snapshot that is built on and of the last segment.
+MOMENTS = {
+    "the newest snapshot before it, so that the fewest changes are read": (SEGMENTS, BOTH, "95 s", (160, 200)),
+    "one that was only begun by then may hold what came later": (SEGMENTS, BOTH, "59 s", (100, 160)),
+    "a revision": (SEGMENTS, BOTH, "165", (160, 170)),
+    "the recording begins a little before the first snapshot": (LONG, [FIRST], "300 s", (100, 700)),
+    "a time that a snapshot refutes": (SEGMENTS, REFUTED, "30 s", None),
+    "a revision that a snapshot refutes": (SEGMENTS, REFUTED, "130", None),
+    "what follows the refuting snapshot": (SEGMENTS, REFUTED, "190", (160, 190)),
+    "a refutation of another recording": (SEGMENTS, [FIRST, ELSEWHERE], "130", (100, 130)),
+    "a refutation of what came after its end": (SEGMENTS[:3], [FIRST, LATER], "130", (100, 130)),
+    "behind a missing segment": (HOLE, BOTH, "45 s", None),
+    "before the clock was ahead": (AHEAD, BOTH, "25 s", (100, 130)),
+    "a time that the wrong clock had claimed": (AHEAD, BOTH, "270 s", (160, 460)),
+    "a revision needs no clock": (AHEAD, BOTH, "138", (100, 140)),
+    "a recording that began with a wrong clock has no times": (BEGAN_AHEAD, BOTH, "270 s", (160, 460)),
+    "a snapshot of another history carries no changes": (SEGMENTS, [FIRST, RESTORED], "95 s", (100, 200)),
+    "nor does one that nobody vouches for": (SEGMENTS, trusting_catalogue(FIRST).snapshots, "50 s", None),
+    "a quiet beginning has nothing to read": (QUIET, [FIRST], "30 s", (100, None)),
+    "quiet hours are known": (QUIET, [FIRST], "800 s", (100, 110)),
+}
 
 
-def revisions(moment: Moment) -> tuple[int, int]:
-    """Return where a moment begins, and how far its segments go."""
-    return revision_of(moment.snapshot), max(each.name.last for each in moment.segments)
+@rows("segments, snapshots, asked, revisions", MOMENTS)
+def test_moment_is_built_on(segments: list[Segment], snapshots: list[Snapshot], asked: str, revisions: object) -> None:
+    log, number = ChangeLog.of(segments), int(asked.split(maxsplit=1)[0])
+
+    moment = log.at_time(at(number), snapshots) if asked.endswith("s") else log.at_revision(number, snapshots)
+
+    last = moment and max((each.name.last for each in moment.segments), default=None)
+    assert (moment and (revision_of(moment.snapshot), last)) == revisions
+    assert moment is None or moment.unsure is None
 
 
-def test_moment_is_built_on_the_newest_snapshot_before_it() -> None:
-    """So the fewest changes are read; one that was only begun by then may hold what came later, and is not taken."""
-    log = ChangeLog.of(SEGMENTS)
-
-    assert revisions(found(log.at_time(at(95), [FIRST, SECOND]))) == (160, 200)
-    assert revisions(found(log.at_time(at(59), [FIRST, SECOND]))) == (100, 160)
-    assert revisions(found(log.at_revision(165, [FIRST, SECOND]))) == (160, 170)
-
-
-def found(moment: Moment | None) -> Moment:
-    assert moment is not None
-    return moment
+SET_RIGHT = [segment(FIRST, 101, 160, 0, 9000), segment(SECOND, 161, 170, 60, 70)]
+# Segments, snapshots; the seconds and the revisions of each covered time.
+COVERED = {
+    "from the first snapshot on": (LONG, [FIRST], [(0, 600, 101, 700)]),
+    "what a snapshot refutes is a gap": (SEGMENTS, REFUTED, [(60, 100, 161, 200)]),
+    "a missing segment is one until the next snapshot": (HOLE, BOTH, [(0, 30, 101, 130), (60, 100, 161, 200)]),
+    "a clock that was ahead does not lengthen the log": (SET_RIGHT, BOTH, [(0, 70, 101, 170)]),
+    "nothing was written yet": (QUIET[:2], [FIRST], [(0, 120, 101, 100)]),
+    "a later segment begins at the revision of the quiet marks": (QUIET, [FIRST], [(0, 910, 101, 120)]),
+}
 
 
-def test_minutes_behind_the_first_snapshot_are_covered() -> None:
-    """The recording begins a little before it, so its own revision is in a segment that has grown to ten minutes."""
-    log = ChangeLog.of([segment(FIRST, 99, 700, -1, 600)])
+@rows("segments, snapshots, covered", COVERED)
+def test_log_covers(segments: list[Segment], snapshots: list[Snapshot], covered: list[tuple[int, ...]]) -> None:
+    told = [(c.since, c.until, c.first_revision, c.last_revision) for c in ChangeLog.of(segments).covered(snapshots)]
 
-    assert log.covered([FIRST])[0].since <= at(1)
-    assert revisions(found(log.at_time(at(300), [FIRST]))) == (100, 700)
-
-
-def test_what_a_snapshot_refutes_is_a_gap() -> None:
-    """Nothing between it and the one before it is used; the snapshot itself and what follows it is."""
-    refuting = compared(SECOND, stretch=FIRST, after=100, agrees=False)
-    log = ChangeLog.of(SEGMENTS)
-
-    covered = log.covered([FIRST, refuting])
-
-    assert [(each.first_revision, each.last_revision) for each in covered] == [(161, 200)]
-    assert log.at_time(at(30), [FIRST, refuting]) is None
-    assert log.at_revision(130, [FIRST, refuting]) is None
-    assert revisions(found(log.at_revision(190, [FIRST, refuting]))) == (160, 190)
+    assert told == [(at(since), at(until), *revisions) for since, until, *revisions in covered]
 
 
-def test_missing_segment_is_a_gap_until_the_next_snapshot() -> None:
-    log = ChangeLog.of(SEGMENTS[:3] + SEGMENTS[4:])
+def test_what_was_recorded_while_the_clock_was_ahead_is_unsure_and_not_the_newest() -> None:
+    meanwhile = ChangeLog.of(AHEAD).at_time(at(50), BOTH)
 
-    covered = log.covered([FIRST, SECOND])
-
-    assert [(each.since, each.until) for each in covered] == [(at(0), at(30)), (at(60), at(100))]
-    assert log.at_time(at(45), [FIRST, SECOND]) is None
-
-
-def test_a_clock_that_was_ahead_does_not_lengthen_the_log() -> None:
-    """It was set right, and the recording began anew."""
-    log = ChangeLog.of([segment(FIRST, 101, 160, 0, 9000), segment(SECOND, 161, 170, 60, 70)])
-
-    assert [(each.until, each.last_revision) for each in log.covered([FIRST, SECOND])] == [(at(70), 170)]
-
-
-def test_what_was_recorded_while_the_clock_was_ahead_is_told_as_unsure() -> None:
-    """Four minutes ahead for ten seconds: the log seems to know those minutes, and then comes another recording in them."""
-    ahead = [*SEGMENTS[:3], segment(FIRST, 131, 135, 30, 275), segment(FIRST, 136, 140, 275, 280)]
-    log = ChangeLog.of([*ahead, segment(SECOND, 161, 460, 60, 360)])
-
-    before, meanwhile, later = (found(log.at_time(at(when), [FIRST, SECOND])) for when in (25, 50, 270))
-
-    assert (revisions(before), before.unsure) == ((100, 130), None)
-    assert (revisions(meanwhile), meanwhile.unsure) == ((100, 130), (at(30), at(60)))
-    assert (later.snapshot, later.unsure) == (SECOND, None)
-    assert revisions(found(log.at_revision(138, [FIRST, SECOND]))) == (100, 140)
-
-
-def test_recording_that_began_while_the_clock_was_ahead_has_no_times() -> None:
-    """The next one, which began when it was set right, comes to the time that the first one says."""
-    log = ChangeLog.of([segment(FIRST, 101, 160, 240, 300), segment(SECOND, 161, 460, 60, 360)])
-
-    assert found(log.at_time(at(270), [FIRST, SECOND])).snapshot is SECOND
-    assert log.newest is not None
-    assert log.newest.last == 460
-
-
-def test_snapshot_of_another_history_carries_no_changes() -> None:
-    """One that an older etcd restored may have a revision that the log knows too."""
-    restored = taken(60, 160, cluster_id="1111111111111111")
-
-    moment = found(ChangeLog.of(SEGMENTS).at_time(at(95), [FIRST, restored]))
-
-    assert moment.snapshot is FIRST
+    assert (meanwhile.snapshot, meanwhile.segments[-1].name.last, meanwhile.unsure) == (FIRST, 130, (at(30), at(60)))
+    assert ChangeLog.of(BEGAN_AHEAD).newest.last == 460
 
 
 def test_covered_time_is_said_in_the_words_that_are_used_everywhere() -> None:
@@ -134,39 +120,15 @@ def test_covered_time_is_said_in_the_words_that_are_used_everywhere() -> None:
     assert covered.words(now=at(7208)) == "every moment from 20 Aug 12:01 UTC until 8 s ago"
 
 
-def test_segments_that_grew_together_take_the_place_of_theirs() -> None:
-    grown = segment(FIRST, 101, 200, 0, 100)
+def test_each_change_is_read_once() -> None:
+    """A grown segment takes the place of its parts, a quiet mark is not read, and two replicas' week is one span."""
+    grown, mark = segment(FIRST, 101, 200, 0, 100), segment(FIRST, 201, 200, 100, 160)
+    hours = [segment(FIRST, 101 + 10 * hour, 110 + 10 * hour, 3600 * hour, 3600 * (hour + 1)) for hour in range(168)]
+    other = [segment(FIRST, 96 + 10 * hour, 105 + 10 * hour, 3600 * hour, 3600 * (hour + 1)) for hour in range(1, 168)]
 
-    moment = found(ChangeLog.of([*SEGMENTS, grown]).at_revision(155, [FIRST]))
-
-    assert moment.segments == (grown,)
-
-
-def test_quiet_time_is_covered_and_has_nothing_to_read() -> None:
-    log = ChangeLog.of([*SEGMENTS, segment(FIRST, 201, 200, 100, 160)])
-
-    moment = found(log.at_time(at(150), [FIRST]))
-
-    assert moment.segments == tuple(SEGMENTS)
-
-
-def test_log_in_which_nothing_was_written_yet_reaches_as_far_as_it_says() -> None:
-    log = ChangeLog.of([segment(FIRST, 101, 100, 0, 1), segment(FIRST, 101, 100, 1, 61)])
-
-    assert log.covered([FIRST])[0].until == at(61)
-
-
-def test_quiet_beginning_and_quiet_hours_are_known() -> None:
-    """The marks of a quiet time say that nothing was written, also where a later segment begins at the same revision."""
-    marks = [segment(FIRST, 101, 100, start, start + 60) for start in range(0, 600, 60)]
-    log = ChangeLog.of([*marks, segment(FIRST, 101, 110, 600, 610), segment(FIRST, 111, 110, 610, 900)])
-    log = ChangeLog.of([*log.spans[0].segments, *marks, segment(FIRST, 111, 120, 900, 910)])
-
-    [covered] = log.covered([FIRST])
-
-    assert (covered.since, covered.until) == (at(0), at(910))
-    assert found(log.at_time(at(30), [FIRST])).segments == ()
-    assert found(log.at_time(at(800), [FIRST])).unsure is None
+    assert ChangeLog.of([*SEGMENTS, grown]).at_revision(155, [FIRST]).segments == (grown,)
+    assert ChangeLog.of([*SEGMENTS, mark]).at_time(at(150), [FIRST]).segments == tuple(SEGMENTS)
+    assert [list(span.segments) for span in ChangeLog.of([*hours, *other]).spans] == [hours]
 
 
 @st.composite
@@ -184,7 +146,7 @@ def recorded(draw: st.DrawFn) -> tuple[list[int], list[Snapshot], list[Segment],
         one = taken(second, revision_at(second + late), state=draw(st.sampled_from(["proven", "proven", "damaged"])))
         agrees = draw(st.sampled_from([True, True, True, False]))
         if draw(st.booleans()):
-            one = compared(one, stretch=first, after=before, agrees=agrees)
+            one = compared(one, snapshots[-1], stretch=first, agrees=agrees)
             refuted |= set() if agrees else set(range(before + 1, revision_of(one) + 1))
         snapshots.append(one)
         before = revision_of(one)
@@ -203,7 +165,7 @@ def recorded(draw: st.DrawFn) -> tuple[list[int], list[Snapshot], list[Segment],
 def test_every_moment_is_the_true_one_or_none(
     world: tuple[list[int], list[Snapshot], list[Segment], set[int]], second: int, revision: int
 ) -> None:
-    """Whatever is missing, refuted, or recorded twice: what is built has all that had come by then, and nothing else."""
+    """Whatever is missing, refuted, or recorded twice: what is built has all that had come by then, and no more."""
     times, snapshots, segments, refuted = world
     log = ChangeLog.of(segments)
 
@@ -232,11 +194,71 @@ def built(moment: Moment, times: list[int], refuted: set[int]) -> int:
     return reached
 
 
-def test_a_week_of_names_is_looked_through_at_once() -> None:
-    """One segment an hour of a week, the last hours in small ones, from two replicas: what is chosen is each once."""
-    hours = [segment(FIRST, 101 + 10 * hour, 110 + 10 * hour, 3600 * hour, 3600 * (hour + 1)) for hour in range(168)]
-    other = [segment(FIRST, 96 + 10 * hour, 105 + 10 * hour, 3600 * hour, 3600 * (hour + 1)) for hour in range(1, 168)]
+BEFORE, RECOVERED = taken(0, 100, entries=110), taken(3600, 1_000_200, entries=20)
+"""A recovery raised revisions by a million."""
+TEN_MINUTES = segment(BEFORE, 101, 150, 0, 600)
+LOG = ChangeLog.of([TEN_MINUTES, segment(RECOVERED, 1_000_201, 1_000_250, 3600, 4200)])
 
-    [span] = ChangeLog.of([*hours, *other]).spans
 
-    assert list(span.segments) == hours
+def chosen(selector: AtTime | AtRevision | Latest, *, now: int = 4800) -> MomentSelection:
+    return select_moment(catalogue_of(BEFORE, RECOVERED), LOG, selector, now=at(now))
+
+
+# What is asked for, the second on this machine's clock, whether it is had exactly, and a pattern for the note.
+CHOSEN = {
+    "a gap names the moments around it": (AtTime(at(1800)), 4800, False, "12:10:00Z.*20 min before it.*T13:00:00Z"),
+    "a recovery skipped the revision": (AtRevision(5000), 4800, False, "(?=.*never written)(?=.*1000200)"),
+    "this machine's clock is behind": (AtTime(at(3900)), 600, True, "1 h ahead of this machine's clock"),
+    "the last seconds are no gap": (AtTime(at(4204)), 4204, False, "on its way to the store"),
+}
+
+
+@rows("asked, now, is_exact, note", CHOSEN)
+def test_person_is_told_what_was_taken(asked: AtTime | AtRevision, now: int, is_exact: bool, note: str) -> None:
+    selection = chosen(asked, now=now)
+
+    assert (selection.is_exact, bool(re.search(note, selection.note))) == (is_exact, True), selection.note
+
+
+def test_the_last_state_before_a_gap_is_taken_and_none_for_a_time_to_come() -> None:
+    with pytest.raises(UsageError) as refused:
+        chosen(AtTime(at(36_000)))
+
+    assert "--at 2026-08-20T13:10:00Z" in refused.value.next_step
+    assert chosen(AtTime(at(1800))).moment.at.replace(microsecond=0) == at(600)
+    assert (chosen(AtRevision(5000)).moment.revision, chosen(Latest()).moment.snapshot) == (150, RECOVERED)
+
+
+@pytest.mark.parametrize("revision", [120, 140])
+def test_revision_that_was_written_again_after_a_restore_is_asked_about(revision: int) -> None:
+    """Also where only the log has it, in one history or in both; each command that is named means one of them."""
+    again = taken(3600, 130, entries=35, cluster_id="cdf818194e3a8c32")
+    log = ChangeLog.of([TEN_MINUTES, segment(again, 131, 180, 3600, 4200)])
+    select = partial(select_moment, catalogue_of(BEFORE, again), log)
+
+    with pytest.raises(RevisionAmbiguous) as refused:
+        select(AtRevision(revision))
+
+    times = re.findall(r"(--at-revision \d+ )?--at (\S+)", refused.value.next_step)
+    wanted = [AtRevision(revision, by=parse_moment(t).moment) if exact else parse_moment(t) for exact, t in times]
+    assert [select(each).moment.snapshot for each in (*wanted, AtRevision(170))] == [BEFORE, again, again]
+    assert {select(each).moment.revision for each in wanted} <= {revision, None}
+
+
+def test_revision_that_only_a_later_history_had_is_not_looked_for_in_the_abandoned_one() -> None:
+    """Nothing has it, since the recording began again behind it: both have what was restored."""
+    again = taken(3600, 170, entries=75, cluster_id="cdf818194e3a8c32")
+
+    selection = select_moment(catalogue_of(BEFORE, again), ChangeLog.of([TEN_MINUTES]), AtRevision(160))
+
+    assert (selection.moment.snapshot, selection.moment.segments, selection.is_exact) == (BEFORE, (), False)
+
+
+def test_time_in_which_the_recording_changed_hands_is_told() -> None:
+    """No revision is missing, but nobody saw when each was written: the state before all of them is taken."""
+    log = ChangeLog.of([TEN_MINUTES, segment(BEFORE, 151, 170, 840, 1200)])
+
+    selection = select_moment(catalogue_of(BEFORE), log, AtTime(at(720)))
+
+    assert (selection.moment.segments, selection.is_exact) == ((TEN_MINUTES,), False)
+    assert "2026-08-20T12:10:00Z is taken" in selection.note

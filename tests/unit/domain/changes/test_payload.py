@@ -1,43 +1,54 @@
-"""What is cut out of a payload is what etcd stores, and where it is none that is said early."""
+"""What is cut out of a payload is what etcd stores and what it is compared by; where it is none, that is said early."""
 
 from __future__ import annotations
 
 import tracemalloc
+from contextlib import suppress
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.changes.payload import cut, place_of
+from etcd_dr.domain.changes.payload import PLACE, RECORD, Block, PayloadWriter, cut, joined, place_of
 from etcd_dr.domain.protobuf import Malformed, encoded_field
-from unit.domain.changes.test_comparison import REVISIONS, payload_of
+from fakes.objects import message
+from rows import rows
 
 SALT = 103
+EVENTS = st.tuples(st.booleans(), st.binary(min_size=1, max_size=300), st.binary(max_size=300))
+REVISIONS = st.lists(st.tuples(st.lists(EVENTS, min_size=1, max_size=4), st.booleans()), min_size=1, max_size=8)
+Revisions = list[tuple[list[tuple[bool, bytes, bytes]], bool]]
+"""The events of each, as whether it deletes, key and value; and whether a lease stands before it."""
+
+
+def payload_of(revisions: Revisions) -> bytes:
+    writer = PayloadWriter()
+    for number, (events, has_lease) in enumerate(revisions):
+        if has_lease:
+            writer.lease(number + 1, 3600)
+        sent = [message(_1=[1] * gone, _2=message(_1=key, _3=70, _5=[] if gone else v)) for gone, key, v in events]
+        writer.revision(sent, received_ms=1 + number // 3)
+    return writer.payload()
 
 
 @given(REVISIONS)
-def test_places_and_records_are_as_etcd_stores_them(
-    revisions: list[tuple[list[tuple[bool, bytes, bytes]], bool]],
-) -> None:
+def test_places_and_records_are_as_etcd_stores_them(revisions: Revisions) -> None:
     """A deletion has the key alone; a transaction is one revision with several changes."""
     expected = []
     for revision, (events, _) in enumerate(revisions, start=50):
         for sub, (is_deletion, key, value) in enumerate(events):
-            record = encoded_field(1, key)
-            expected += [
-                place_of(revision, sub << 1 | is_deletion),
-                record if is_deletion else record + encoded_field(3, 70) + encoded_field(5, value),
-            ]
+            record = message(_1=key) if is_deletion else message(_1=key, _3=70, _5=value)
+            expected += [place_of(revision, sub << 1 | is_deletion), record]
 
-    found = cut(payload_of(revisions), 50)
+    changes = cut(payload_of(revisions), 50)
 
-    assert list(found.pieces) == expected
-    assert found.next_revision == 50 + len(revisions)
+    assert (list(changes.pieces), changes.next_revision) == (expected, 50 + len(revisions))
 
 
-def test_empty_events_are_refused_before_they_cost_memory() -> None:
+def test_empty_events_are_refused_before_they_cost_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two bytes each would be lists of many times the payload."""
-    payload = b"\x5a\x00" * (8 << 20)
+    monkeypatch.setattr("etcd_dr.domain.changes.payload._BYTES_AT_ONCE", 1 << 15)
+    payload = b"\x5a\x00" * (8 << 15)
 
     tracemalloc.start()
     with pytest.raises(Malformed):
@@ -45,36 +56,64 @@ def test_empty_events_are_refused_before_they_cost_memory() -> None:
     peak = tracemalloc.get_traced_memory()[1]
     tracemalloc.stop()
 
-    assert peak < 80 << 20
+    assert peak < 80 << 15
 
 
-@pytest.mark.parametrize(
-    "payload",
-    [
-        b"\x5a\xff\xff\xff\xff\xff\xff\xff\xff\xff\x01",  # an event of 2^64 bytes
-        b"\x5a",
-        encoded_field(102, 2) + encoded_field(11, encoded_field(2, encoded_field(1, b"k"))),  # one of two
-        encoded_field(102, 1 << 63) + encoded_field(11, encoded_field(2, encoded_field(1, b"k"))),
-    ],
-)
+ONE_EVENT = message(_11=message(_2=message(_1="k")))
+ENDLESS = {
+    "an event of 2^64 bytes": b"\x5a" + b"\xff" * 9 + b"\x01",
+    "an event without a length": b"\x5a",
+    "one event of two": message(_102=2) + ONE_EVENT,
+    "a revision within another": message(_102=2) + ONE_EVENT + message(_102=2) + ONE_EVENT * 2,
+    "one event of 2^63": message(_102=1 << 63) + ONE_EVENT,
+}
+
+
+@rows("payload", ENDLESS)
 def test_what_does_not_end_is_refused(payload: bytes) -> None:
-    """Whatever length or number it claims."""
     with pytest.raises(Malformed):
         cut(payload, 1)
 
 
 @given(REVISIONS, st.binary(max_size=16), st.lists(st.binary(min_size=1, max_size=2), min_size=1, max_size=2))
-def test_every_change_with_one_of_the_words_is_found(
-    revisions: list[tuple[list[tuple[bool, bytes, bytes]], bool]], salt: bytes, words: list[bytes]
-) -> None:
+def test_every_change_with_one_of_the_words_is_found(revisions: Revisions, salt: bytes, words: list[bytes]) -> None:
     """Also behind a salt, or a length, that happens to look like a word."""
-    payload = encoded_field(SALT, salt) + payload_of(revisions)
+    changes = cut(encoded_field(SALT, salt) + payload_of(revisions), 50)
 
-    found = {(each.revision, each.sub): each.record for each in cut(payload, 50).having(words)}
+    having = {(each.revision, each.sub, each.record) for each in changes.having(words)}
 
-    expected = {
-        (each.revision, each.sub): each.record
-        for each in cut(payload, 50)
-        if any(word in each.record for word in words)
-    }
-    assert expected.items() <= found.items()
+    assert {(c.revision, c.sub, c.record) for c in changes if any(word in c.record for word in words)} <= having
+
+
+@given(REVISIONS, REVISIONS)
+def test_the_quick_reader_finds_what_the_other_one_finds(one: Revisions, two: Revisions) -> None:
+    """In each segment, and in neighbours that were joined."""
+    payloads = payload_of(one), payload_of(two)
+    changes = list(cut(b"".join(payloads), 50))
+
+    first = Block.of(payloads[0], 50)
+    both = joined([first, Block.of(payloads[1], first.last + 1)])
+
+    places = (both.rows[:, PLACE] + (both.first << 39)).tolist()
+    assert places == [each.revision << 39 | each.sub << 1 | each.is_deletion for each in changes]
+    assert both.rows[:, RECORD].tolist() == [hash(each.record) for each in changes]
+    assert (both.first, both.last) == (50, changes[-1].revision)
+
+
+@given(REVISIONS, st.data())
+def test_what_is_cut_off_or_changed_never_does_more_than_not_parse(revisions: Revisions, data: st.DataObject) -> None:
+    """Bytes of any kind end in records or in Malformed."""
+    payload = bytearray(payload_of(revisions))
+    payload[data.draw(st.integers(0, len(payload) - 1))] = data.draw(st.integers(0, 255))
+    bent = bytes(payload[: data.draw(st.integers(0, len(payload)))])
+
+    with suppress(Malformed):
+        assert Block.of(bent, 50).first == 50
+
+
+def test_a_payload_that_ends_within_a_revision_is_refused() -> None:
+    """Only complete revisions are compared."""
+    whole = payload_of([([(False, b"a", b"b"), (True, b"a", b"")], False)])
+
+    with pytest.raises(Malformed, match="within a revision"):
+        Block.of(whole[: whole.rindex(b"\x5a")], 50)

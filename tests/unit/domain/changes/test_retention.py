@@ -1,9 +1,9 @@
-"""Whatever moment of the last days could be had before retention can be had after, and the log does not grow without end."""
+"""A moment of the last days that could be had before retention can be had after, and the log does not grow for ever."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from hypothesis import given
@@ -13,9 +13,9 @@ from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Segment, Segmen
 from etcd_dr.domain.changes.retention import KeptLog, covered_segments, removable_segments
 from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.catalogue import Snapshot
-from etcd_dr.domain.snapshots.manifest import ComparedChanges
 from etcd_dr.domain.snapshots.retention import ReasonCode, RetentionPlan, RetentionPolicy, decide_retention
 from fakes.catalogue import State, catalogue_of, moment, snapshot
+from fakes.change_log import compared
 
 NOW = moment("2026-08-20 12:00")
 HOUR, DAY = timedelta(hours=1), timedelta(days=1)
@@ -29,16 +29,12 @@ class Recorded:
     snapshots: tuple[Snapshot, ...]
     segments: tuple[Segment, ...]
 
-    def after(self, policy: RetentionPolicy, *, keep: timedelta = KEEP) -> tuple[Recorded, RetentionPlan]:
+    def after(self, policy: RetentionPolicy) -> tuple[Recorded, RetentionPlan]:
         """Apply retention to the snapshots, then to the log."""
-        kept = KeptLog(ChangeLog.of(self.segments), keep)
+        kept = KeptLog(ChangeLog.of(self.segments), KEEP)
         plan = decide_retention(catalogue_of(*self.snapshots), policy, now=NOW, changes=kept)
         left = tuple(decision.snapshot for decision in plan.kept)
-        gone = {
-            segment
-            for removal in removable_segments(self.segments, plan.kept_bases, keep=keep)
-            for segment in removal.segments
-        }
+        gone = {each for one in removable_segments(self.segments, plan.kept_bases, keep=KEEP) for each in one.segments}
         return Recorded(left, tuple(each for each in self.segments if each not in gone)), plan
 
     def at(self, when: datetime) -> Moment | None:
@@ -55,12 +51,8 @@ def recorded(base: Snapshot, *, until: datetime, step: timedelta = HOUR) -> Iter
         at = end
 
 
-def hourly(days: float, *, until: datetime = NOW) -> list[Snapshot]:
-    return [snapshot(until - number * HOUR) for number in range(int(days * 24), -1, -1)]
-
-
-def days_kept(world: Recorded) -> list[str]:
-    return [each.taken_at.strftime("%d %H:%M") for each in world.snapshots]
+def hourly(days: int) -> list[Snapshot]:
+    return [snapshot(NOW - number * HOUR) for number in range(days * 24, -1, -1)]
 
 
 def test_one_snapshot_a_day_and_the_one_before_carry_the_log() -> None:
@@ -70,7 +62,7 @@ def test_one_snapshot_a_day_and_the_one_before_carry_the_log() -> None:
 
     left, plan = world.after(RetentionPolicy(keep_last=1))
 
-    assert days_kept(left) == ["17 12:00", "17 23:00", "18 23:00", "19 23:00", "20 12:00"]
+    assert [f"{each.taken_at:%d %Hh}" for each in left.snapshots] == ["17 12h", "17 23h", "18 23h", "19 23h", "20 12h"]
     assert left.segments[0].name.until == moment("2026-08-17 12:00")
     reasons = [reason for decision in plan.kept[:2] for reason in decision.reasons]
     assert [reason.code for reason in reasons] == [ReasonCode.CHANGES] * 2
@@ -80,16 +72,13 @@ def test_one_snapshot_a_day_and_the_one_before_carry_the_log() -> None:
 def test_what_a_damaged_snapshot_refuted_stays_refuted() -> None:
     """Its record is what tells that the log is wrong there; its data are not needed for that."""
     first, *others = hourly(1)
-    wrong = ComparedChanges(stretch=str(first.id), after=revision_of(others[2]), records=1, agrees=False)
-    damaged = snapshot(others[3].taken_at, state="damaged")
-    refuting = replace(damaged, manifest=damaged.manifest.but(changes=wrong))
+    refuting = compared(snapshot(others[3].taken_at, state="damaged"), others[2], agrees=False, stretch=first)
     before = Recorded((first, *others[:3], refuting, *others[4:]), tuple(recorded(first, until=NOW)))
     half_past = others[2].taken_at + HOUR / 2
 
     after, _ = before.after(RetentionPolicy(keep_last=1))
 
-    assert before.at(half_past) is None
-    assert after.at(half_past) is None
+    assert (before.at(half_past), after.at(half_past)) == (None, None)
     assert after.at(others[1].taken_at + HOUR / 2) is not None
 
 
@@ -139,9 +128,7 @@ def test_small_segments_that_have_grown_together_are_told() -> None:
     small = list(recorded(base, until=NOW - 20 * HOUR))
     (grown,) = recorded(base, until=NOW - 21 * HOUR, step=DAY)
 
-    covered = dict(covered_segments([*small, grown]))
-
-    assert covered == dict.fromkeys(small[:3], grown)
+    assert dict(covered_segments([*small, grown])) == dict.fromkeys(small[:3], grown)
 
 
 @dataclass(frozen=True)

@@ -1,219 +1,295 @@
-"""What vanished in the last minutes, when, and which state of it was the last good one."""
+"""What vanished: in the last minutes with its last good state, between two snapshots by count, and what does not go.
+
+A story is what was written, from revision 1 on. Each word is an object of OBJECTS with what happened to it: `+` made,
+`~` written, `!` asked to go, `-` deleted. Behind `@` stand the seconds after MORNING that the write tells.
+"""
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
-from typing import Any
+from collections.abc import Mapping
+from datetime import timedelta
 
 import pytest
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.objects.deletions import ObjectDeletion, Recent, recent_deletions
+from etcd_dr.domain.objects.holds import Hold, made_anew, way_past_webhook, what_holds
+from etcd_dr.domain.objects.inventory import (
+    Collection,
+    Counts,
+    SnapshotObjects,
+    Vanished,
+    count_objects,
+    hit_hardest,
+    lost_by_namespace,
+    vanished,
+)
+from etcd_dr.domain.objects.resources import Resource
 from fakes.clock import MORNING
-from fakes.stored_objects import stored
+from fakes.etcd_history import key_value
+from fakes.objects import document, entry
+from rows import rows
 
-CONFIG, NAMESPACE = b"/registry/configmaps/shop/a", b"/registry/namespaces/shop"
-DEFINITION = b"/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com"
-WIDGET = b"/registry/example.com/widgets/shop/w"
-
-
-class Changes:
-    """Writes as etcd has them since its compaction; each has a revision of its own."""
-
-    def __init__(self, *, compacted: int = 100) -> None:
-        self.revision = compacted
-        self.written: list[KeyVersion] = []
-
-    def put(self, key: bytes, *, going: datetime | None = None, created: datetime | None = None, version: int = 2, kind: str = "ConfigMap") -> int:  # fmt: skip
-        metadata = {
-            "name": "a",
-            **({"deletionTimestamp": _text(going)} if going else {}),
-            **({"creationTimestamp": _text(created)} if created else {}),
-        }
-        return self._write(key, {"apiVersion": "v1", "kind": kind, "metadata": metadata}, version)
-
-    def renew(self, at: datetime) -> int:
-        document = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n1"}}
-        return self._write(b"/registry/leases/kube-node-lease/n1", {**document, "spec": {"renewTime": _text(at)}}, 2)
-
-    def delete(self, key: bytes) -> int:
-        self.revision += 1
-        self.written.append(KeyVersion(key, self.revision, None))
-        return self.revision
-
-    def _write(self, key: bytes, document: dict[str, Any], version: int) -> int:
-        self.revision += 1
-        self.written.append(KeyVersion(key, self.revision, stored(document), self.revision, version))
-        return self.revision
-
-    def read(self) -> Recent:
-        return recent_deletions(reversed(self.written))
+OBJECTS = {
+    "cm": "ConfigMap",
+    "other": "ConfigMap/b",
+    "ns": "Namespace/shop",
+    "crd": "CustomResourceDefinition/widgets.example.com",
+    "widget": "Widget",
+    "lease": "Lease",
+    "event": "Event",
+    "party": "example.com/v1 Event",
+}
 
 
-def _text(moment: datetime) -> str:
-    return f"{moment:%Y-%m-%dT%H:%M:%SZ}"
+def recent(story: str) -> Recent:
+    written = []
+    for revision, word in enumerate(story.split(), start=1):
+        verb, (name, is_timed, seconds) = word[0], word[1:].partition("@")
+        at = f"{MORNING + timedelta(seconds=int(seconds or 0)):%Y-%m-%dT%H:%M:%SZ}"
+        told = {"!": {"deletionTimestamp": at}, "+": {"creationTimestamp": at}, "~": {"spec": {"renewTime": at}}}
+        key, value = entry(OBJECTS[name], **(told[verb] if is_timed or verb == "!" else {}))
+        version = KeyVersion(key, revision, value, revision, 1 if verb == "+" else 2)
+        written.append(KeyVersion(key, revision, None) if verb == "-" else version)
+    return recent_deletions(reversed(written))
 
 
-@pytest.fixture
-def changes() -> Changes:
-    return Changes()
+def deletion(story: str, name: str = "cm") -> ObjectDeletion:
+    return recent(story).deletions[entry(OBJECTS[name])[0]]
 
 
-def test_state_before_a_deletion_is_one_revision_earlier(changes: Changes) -> None:
-    """A ConfigMap goes at once."""
-    changes.put(CONFIG)
-    gone = changes.delete(CONFIG)
-
-    assert changes.read().deletions == {CONFIG: ObjectDeletion(CONFIG, gone, gone - 1, ended=gone)}
-
-
-def test_deletion_begins_with_its_timestamp(changes: Changes) -> None:
-    """What was written while a finalizer held the object is no good state."""
-    changes.put(CONFIG)
-    asked = changes.put(CONFIG, going=MORNING)
-    changes.put(CONFIG, going=MORNING)
-    gone = changes.delete(CONFIG)
-
-    deletion = changes.read().deletions[CONFIG]
-
-    assert (deletion.begun, deletion.before, deletion.ended) == (asked, asked - 1, gone)
-    assert not deletion.is_going
+# The story, the object, the revisions of its last good state and of its end, and what else is said of it.
+DELETIONS = {
+    "a ConfigMap goes at once": ("~cm -cm", "cm", 1, 2, ""),
+    "what a finalizer held is no good state": ("~cm !cm !cm -cm", "cm", 1, 4, ""),
+    "a namespace may hang for days": ("~cm !ns", "ns", 1, 0, "going"),
+    "somebody may have made it again": ("~cm -cm +cm", "cm", 1, 2, "back"),
+    "of two deletions the last one counts": ("-cm +cm -cm", "cm", 2, 3, ""),
+    "controllers write to what goes with its namespace": ("~cm !ns ~cm -cm -ns", "cm", 1, 4, "namespace shop"),
+    "a definition takes its resources along": ("~cm !crd -widget -crd", "widget", 1, 3, "its definition"),
+    "what went before its namespace may have been meant": ("-cm !ns -ns", "cm", 0, 1, ""),
+    "the next namespace of that name is another one": ("!ns -ns +ns +cm -cm", "cm", 4, 5, ""),
+}
 
 
-def test_deletion_that_goes_on_is_told(changes: Changes) -> None:
-    """A namespace may hang for days."""
-    asked = changes.put(NAMESPACE, going=MORNING, kind="Namespace")
+@rows("story, name, before, ended, said", DELETIONS)
+def test_deletion_has_its_last_good_state(story: str, name: str, before: int, ended: int, said: str) -> None:
+    gone = deletion(story, name)
 
-    deletion = changes.read().deletions[NAMESPACE]
-
-    assert (deletion.is_going, deletion.before, deletion.ended) == (True, asked - 1, 0)
-
-
-def test_what_was_made_again_is_told(changes: Changes) -> None:
-    """Somebody may have repaired it, or a controller made an empty one."""
-    gone = changes.delete(CONFIG)
-    changes.put(CONFIG, version=1)
-
-    deletion = changes.read().deletions[CONFIG]
-
-    assert (deletion.is_back, deletion.is_going, deletion.before) == (True, False, gone - 1)
+    assert (gone.before, gone.ended) == (before, ended)
+    assert gone.went_with + "going" * gone.is_going + "back" * gone.is_back == said
+    assert gone.went_with or gone.begun == before + 1
 
 
-def test_of_two_deletions_the_last_one_counts(changes: Changes) -> None:
-    """What was put in between is what a person misses."""
-    changes.delete(CONFIG)
-    changes.put(CONFIG, version=1)
-    gone = changes.delete(CONFIG)
-
-    assert changes.read().deletions[CONFIG].before == gone - 1
-
-
-def test_what_lives_is_no_deletion(changes: Changes) -> None:
-    changes.put(CONFIG, version=1)
-    changes.put(CONFIG)
-
-    assert changes.read().deletions == {}
-
-
-def test_what_went_with_its_namespace_is_as_before_that_began(changes: Changes) -> None:
-    """Controllers write to objects that are about to go."""
-    changes.put(CONFIG)
-    begun = changes.put(NAMESPACE, going=MORNING, kind="Namespace")
-    changes.put(CONFIG)
-    changes.delete(CONFIG)
-    changes.delete(NAMESPACE)
-
-    deletion = changes.read().deletions[CONFIG]
-
-    assert (deletion.went_with, deletion.before) == ("namespace shop", begun - 1)
-
-
-def test_what_went_with_its_definition_is_as_before_that_began(changes: Changes) -> None:
-    """One `kubectl delete crd` takes all of its resources along."""
-    begun = changes.put(DEFINITION, going=MORNING, kind="CustomResourceDefinition")
-    changes.delete(WIDGET)
-    changes.delete(DEFINITION)
-
-    deletion = changes.read().deletions[WIDGET]
-
-    assert (deletion.went_with, deletion.before) == ("its definition", begun - 1)
-
-
-def test_what_was_deleted_before_its_namespace_went_by_itself(changes: Changes) -> None:
-    """It may have been meant."""
-    changes.delete(CONFIG)
-    changes.put(NAMESPACE, going=MORNING, kind="Namespace")
-    changes.delete(NAMESPACE)
-
-    assert changes.read().deletions[CONFIG].went_with == ""
-
-
-def test_what_lay_in_the_next_namespace_of_that_name_did_not_go_with_the_first(changes: Changes) -> None:
-    """Before the first one went it was not there at all."""
-    changes.put(NAMESPACE, going=MORNING, kind="Namespace")
-    changes.delete(NAMESPACE)
-    changes.put(NAMESPACE, version=1, kind="Namespace")
-    changes.put(CONFIG, version=1)
-    gone = changes.delete(CONFIG)
-
-    deletion = changes.read().deletions[CONFIG]
-
-    assert (deletion.went_with, deletion.before) == ("", gone - 1)
-
-
-def test_window_that_begins_within_a_deletion_still_has_what_went_after_it(changes: Changes) -> None:
-    """The namespace was asked to go before the compaction; what was in it has its own last state."""
-    config_gone = changes.delete(CONFIG)
-    changes.put(NAMESPACE, going=MORNING, kind="Namespace")
-    changes.delete(NAMESPACE)
-
-    assert changes.read().deletions[CONFIG].before == config_gone - 1
-
-
-def test_what_comes_and_goes_by_itself_is_left_out(changes: Changes) -> None:
+def test_what_lives_or_comes_and_goes_by_itself_is_no_deletion() -> None:
     """But for custom resources that happen to have such a name."""
-    changes.delete(b"/registry/events/shop/a.1")
-    changes.delete(b"/registry/leases/kube-node-lease/n1")
-    changes.delete(b"/registry/example.com/events/shop/party")
+    key = b"/registry/example.com/events/shop/a"
 
-    assert list(changes.read().deletions) == [b"/registry/example.com/events/shop/party"]
+    assert recent("+cm ~cm -event -lease -party").deletions == {key: ObjectDeletion(key, 5, 4, ended=5)}
 
 
-def test_leases_tell_when_it_was(changes: Changes) -> None:
-    """etcd has no clock; a Lease is renewed every few seconds."""
-    changes.renew(MORNING)
-    changes.delete(CONFIG)
-    changes.renew(MORNING + timedelta(seconds=10))
-
-    recent = changes.read()
-
-    assert recent.deletions[CONFIG].at == MORNING + timedelta(seconds=10)
-    assert recent.clock.covers(101)
-    assert not recent.clock.covers(100)
+TIMES = {
+    "a Lease is renewed every few seconds": ("~lease@0 -cm ~lease@10", 10),
+    "where nodes are silent, new objects tell": ("-cm +other@0", 0),
+    "a namespace that hangs says when it was asked to go": ("~lease@0 -cm !ns@-18000 ~lease@10", 10),
+    "etcd has no clock": ("-cm", None),
+}
 
 
-def test_new_objects_tell_the_time_too(changes: Changes) -> None:
-    """A cluster whose nodes are silent has no fresh Leases."""
-    changes.delete(CONFIG)
-    changes.put(b"/registry/configmaps/shop/b", created=MORNING, version=1)
-
-    assert changes.read().deletions[CONFIG].at == MORNING
+@rows("story, seconds", TIMES)
+def test_time_of_a_deletion_is_that_of_the_next_write_with_one(story: str, seconds: int | None) -> None:
+    assert deletion(story).at == (None if seconds is None else MORNING + timedelta(seconds=seconds))
 
 
-def test_without_any_clock_there_is_no_time(changes: Changes) -> None:
-    changes.delete(CONFIG)
+def test_clock_begins_with_the_first_write_that_tells_a_time() -> None:
+    clock = recent("~cm ~lease@0 -cm ~lease@10").clock
 
-    recent = changes.read()
-
-    assert recent.deletions[CONFIG].at is None
-    assert recent.clock.time_of(5) is None
+    assert (clock.covers(1), clock.covers(2), recent("-cm").clock.time_of(5)) == (False, True, None)
 
 
-def test_namespace_that_hangs_does_not_turn_the_clock_back(changes: Changes) -> None:
-    """It is written again and again, and each time says when it was asked to go: hours ago."""
-    changes.renew(MORNING)
-    changes.delete(CONFIG)
-    changes.put(NAMESPACE, going=MORNING - timedelta(hours=5), kind="Namespace")
-    changes.renew(MORNING + timedelta(seconds=10))
+def counted(objects: str, *, sealed: bool = False, prefixes: Mapping[str, str] | None = None) -> Counts:
+    """Count objects that are said as `KIND NAMESPACE NUMBER, ...`, with `-` for no namespace; `prefixes` have more."""
+    live = []
+    for prefix, said in {"/registry": objects, **(prefixes or {})}.items():
+        for kind, namespace, number in map(str.split, filter(None, said.split(", "))):
+            for name in ["default", "kube-system", *map(str, range(40))][: int(number)]:
+                key, value = entry(kind, name=name, namespace=namespace.strip("-"), prefix=prefix)
+                record = key_value(key, create=2, mod=2, version=1, value=b"k8s:enc:aescbc:v1:k:x" if sealed else value)
+                live.append((key, memoryview(record)))
+    return count_objects(live)
 
-    assert changes.read().deletions[CONFIG].at == datetime(2026, 8, 20, 3, 0, 10, tzinfo=UTC)
+
+def lost(namespace: str, *, is_gone: bool = False, prefix: str = "/registry", **kinds: int) -> Vanished:
+    return Vanished(namespace, tuple(kinds.items()), is_gone=is_gone, prefix=prefix)
+
+
+def test_objects_are_counted_by_kind_and_namespace() -> None:
+    """What is no object of the API does not count."""
+    assert count_objects((key, memoryview(b"")) for key in (b"/registry/masterleases/a", b"compact_rev_key")) == {}
+    assert counted("Deployment shop 3, Namespace - 2") == {
+        Collection("shop", "deployments", "Deployment", "apps"): 3,
+        Collection("", "namespaces", "Namespace", ""): 2,
+    }
+
+
+VANISHED = {
+    "as many": ("ConfigMap shop 3", "ConfigMap shop 3", []),
+    "fewer": ("ConfigMap shop 3", "ConfigMap shop 1", [lost("shop", ConfigMap=2)]),
+    "none": ("ConfigMap shop 3", "", [lost("shop", is_gone=True, ConfigMap=3)]),
+    "more": ("ConfigMap shop 1", "ConfigMap shop 4", []),
+    "pods go with every rollout": ("Pod shop 40, ConfigMap shop 1", "ConfigMap shop 1", []),
+    "of the cluster": ("ClusterRole - 2", "ClusterRole - 1", [lost("", ClusterRole=1)]),
+    "a namespace is told by what was in it": ("Namespace - 2", "Namespace - 1", []),
+    "the greatest loss first": (
+        "ConfigMap a 1, ConfigMap b 3, Deployment b 5",
+        "",
+        [lost("b", is_gone=True, Deployment=5, ConfigMap=3), lost("a", is_gone=True, ConfigMap=1)],
+    ),
+}
+
+
+@rows("before, after, told", VANISHED)
+def test_what_vanished_is_told_by_namespace(before: str, after: str, told: list[Vanished]) -> None:
+    assert vanished(counted(before), counted(after)) == tuple(told)
+
+
+def test_objects_that_become_encrypted_have_not_vanished() -> None:
+    """The kind of an encrypted object is a guess by its key."""
+    objects = "Deployment shop 5, ClusterRole - 2"
+
+    assert vanished(counted(objects), counted(objects, sealed=True)) == ()
+
+
+def test_custom_resources_are_missed_whatever_they_are_called() -> None:
+    """Longhorn's Nodes hold what no kubelet makes again, and three Services that are gone may be Knative's."""
+    nodes = {Collection("", "nodes", "Node", group): 3 for group in ("", "longhorn.io")}
+    own, custom = (Collection("shop", "services", "Service", group) for group in ("", "serving.knative.dev"))
+
+    assert vanished(nodes, {}) == (lost("", Node=3),)
+    assert vanished({own: 5, custom: 3}, {own: 1})[0].kinds == (("Service", 4), ("Service.serving.knative.dev", 3))
+
+
+def test_clusters_that_share_an_etcd_are_counted_apart() -> None:
+    """Else what one loses and the other gains would be no loss."""
+    empty, full = "Namespace - 2", "Namespace - 2, ConfigMap shop 5"
+    before, after = (counted("", prefixes={"/k8s/a": a, "/k8s/b": b}) for a, b in ((full, empty), (empty, full)))
+
+    assert vanished(before, after) == (lost("shop", is_gone=True, prefix="/k8s/a", ConfigMap=5),)
+
+
+def test_namespace_that_several_clusters_lost_counts_once() -> None:
+    """It is named by all that it lost, wherever that was."""
+    before = {Collection("shop", "configmaps", "ConfigMap", "", prefix): n for prefix, n in (("/a", 50), ("/b", 1))}
+    before[Collection("cart", "configmaps", "ConfigMap", "", "/a")] = 20
+    then, now = SnapshotObjects("1", MORNING, before), SnapshotObjects("2", MORNING, {})
+
+    assert now.compared_with(then).hit_hardest == ("shop", "cart")
+
+
+def test_nothing_is_counted_where_etcd_serves_something_else() -> None:
+    """Ten million keys in as many folders are not held in memory."""
+    numbers = iter(range(1_000_000))
+
+    assert count_objects((b"/service/%d/lock" % each, memoryview(b"\x0a\x01a")) for each in numbers) == {}
+    assert next(numbers) < 20_000
+
+
+def test_namespaces_that_lost_little_beside_the_others_are_not_named() -> None:
+    """A job that is cleaned up while a namespace is deleted has nothing to do with it."""
+    deleted = [b"/registry/configmaps/shop/%d" % n for n in range(50)]
+    deleted += [b"/registry/deployments/cart/%d" % n for n in range(20)]
+    deleted += [b"/registry/secrets/ci/one", b"/registry/clusterroles/one", b"/registry/ranges/serviceips"]
+    deleted += [b"/registry/pods/web/%d" % n for n in range(90)]
+
+    changes = [KeyVersion(b"/registry/configmaps/back/one", 9, b"there again")]
+    changes += [KeyVersion(key, 8, None) for key in [*deleted, *(b"/registry/configmaps/back/one" for _ in range(90))]]
+
+    assert hit_hardest(lost_by_namespace(changes)) == ("shop", "cart")
+    assert hit_hardest({}) == ()
+
+
+NAMESPACES = Resource("", "v1", "Namespace", "namespaces", is_namespaced=False)
+WIDGETS = Resource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
+CLAIMS = Resource("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims", is_namespaced=True)
+VOLUMES = Resource("", "v1", "PersistentVolume", "persistentvolumes", is_namespaced=False)
+DEFINITIONS = Resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "crds", is_namespaced=False)
+
+# As the namespace controller of Kubernetes 1.20.2 wrote them.
+CONDITIONS = {
+    "NamespaceDeletionDiscoveryFailure": "Discovery failed for some groups, 1 failing: unable to retrieve the complete "
+    "list of server APIs: metrics.k8s.io/v1beta1: the server is currently unable to handle the request",
+    "NamespaceContentRemaining": "Some resources are remaining: persistentvolumeclaims. has 1 resource instances, "
+    "widgets.example.com has 2 resource instances",
+    "NamespaceFinalizersRemaining": "Some content in the namespace has finalizers remaining: example.com/hold in 2 "
+    "resource instances, kubernetes.io/pvc-protection in 1 resource instances",
+}
+
+
+def hold_of_namespace(ending: str) -> Hold:
+    """The conditions whose name ends so are true; the controller leaves the others there, as False."""
+    told = [{"type": name, "message": said, "status": str(name.endswith(ending))} for name, said in CONDITIONS.items()]
+    live = document("Namespace/shop", spec={"finalizers": ["kubernetes"]}, status={"conditions": told})
+    return what_holds(live, NAMESPACES)
+
+
+def test_namespace_is_held_by_an_api_without_a_server_or_by_what_is_left_in_it() -> None:
+    api, left = hold_of_namespace("Failure"), hold_of_namespace("Remaining")
+
+    assert ("v1beta1.metrics.k8s.io" in api.cause, "finalizer" in "".join(api)) == (True, False)
+    assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in api.way_on
+    assert all(each in left.cause for each in ("2 widgets.example.com", "example.com/hold (2)", "pvc-protection (1)"))
+    assert "kubectl get persistentvolumeclaims,widgets.example.com -n shop" in left.way_on
+    assert hold_of_namespace("none of them") == ("", "")
+
+
+def test_webhook_that_does_not_answer_is_named() -> None:
+    """Its pods may never come back. What a webhook answers is no reason to delete it."""
+    missing = 'Internal error occurred: failed calling webhook "policy.example.com": service "gone" not found'
+
+    assert "policy.example.com" in way_past_webhook(missing)
+    assert way_past_webhook('admission webhook "policy.example.com" denied the request') == ""
+
+
+def test_way_past_a_finalizer_takes_off_that_one_alone() -> None:
+    """Beside it may be one that keeps data."""
+    way_on = what_holds(document("Widget", finalizers=["other.com/x", "example.com/hold"]), WIDGETS).way_on
+
+    path = '"path":"/metadata/finalizers/1"'
+    patch = f'[{{"op":"test",{path},"value":"example.com/hold"}},{{"op":"remove",{path}}}]'
+    assert f"kubectl patch widgets.example.com a -n shop --type=json -p '{patch}'" in way_on
+
+
+KEEP_DATA = {
+    "kubernetes.io/pvc-protection": (CLAIMS, "kubectl describe persistentvolumeclaims a"),
+    "snapshot.storage.kubernetes.io/pvc-as-source-protection": (CLAIMS, "kubectl describe persistentvolumeclaims a"),
+    "kubernetes.io/pv-protection": (VOLUMES, "Retain"),
+    "external-provisioner.volume.kubernetes.io/finalizer": (VOLUMES, "Retain"),
+    "external-attacher/ebs-csi-aws-com": (VOLUMES, "kubectl get volumeattachments"),
+    "customresourcecleanup.apiextensions.k8s.io": (DEFINITIONS, "kubectl get a -A"),
+    "foregroundDeletion": (WIDGETS, ""),
+}
+
+
+@pytest.mark.parametrize("finalizer", KEEP_DATA)
+def test_finalizer_that_keeps_data_is_never_taken_off_by_hand(finalizer: str) -> None:
+    """The disk of a running database would go with it."""
+    resource, command = KEEP_DATA[finalizer]
+
+    cause, way_on = what_holds({"metadata": {"name": "a", "finalizers": [finalizer]}}, resource)
+
+    assert (finalizer in cause, command in way_on, "/metadata/finalizers" in way_on) == (True, True, False)
+
+
+def test_claim_on_a_new_disk_leads_back_to_the_old_one_and_loses_neither() -> None:
+    """Both volumes are kept before anything is deleted."""
+    hold = made_anew(claim="data-db-0", namespace="shop", old_volume="old", new_volume="new", user=("db", 3))
+
+    steps = [
+        "kubectl patch pv old new",
+        "kubectl scale statefulset db -n shop --replicas=0",
+        "kubectl delete pvc data-db-0 -n shop",
+        "kubectl patch pv old -p",
+        "kubectl scale statefulset db -n shop --replicas=3",
+    ]
+    places = [hold.way_on.index(step) for step in steps]
+    assert places == sorted(places)

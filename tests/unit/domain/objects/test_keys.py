@@ -1,10 +1,11 @@
-"""Where clusters keep their objects: prefixes of one word and of several, side by side in one etcd."""
+"""Where clusters keep their objects, side by side in one etcd, and the words by which people ask for them."""
 
 from __future__ import annotations
 
 import pytest
 
 from etcd_dr.domain.objects.keys import (
+    ANY_PREFIX,
     ClusterKeys,
     KeyPlace,
     events_folder,
@@ -14,44 +15,71 @@ from etcd_dr.domain.objects.keys import (
     possible_prefixes,
     prefixes_among,
 )
+from etcd_dr.domain.objects.stored import StoredObject, read_object
+from etcd_dr.domain.objects.wanted import Wanted, is_kind, kind_names, parse_names
+from fakes.objects import entry, found
+from rows import rows
+
+PLACES = {
+    "/registry/configmaps/shop/a": "configmaps shop/a",
+    "/registry/services/specs/shop/a": "services shop/a",
+    "/registry/services/endpoints/shop/a": "endpoints shop/a",
+    "/registry/minions/n1": "nodes n1",
+    "/registry/ingress/shop/a": "ingresses shop/a",
+    "/registry/controllers/shop/a": "replicationcontrollers shop/a",
+    "/registry/podsecuritypolicy/a": "podsecuritypolicies a",
+    "/registry/shop.example.com/widgets/shop/a": "widgets.shop.example.com shop/a",
+    "/registry/apiextensions.k8s.io/customresourcedefinitions/a": "customresourcedefinitions.apiextensions.k8s.io a",
+    "/registry/apiregistration.k8s.io/apiservices/v1.": "apiservices.apiregistration.k8s.io v1.",
+    "/registry/clusterroles/system:node": "clusterroles system:node",
+    "/kubernetes.io/secrets/shop/a": "secrets shop/a",
+    "/openshift.io/routes/shop/a": "routes shop/a",
+    "/k8s/prod/registry/secrets/shop/a": "secrets shop/a",
+    "/own/secrets/shop/a": "secrets shop/a",
+    "/own/secrets/registry/a": "secrets registry/a",
+    "/own/namespaces/registry": "namespaces registry",
+    "/registry/configmaps/registry/a": "configmaps registry/a",
+}
 
 
-def marks(*prefixes: str) -> list[bytes]:
-    """Return the keys of the namespaces that each cluster has."""
-    return [
-        f"{prefix}/namespaces/{name}".encode() for prefix in prefixes for name in ("default", "kube-system", "shop")
-    ]
+@pytest.mark.parametrize(("key", "place"), PLACES.items())
+def test_a_key_says_its_collection_and_its_place(key: str, place: str) -> None:
+    """Whatever the API server's prefix is, and whatever it calls the collection there."""
+    collection, rest = place.split()
+    resource, _, group = collection.partition(".")
+
+    assert ANY_PREFIX.place_of(key.encode()) == KeyPlace(resource, group, tuple(rest.split("/")))
 
 
-@pytest.mark.parametrize(
-    "prefixes", [("/registry",), ("/k8s/prod",), ("/k8s", "/k8s/prod"), ("/a.example", "/b"), ("",), ()]
-)
-def test_prefixes_are_known_by_the_namespaces_of_every_cluster(prefixes: tuple[str, ...]) -> None:
-    """Whatever they are called, and one may lie inside another."""
-    keys = [b"compact_rev_key", b"/other/lock", *marks(*prefixes)]
-
-    assert prefixes_among(keys) == prefixes
+NOTES = ("masterleases/10.0.0.1", "peerserverleases/apiserver-1", "ranges/serviceips", "health", "services/specs")
 
 
-def test_what_only_looks_like_a_prefix_is_none() -> None:
-    """A namespace may be called `namespaces`."""
-    quotas = [b"/registry/resourcequotas/namespaces/default"]
+@pytest.mark.parametrize("key", ["compact_rev_key", "/", "", *(f"/registry/{each}" for each in NOTES)])
+def test_what_is_no_object_of_the_api_has_no_place(key: str) -> None:
+    """The API servers' own notes are never restored, sealed or not."""
+    assert ANY_PREFIX.place_of(key.encode()) is None
+    assert read_object(key.encode(), b"k8s:enc:aescbc:v1:key1:sealed") is None
 
-    assert prefixes_among([*marks("/registry"), *quotas]) == ("/registry",)
+
+@pytest.mark.parametrize("prefixes", ["/registry", "/k8s/prod", "/k8s,/k8s/prod", "/a.example,/b", ""])
+def test_prefixes_are_known_by_the_namespaces_of_every_cluster(prefixes: str) -> None:
+    """Whatever they are called, and one may lie inside another. A namespace may be called `namespaces`."""
+    others = [b"compact_rev_key", b"/other/lock", b"/registry/resourcequotas/namespaces/default"]
+    names = ("default", "kube-system", "shop")
+    marks = [f"{prefix}/namespaces/{name}".encode() for prefix in prefixes.split(",") for name in names]
+
+    assert (prefixes_among([*others, *marks]), prefixes_among(others)) == (tuple(prefixes.split(",")), ())
 
 
-@pytest.mark.parametrize(
-    ("key", "prefixes"),
-    [
-        ("/registry/pods/shop/a", ["", "/registry", "/registry/pods"]),
-        ("/registry/example.com/widgets/shop/a", ["", "/registry", "/registry/example.com"]),
-        (
-            "/registry/eu/prod/pods/shop/a",
-            ["", "/registry", "/registry/eu", "/registry/eu/prod", "/registry/eu/prod/pods"],
-        ),
-        ("compact_rev_key", []),
-    ],
-)
+POSSIBLE = {
+    "/registry/pods/shop/a": ["", "/registry", "/registry/pods"],
+    "/registry/example.com/widgets/shop/a": ["", "/registry", "/registry/example.com"],
+    "/registry/eu/prod/pods/shop/a": ["", "/registry", "/registry/eu", "/registry/eu/prod", "/registry/eu/prod/pods"],
+    "compact_rev_key": [],
+}
+
+
+@pytest.mark.parametrize(("key", "prefixes"), POSSIBLE.items())
 def test_a_cluster_inside_another_is_looked_for_up_to_the_collection(key: str, prefixes: list[str]) -> None:
     """Each of them costs a question to a member."""
     assert list(possible_prefixes(key.encode(), {b"/registry"})) == [each.encode() for each in prefixes]
@@ -103,3 +131,87 @@ def test_prefix_of_a_cluster_that_lacks_its_marks_is_guessed() -> None:
 def test_events_are_known_below_any_prefix(key: bytes, folder: bytes | None, event: bool) -> None:
     """By any key of their cluster, also while it has none."""
     assert (events_folder(key), is_event(key)) == (folder, event)
+
+
+KNATIVE = "serving.knative.dev/v1 Service"
+KINDS = {
+    "Deployment": "deploy Deployment deployments deployment.apps deployments.apps deployments.v1.apps",
+    "apps.example/v1 Deployment": "Deployment.v1.apps.example",
+    "StatefulSet": "sts",
+    "Service": "svc service services.v1",
+    KNATIVE: "services.serving.knative.dev",
+    "Node": "no",
+    "Ingress": "ing",
+    "Widget": "widgets widget.example.com widgets.v1beta1.example.com",
+    "CustomResourceDefinition": "crd",
+    "": "widgets.shop.example.com widgets.com",
+}
+
+
+@pytest.mark.parametrize(("word", "kind"), [(word, kind) for kind, words in KINDS.items() for word in words.split()])
+def test_word_means_one_kind_as_kubectl_takes_it(word: str, kind: str) -> None:
+    """Kubernetes' own where no group is said, and the same of an object of which only the key is left."""
+    places = {each: ANY_PREFIX.place_of(entry(each)[0]) for each in KINDS if each}
+
+    by_value = {each for each in places if is_kind(word, found(each))}
+    by_kind = {each for each, place in places.items() if Wanted(kinds=(word,)).may_be_at(place)}
+    by_name = {each for each, place in places.items() if Wanted(names=((word, "a"),)).may_be_at(place)}
+
+    assert by_value == by_kind == by_name == {kind} - {""}
+
+
+def test_kind_of_another_group_is_none_of_kubernetes() -> None:
+    own, custom = found("Service"), found(KNATIVE)
+
+    assert [(each.own_kind, each.own_resource) for each in (own, custom)] == [("Service", "services"), ("", "")]
+
+
+def test_kind_has_its_group_where_its_name_means_another_one() -> None:
+    """`service/web` is not Knative's, even where there is no other."""
+    knative, widgets = ("Service", "serving.knative.dev"), [("Widget", "a.example"), ("Widget", "b.example")]
+    plain = [("Deployment", "apps"), ("Backup", "velero.io")]
+
+    assert kind_names([knative, *widgets, *plain]) == {
+        knative: "Service.serving.knative.dev",
+        **{each: ".".join(each) for each in widgets},
+        **{each: each[0] for each in plain},
+    }
+
+
+@pytest.mark.parametrize("word", ["web", "/web", "deploy/", ""])
+def test_name_without_a_kind_is_refused(word: str) -> None:
+    """The first wrong word is named."""
+    with pytest.raises(ValueError, match=f"^{word}$"):
+        parse_names(["deploy/web", word])
+
+
+PRINTED = Wanted(names=parse_names(["customresourcedefinition.apiextensions.k8s.io/widgets.example.com", "deploy/web"]))
+WEB = {"app": "web"}
+PICKY = Wanted(namespaces=("shop",), kinds=("cm", "ns"), labels=tuple(WEB.items()))
+WANTED = {
+    "a definition stands for what belongs to it": (PRINTED, found("Widget"), True),
+    "unless it alone is meant": (PRINTED.exactly(), found("Widget"), False),
+    "kind and name": (PRINTED, found("Deployment/web"), True),
+    "the name alone": (PRINTED, found("ConfigMap/web"), False),
+    "all that is said holds": (PICKY, found("ConfigMap", labels=WEB), True),
+    "a namespace belongs to what is in it": (PICKY, found("Namespace/shop", labels=WEB), True),
+    "no label": (PICKY, found("ConfigMap"), False),
+    "another namespace": (PICKY, found("ConfigMap", namespace="other", labels=WEB), False),
+    "another kind": (PICKY, found("Secret", labels=WEB), False),
+}
+
+
+@rows("wanted, each, is_meant", WANTED)
+def test_objects_are_picked(wanted: Wanted, each: StoredObject, is_meant: bool) -> None:
+    assert wanted.has(each) is is_meant
+
+
+def test_keys_are_sifted_before_their_values_are_read() -> None:
+    """Reading a value takes most of the time, and one name is asked for among thousands."""
+    by_name = Wanted(names=(("cm", "web"),))
+    by_definition = Wanted(names=(("crd", "widgets.example.com"),))
+
+    assert by_name.may_have(b"/registry/configmaps/shop/web")
+    assert not by_name.may_have(b"/registry/configmaps/shop/other")
+    assert by_definition.may_have(b"/registry/example.com/widgets/shop/a")
+    assert not by_definition.may_have(b"/registry/configmaps/shop/web")

@@ -1,149 +1,152 @@
-"""Objects that can be shown while no API server answers, ready to be applied."""
+"""What people see of an object and of a difference, without an API server; a secret is neither shown nor lost."""
 
 from __future__ import annotations
 
+from base64 import b64decode
+from binascii import Error
 from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.readable import applicable, by_numbers, document_of, masked
-from etcd_dr.domain.objects.stored import StoredObject, read_object
-from etcd_dr.domain.protobuf import encoded_field as field
-from fakes.stored_objects import stored
-
-OF_ITS_LIFE = {"uid": "u1", "resourceVersion": "7", "generation": 2}
-METADATA = {"name": "a", "namespace": "shop", "creationTimestamp": "2026-08-20T03:00:00Z", "labels": {"app": "web"}}
-
-
-@pytest.mark.parametrize(
-    "document",
-    [
-        {
-            "apiVersion": "v1",
-            "kind": "ConfigMap",
-            "metadata": {**METADATA, "annotations": {"note": "line\nline"}},
-            "data": {"text": "ä\n", "empty": ""},
-            "binaryData": {"raw": "AP8="},
-            "immutable": True,
-        },
-        {"apiVersion": "v1", "kind": "Secret", "metadata": METADATA, "data": {"raw": "AP8="}, "type": "Opaque"},
-        {"apiVersion": "example.com/v1", "kind": "Widget", "metadata": METADATA, "spec": {"size": 3}},
-    ],
-    ids=lambda document: document["kind"],
+from etcd_dr.domain.objects.readable import (
+    FieldChange,
+    applicable,
+    by_numbers,
+    changes_between,
+    document_of,
+    masked,
+    masked_changes,
 )
-def test_object_is_shown_as_it_was_written(document: dict[str, Any]) -> None:
-    """Without what the server had given it."""
-    value = stored({**document, "metadata": {**document["metadata"], **OF_ITS_LIFE}})
-    found = read_object(b"/registry/any/shop/a", value)
-    assert found is not None
+from fakes.objects import GOING, document, found, message, numbered, owner
+from rows import rows
 
-    assert document_of(found) == document
-
-
-def test_kinds_that_need_a_schema_are_left_to_a_server() -> None:
-    """Half a Deployment would be worse than none."""
-    deployment = {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": METADATA, "spec": {"replicas": 1}}
-    found = read_object(b"/registry/deployments/shop/a", stored(deployment))
-    assert found is not None
-
-    assert document_of(found) is None
+APPLIED, ALSO_APPLIED = "kubectl.kubernetes.io/last-applied-configuration", "kapp.k14s.io/original"
+SHOWN = {
+    "ConfigMap": {"data": {"text": "ä\n", "empty": ""}, "binaryData": {"raw": "AP8="}, "immutable": True},
+    "Secret": {"data": {"raw": "AP8="}, "type": "Opaque"},
+    "Widget": {"spec": {"size": 3}},
+}
 
 
-OWNER = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web", "uid": "u2", "controller": True}
-
-
-def read(document: dict[str, Any]) -> StoredObject:
-    found = read_object(b"/registry/any/shop/a", stored(document))
-    assert found is not None
-    return found
-
-
-def test_document_says_all_and_what_is_applied_has_no_old_life() -> None:
+@pytest.mark.parametrize("kind", SHOWN)
+def test_object_is_shown_as_it_was_written_and_applied_without_its_old_life(kind: str) -> None:
     """The garbage collector would take an object whose owner is gone."""
-    metadata = {**METADATA, "ownerReferences": [OWNER], "finalizers": ["example.com/hold", "foregroundDeletion"]}
-    found = read({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"x": "1"}})
-    document = document_of(found)
-    assert document is not None
+    fields = {"labels": {"app": "web"}, "annotations": {"note": "line\nline"}, **SHOWN[kind]}
+    life = {"creationTimestamp": GOING, "ownerReferences": [owner("Job")], "finalizers": ["a/b", "foregroundDeletion"]}
+    each = found(kind, resourceVersion="7", generation=2, **fields, **life)
 
-    ready, left_out = applicable(found, document)
+    shown = document_of(each)
+    ready, left_out = applicable(each, shown)
 
-    assert document["metadata"] == metadata
-    assert ready["metadata"] == {
-        "name": "a",
-        "namespace": "shop",
-        "labels": {"app": "web"},
-        "finalizers": ["example.com/hold"],
-    }
+    assert (shown, ready) == (document(kind, **fields, **life), document(kind, **fields, finalizers=["a/b"]))
     assert left_out == ("metadata.ownerReferences", "metadata.finalizers")
-    assert ready["data"] == {"x": "1"}
 
 
 def test_definition_is_applied_in_the_version_that_servers_take() -> None:
     """It is stored in one that none takes since 1.22."""
-    spec = {"group": "example.com", "version": "v1", "names": {"kind": "Widget"}}
-    document = {"apiVersion": "apiextensions.k8s.io/v1beta1", "kind": "CustomResourceDefinition", "metadata": METADATA, "spec": spec}  # fmt: skip
+    old, spec = "apiextensions.k8s.io/v1beta1 CustomResourceDefinition", {"group": "example.com", "version": "v1"}
 
-    ready, left_out = applicable(read(document), document)
+    ready, left_out = applicable(found(old, spec=spec), document(old, spec=spec))
 
     assert (ready["apiVersion"], left_out) == ("apiextensions.k8s.io/v1", ())
     assert [each["name"] for each in ready["spec"]["versions"]] == ["v1"]
 
 
-def of_openshift(kind: str, *fields: bytes) -> StoredObject:
-    metadata = field(1, "web") + field(3, "shop")
-    envelope = field(1, field(1, "example.openshift.io/v1") + field(2, kind)) + field(2, field(1, metadata) + b"".join(fields))  # fmt: skip
-    found = read_object(b"/openshift.io/any/shop/web", b"k8s\0" + envelope)
-    assert found is not None
-    return found
-
-
 def test_kind_without_a_schema_is_shown_by_the_numbers_of_its_fields() -> None:
-    """Below one name, so that no apiVersion and no kind at the top makes it fit to be applied."""
-    spec = field(1, "web.example") + field(3, field(1, "Service") + field(2, "web" * 3)) + field(4, 80) + field(4, 81)
-    found = of_openshift("Route", field(2, spec), field(3, b"\xff\x00"), field(5, "two\nlines"))
+    """Below one name, so that nothing makes it fit to be applied: half a Deployment would be worse than none."""
+    spec = message(_1="web.example", _3=message(_1="Service", _2="web" * 3), _4=[80, 81])
+    route = "route.openshift.io/v1 Route"
 
-    shown = by_numbers(found)
+    shown = by_numbers(numbered(route, _2=spec, _3=b"\xff\x00", _5="two\nlines"))
 
-    assert shown == {
-        "protobuf": {
-            "apiVersion": "example.openshift.io/v1",
-            "kind": "Route",
-            "metadata": {"name": "web", "namespace": "shop"},
-            "fields": {
-                2: {1: "web.example", 3: {1: "Service", 2: "webwebweb"}, 4: [80, 81]},
-                3: "/wA=",
-                5: "two\nlines",
-            },
-        }
-    }
+    fields = {2: {1: "web.example", 3: {1: "Service", 2: "webwebweb"}, 4: [80, 81]}, 3: "/wA=", 5: "two\nlines"}
+    assert shown == {"protobuf": document(route, fields=fields)}
+    assert document_of(found("Deployment", spec={"replicas": 1})) is None
 
 
 def test_depth_has_an_end() -> None:
     """A message may be nested as deep as it has bytes."""
     deep = b"\xff"
     for _ in range(5000):
-        deep = field(1, deep)
+        deep = message(_1=deep)
 
-    assert "too deep" in str(by_numbers(of_openshift("Route", field(2, deep))))
+    assert "too deep" in str(by_numbers(numbered("route.openshift.io/v1 Route", _2=deep)))
 
 
-@pytest.mark.parametrize(
-    ("kind", "fields"),
-    [
-        ("OAuthAccessToken", field(2, "s3cret")),
-        ("Route", field(2, field(6, field(3, "-----BEGIN PRIVATE KEY-----\ns3cret")))),
-        ("BuildConfig", field(2, field(1, field(1, "GitHub") + field(2, field(1, "s3cret"))))),
-        ("Template", field(3, field(1, '{"kind": "Secret", "data": "s3cret"}'))),
-        ("ImageStream", field(2, '{"auths": {"registry": "s3cret"}}')),
-    ],
-)
-def test_secrets_of_a_kind_without_a_schema_are_hidden(kind: str, fields: bytes) -> None:
+SECRETS = {
+    "OAuthAccessToken": {"_2": "s3cret"},
+    "Route": {"_2": message(_6=message(_3="-----BEGIN PRIVATE KEY-----\ns3cret"))},
+    "BuildConfig": {"_2": message(_1=message(_1="GitHub", _2=message(_1="s3cret")))},
+    "Template": {"_3": message(_1='{"kind": "Secret", "data": "s3cret"}')},
+    "ImageStream": {"_2": '{"auths": {"registry": "s3cret"}}'},
+}
+
+
+@pytest.mark.parametrize("kind", SECRETS)
+def test_secrets_of_a_kind_without_a_schema_are_hidden(kind: str) -> None:
     """By what the kind is called, and by what a text says."""
-    whole = by_numbers(of_openshift(kind, fields, field(9, 7)))
+    whole = by_numbers(numbered(f"example.openshift.io/v1 {kind}", **SECRETS[kind], _9=7))
 
     shown = masked(whole)
 
-    assert "s3cret" in str(whole)
-    assert "s3cret" not in str(shown)
-    assert shown["protobuf"]["metadata"]["name"] == "web"
-    assert shown["protobuf"]["fields"][9] == 7
+    assert ("s3cret" in str(whole), "s3cret" in str(shown)) == (True, False)
+    assert (shown["protobuf"]["metadata"]["name"], shown["protobuf"]["fields"][9]) == ("a", 7)
+
+
+def test_masked_secret_says_names_and_sizes_alone_and_cannot_be_applied() -> None:
+    """Every value stands where base64 is demanded, and is none: a server refuses it instead of losing the password."""
+    data = {"password": "aHVudGVyMg==", "empty": ""}
+    notes = {APPLIED: str(data), ALSO_APPLIED: str(data), "team": "shop"}
+    secret = document("Secret", annotations=notes, data=data, stringData={"pin": "1234"})
+
+    shown = masked(secret)
+
+    assert (shown["data"]["password"], set(shown["data"])) == ("(hidden, 7 bytes)", {"password", "empty", "pin"})
+    assert (shown["metadata"]["annotations"]["team"], "stringData" in shown) == ("shop", False)
+    assert not any(word in str(shown) for word in ("aHVudGVyMg", "hunter2", "1234"))
+    assert "aHVudGVyMg" in str(secret)  # the document itself stays
+    assert masked(document("ConfigMap", data=data)) == document("ConfigMap", data=data)
+    for value in shown["data"].values():
+        with pytest.raises(Error):
+            b64decode(value, validate=True)
+
+
+def test_changes_of_a_secret_say_only_that_there_are_some() -> None:
+    """Also where the whole data came or went; other fields are shown."""
+    changes = (
+        FieldChange("data.password", "aHVudGVyMg==", None),
+        FieldChange("data", {"password": "aHVudGVyMg=="}, None),
+        FieldChange("type", "Opaque", "other"),
+    )
+
+    shown = masked_changes("Secret", changes)
+
+    assert "aHVudGVyMg" not in str(shown)
+    assert [(each.then is None, each.now is None) for each in shown] == [(False, True), (False, True), (False, False)]
+    assert shown[2] == changes[2]
+    assert masked_changes("ConfigMap", changes) == changes
+
+
+WEB, WEB_2, LOG = {"name": "web", "image": "1"}, {"name": "web", "image": "2"}, {"name": "log"}
+CHANGES = {
+    "changed, gone and new": ({"x": 1, "y": 1}, {"x": 2, "z": 1}, [(".x", 1, 2), (".y", 1, None), (".z", None, 1)]),
+    "items with names by name": ([WEB], [LOG, WEB_2], [("[web].image", "1", "2"), ("[log]", None, LOG)]),
+    "items without names by place": ([{"host": "a"}, {"host": "b"}], [{"host": "a"}, {}], [("[1].host", "b", None)]),
+    "plain values as one": (["a", "b"], ["b", "a"], [("", ["a", "b"], ["b", "a"])]),
+    "init containers run in order": ([WEB, LOG], [LOG, WEB], [("", ["web", "log"], ["log", "web"])]),
+}
+
+
+@rows("then, now, changes", CHANGES)
+def test_difference_is_named_with_both_values(then: Any, now: Any, changes: list[tuple[str, Any, Any]]) -> None:
+    told = changes_between(document("Pod", spec={"of": then}), document("Pod", spec={"of": now}))
+
+    assert told == tuple(FieldChange(f"spec.of{path}", *values) for path, *values in changes)
+
+
+def test_what_the_server_and_controllers_write_is_no_difference() -> None:
+    marks = {"annotations": {APPLIED: "{}"}, "labels": {"controller-uid": "1"}}
+    then = document("ConfigMap", uid="1", resourceVersion="5", managedFields=[{}], **marks)
+    now = document("ConfigMap", uid="2", generation=3, ownerReferences=[{}], status={"phase": "Active"})
+
+    assert changes_between(then, now) == ()

@@ -1,4 +1,4 @@
-"""What a restore leaves to controllers, what it asks a person for, and the order of the rest."""
+"""What a restore leaves to controllers, which work had ended, and in what order the rest goes out."""
 
 from __future__ import annotations
 
@@ -7,146 +7,170 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.rules import (
-    claim_names,
-    holding_finalizers,
-    in_order,
-    made_again,
-)
-from etcd_dr.domain.objects.stored import StoredObject, read_object
-from fakes.stored_objects import stored
+from etcd_dr.domain.objects.plan import ObjectAction, Planned, waves
+from etcd_dr.domain.objects.rules import claim_names, finished_by, holding_finalizers, in_order, made_again
+from etcd_dr.domain.objects.stored import StoredObject
+from fakes.objects import found, message, numbered, owned, owner
+from rows import rows
+from scenarios.objects_world import CONFIGS, NAMESPACE, SECRET
 
-TOKEN = "kubernetes.io/service-account-token"
-
-
-def found(kind: str, resource: str, *, api_version: str = "v1", name: str = "a", namespace: str = "shop", metadata: dict[str, Any] | None = None, **fields: Any) -> StoredObject:  # fmt: skip
-    place = {"name": name, **({"namespace": namespace} if namespace else {})}
-    document = {"apiVersion": api_version, "kind": kind, "metadata": {**place, **(metadata or {})}, **fields}
-    read = read_object(f"/registry/{resource}/{namespace}/{name}".replace("//", "/").encode(), stored(document))
-    assert read is not None
-    return read
-
-
-def owned_by(kind: str, api_version: str, *, uid: str = "u1", is_controller: bool = True) -> dict[str, Any]:
-    owner = {"apiVersion": api_version, "kind": kind, "name": "owner", "uid": uid, "controller": is_controller}
-    return {"ownerReferences": [owner]}
-
-
-def is_made_again(each: StoredObject, *, has_selector: bool = False) -> bool:
-    return bool(made_again(each, has_selector=lambda _namespace, _name: has_selector))
-
-
-@pytest.mark.parametrize(
-    "each",
-    [
-        found("Pod", "pods", metadata=owned_by("ReplicaSet", "apps/v1")),
-        found("Job", "jobs", api_version="batch/v1", metadata=owned_by("CronJob", "batch/v1beta1")),
-        found("PersistentVolumeClaim", "persistentvolumeclaims", metadata=owned_by("Pod", "v1")),
-        found("ControllerRevision", "controllerrevisions", api_version="apps/v1", metadata=owned_by("StatefulSet", "apps/v1")),
-        found("EndpointSlice", "endpointslices", api_version="discovery.k8s.io/v1", metadata=owned_by("Service", "v1")),
-        found("Pod", "pods", status={"phase": "Succeeded"}),
-        found("Pod", "pods", metadata={"annotations": {"kubernetes.io/config.mirror": "x"}}),
-        found("ConfigMap", "configmaps", name="kube-root-ca.crt"),
-        found("Secret", "secrets", name="web-token-abcde", type=TOKEN, metadata={"annotations": {"kubernetes.io/service-account.name": "web"}}),
-        found("Lease", "leases", api_version="coordination.k8s.io/v1"),
-        found("Node", "minions", namespace=""),
-        found("APIService", "apiregistration.k8s.io/apiservices", api_version="apiregistration.k8s.io/v1", namespace=""),
-    ],
-    ids=lambda each: f"{each.kind} {each.name}",
-)  # fmt: skip
-def test_what_controllers_make_again_is_left_to_them(each: StoredObject) -> None:
-    assert is_made_again(each)
+TOKEN = {"type": "kubernetes.io/service-account-token", "annotations": {"kubernetes.io/service-account.name": "web"}}
+MADE_AGAIN = {
+    "a pod of a ReplicaSet": (owned("Pod", "ReplicaSet"), True),
+    "a Job of a CronJob": (owned("Job", "batch/v1beta1 CronJob"), True),
+    "the claim of a pod": (owned("PersistentVolumeClaim", "Pod"), True),
+    "a revision of a StatefulSet": (owned("ControllerRevision", "StatefulSet"), True),
+    "a slice of a Service": (owned("EndpointSlice", "Service"), True),
+    "a pod that is done": (found("Pod", status={"phase": "Succeeded"}), True),
+    "the mirror of a static pod": (found("Pod", annotations={"kubernetes.io/config.mirror": "x"}), True),
+    "the cluster's authority": (found("ConfigMap/kube-root-ca.crt"), True),
+    "the token that an account got": (found("Secret/web-token-abcde", **TOKEN), True),
+    "the endpoints of a Service with a selector": (found("Endpoints/selects"), True),
+    **{kind: (found(kind), True) for kind in ("Lease", "Node", "APIService")},
+    "a bare pod": (found("Pod"), False),
+    "the history of a rollout": (owned("ReplicaSet", "Deployment"), False),
+    "the claim of a StatefulSet": (owned("PersistentVolumeClaim", "StatefulSet"), False),
+    "a password that an operator made up": (owned("Secret", "Widget"), False),
+    "what is owned and not controlled": (found("ConfigMap", ownerReferences=[owner("Job", controller=False)]), False),
+    "a token that somebody asked for": (found("Secret/mine", **TOKEN), False),
+    "a slice written by hand": (found("EndpointSlice"), False),
+    "endpoints written by hand": (found("Endpoints"), False),
+    "the default account": (found("ServiceAccount/default"), False),
+}
 
 
-@pytest.mark.parametrize(
-    "each",
-    [
-        found("Pod", "pods"),
-        found("ReplicaSet", "replicasets", api_version="apps/v1", metadata=owned_by("Deployment", "apps/v1")),
-        found("PersistentVolumeClaim", "persistentvolumeclaims", metadata=owned_by("StatefulSet", "apps/v1")),
-        found("Secret", "secrets", metadata=owned_by("Postgres", "example.com/v1")),
-        found("ConfigMap", "configmaps", metadata=owned_by("Deployment", "apps/v1", is_controller=False)),
-        found("Secret", "secrets", name="mine", type=TOKEN, metadata={"annotations": {"kubernetes.io/service-account.name": "web"}}),
-        found("EndpointSlice", "endpointslices", api_version="discovery.k8s.io/v1"),
-        found("ServiceAccount", "serviceaccounts", name="default"),
-    ],
-    ids=lambda each: f"{each.kind} {each.name}",
-)  # fmt: skip
-def test_what_nobody_makes_again_is_restored(each: StoredObject) -> None:
-    """Also what an operator made: it may hold a generated password. ReplicaSets are the history of a rollout."""
-    assert not is_made_again(each)
+@rows("each, is_made_again", MADE_AGAIN)
+def test_only_what_controllers_make_again_is_left_to_them(each: StoredObject, is_made_again: bool) -> None:
+    assert bool(made_again(each, has_selector=lambda _, name: name == "selects")) is is_made_again
 
 
-def test_endpoints_of_a_service_with_a_selector_are_made_again() -> None:
-    """Those that somebody wrote by hand are not."""
-    endpoints = found("Endpoints", "services/endpoints")
+def test_claims_of_a_stateful_set_are_one_for_each_template_and_pod() -> None:
+    data, log = ({"metadata": {"name": name}} for name in ("data", "log"))
+    two = found("StatefulSet/db", spec={"volumeClaimTemplates": [data, log], "replicas": 2})
+    later = found("StatefulSet/db", spec={"volumeClaimTemplates": [data], "replicas": 1, "ordinals": {"start": 5}})
 
-    assert is_made_again(endpoints, has_selector=True)
-    assert not is_made_again(endpoints, has_selector=False)
-
-
-def test_claims_of_a_stateful_set_are_known_by_their_names() -> None:
-    """One for each template and pod."""
-    templates = [{"metadata": {"name": "data"}}, {"metadata": {"name": "log"}}]
-    spec = {"volumeClaimTemplates": templates, "replicas": 2}
-
-    assert claim_names(found("StatefulSet", "statefulsets", api_version="apps/v1", name="db", spec=spec)) == (
-        *("data-db-0", "log-db-0"),
-        *("data-db-1", "log-db-1"),
-    )
-    later = {"volumeClaimTemplates": templates[:1], "replicas": 1, "ordinals": {"start": 5}}
-    assert claim_names(found("StatefulSet", "statefulsets", api_version="apps/v1", name="db", spec=later)) == (
-        "data-db-5",
-    )
-    assert claim_names(found("StatefulSet", "statefulsets", api_version="apps/v1")) == ()
+    assert claim_names(two) == ("data-db-0", "log-db-0", "data-db-1", "log-db-1")
+    assert (claim_names(later), claim_names(found("StatefulSet"))) == (("data-db-5",), ())
 
 
 def test_only_finalizers_of_others_hold_an_object() -> None:
-    """Kubernetes agrees by itself."""
     finalizers = ["kubernetes.io/pvc-protection", "example.com/backup", "foregroundDeletion"]
 
-    assert holding_finalizers(found("ConfigMap", "configmaps", metadata={"finalizers": finalizers})) == (
-        "example.com/backup",
-    )
+    assert holding_finalizers(found("ConfigMap", finalizers=finalizers)) == ("example.com/backup",)
 
 
-def test_objects_come_after_what_they_need() -> None:
-    """However they were found: the namespace first, the quota last, and before an owner what it takes over.
-
-    A StatefulSet whose claims are not there yet makes new ones, with empty disks.
-    """
-    objects = [
-        found("Namespace", "namespaces", name="shop", namespace=""),
-        found("ServiceAccount", "serviceaccounts"),
-        found("PersistentVolumeClaim", "persistentvolumeclaims", metadata=owned_by("StatefulSet", "apps/v1", uid="u-db")),
-        found("ReplicaSet", "replicasets", api_version="apps/v1", metadata=owned_by("Deployment", "apps/v1", uid="u-web")),
-        found("Deployment", "deployments", api_version="apps/v1", metadata={"uid": "u-web"}),
-        found("StatefulSet", "statefulsets", api_version="apps/v1", metadata={"uid": "u-db"}),
-        found("ResourceQuota", "resourcequotas"),
-    ]  # fmt: skip
-
-    for order in permutations(objects):
-        assert [each.kind for each in in_order(order)] == [each.kind for each in objects]
+WIDGET, DEPLOYMENT = found("Widget", uid="u1"), found("Deployment", uid="u2")
+DISK, OLD = owned("PersistentVolumeClaim", "Widget"), owned("ReplicaSet", "Deployment", "u2")
+SET_DISK, STATEFUL = owned("PersistentVolumeClaim", "StatefulSet", "u3"), found("StatefulSet", uid="u3")
+WAVES = {
+    "what needs nothing of each other goes together": [[NAMESPACE], [*CONFIGS, SECRET]],
+    "an owner comes first, and holds up nothing else": [[SECRET], [WIDGET], [owned("Secret/b", "Widget")]],
+    "what is taken over comes before who would make it anew": [[DISK], [OLD], [DEPLOYMENT, WIDGET]],
+    "accounts first, and the quota last": [[found("ServiceAccount")], [SET_DISK], [STATEFUL], [found("ResourceQuota")]],
+    "the namespace before all": [[NAMESPACE], [found("ServiceAccount")], [SET_DISK], [OLD], [DEPLOYMENT, STATEFUL]],
+}
 
 
-def test_claims_come_before_the_database_that_owns_them() -> None:
-    """Its operator would begin a new one, on empty disks."""
-    database = found("Postgres", "example.com/postgres", api_version="example.com/v1", metadata={"uid": "u-db"})
-    claim = found(
-        "PersistentVolumeClaim", "persistentvolumeclaims", metadata=owned_by("Postgres", "example.com/v1", uid="u-db")
-    )
+@rows("parts", WAVES)
+def test_objects_come_after_what_they_need_however_they_were_found(parts: list[list[StoredObject]]) -> None:
+    for order in permutations(each for part in parts for each in part):
+        plan = [Planned(each, ObjectAction.CREATE) for each in in_order(order)]
 
-    assert in_order([database, claim]) == [claim, database]
+        assert [[each.found for each in wave] for wave in waves(plan)] == parts
+        assert [each.found for each in plan] == [each for part in parts for each in part]
 
 
-def test_owner_comes_before_what_it_owns() -> None:
-    """Even where its kind would come later, and a circle ends."""
-    widget = found("Widget", "example.com/widgets", api_version="example.com/v1", metadata={"uid": "u-widget"})
-    secret = found("Secret", "secrets", metadata=owned_by("Widget", "example.com/v1", uid="u-widget"))
-    first = found("ConfigMap", "configmaps", name="x", metadata={"uid": "ux", **owned_by("ConfigMap", "v1", uid="uy")})
-    second = found("ConfigMap", "configmaps", name="y", metadata={"uid": "uy", **owned_by("ConfigMap", "v1", uid="ux")})
+def test_owners_in_a_circle_come_all_the_same() -> None:
+    circle = owned("ConfigMap", "Secret", "u2", uid="u1"), owned("Secret", "ConfigMap", "u1", uid="u2")
 
-    order = in_order([secret, first, widget, second])
+    plan = waves(Planned(each, ObjectAction.CREATE) for each in in_order(circle))
 
-    assert order.index(widget) < order.index(secret)
-    assert len(order) == 4
+    assert sorted(each.found.kind for wave in plan for each in wave) == ["ConfigMap", "Secret"]
+
+
+AT = "2026-08-20T03:00:00Z"
+
+
+def conditions(*said: str) -> dict[str, Any]:
+    """Return a status with conditions, each as `TYPE STATUS [REASON]`."""
+    return {"conditions": [dict(zip(("type", "status", "reason"), each.split(), strict=False)) for each in said]}
+
+
+SPARK, REQUEST = "sparkoperator.k8s.io/v1beta2 SparkApplication", "cert-manager.io/v1 CertificateRequest"
+SNAPSHOT, DATABASE = "snapshot.storage.k8s.io/v1 VolumeSnapshot", "example.com/v1 Database"
+# The kind, its status as its controller writes it, and the field that says that its work is over.
+FINISHED = [
+    ("Job", {"completionTime": AT}, "status.completionTime"),
+    ("Job", conditions("Failed True"), "condition Failed"),
+    ("Job", conditions("Failed False"), ""),
+    ("Job", {}, ""),
+    ("tekton.dev/v1 PipelineRun", conditions("Succeeded True"), "condition Succeeded: True"),
+    ("tekton.dev/v1 TaskRun", conditions("Succeeded False TaskRunTimeout"), "condition Succeeded: TaskRunTimeout"),
+    ("tekton.dev/v1 PipelineRun", {**conditions("Succeeded Unknown Running"), "startTime": AT}, ""),
+    ("argoproj.io/v1alpha1 Workflow", {"phase": "Error"}, "status.phase: Error"),
+    ("argoproj.io/v1alpha1 Workflow", {"phase": "Running", "finishedAt": None}, ""),
+    ("argoproj.io/v1alpha1 AnalysisRun", {"phase": "Successful"}, "status.phase: Successful"),
+    ("argoproj.io/v1alpha1 Application", {"operationState": {"phase": "Succeeded", "finishedAt": AT}}, ""),
+    ("argoproj.io/v1alpha1 Rollout", conditions("Completed True RolloutCompleted"), ""),
+    (SPARK, {"applicationState": {"state": "COMPLETED"}}, "status.applicationState.state: COMPLETED"),
+    (SPARK, {"applicationState": {"state": "SUBMISSION_FAILED"}}, "status.applicationState.state: SUBMISSION_FAILED"),
+    (SPARK, {"applicationState": {"state": "RUNNING"}, "terminationTime": None}, ""),
+    ("batch.volcano.sh/v1alpha1 Job", {"state": {"phase": "Completed"}}, "status.state.phase: Completed"),
+    ("kubeflow.org/v1 TFJob", conditions("Running False", "Succeeded True"), "condition Succeeded: True"),
+    (REQUEST, conditions("Ready True Issued"), "condition Ready: Issued"),
+    (REQUEST, conditions("Ready False Denied"), "condition Ready: Denied"),
+    (REQUEST, conditions("Ready False Pending"), ""),
+    ("cert-manager.io/v1 Certificate", conditions("Ready True Ready"), ""),
+    ("acme.cert-manager.io/v1 Order", {"state": "valid"}, "status.state: valid"),
+    ("acme.cert-manager.io/v1 Order", {"state": "pending"}, ""),
+    ("acme.cert-manager.io/v1 Challenge", {"state": "errored"}, "status.state: errored"),
+    ("velero.io/v1 Restore", {"phase": "PartiallyFailed"}, "status.phase: PartiallyFailed"),
+    ("velero.io/v1 DeleteBackupRequest", {"phase": "Processed"}, "status.phase: Processed"),
+    ("velero.io/v1 BackupRepository", {"phase": "Ready"}, ""),
+    ("kubevirt.io/v1 VirtualMachineInstanceMigration", {"phase": "Succeeded"}, "status.phase: Succeeded"),
+    ("snapshot.kubevirt.io/v1beta1 VirtualMachineRestore", {"complete": True}, "status.complete"),
+    ("psmdb.percona.com/v1 PerconaServerMongoDBRestore", {"state": "ready", "completed": AT}, "status.completed"),
+    ("schemas.schemahero.io/v1alpha4 Migration", {"executedAt": 1, "phase": "EXECUTED"}, "status.phase: EXECUTED"),
+    ("example.com/v1 Import", {"finishedAt": AT}, "status.finishedAt"),
+    ("example.com/v1 SchemaMigration", {"phase": "Failed"}, "status.phase: Failed"),
+    ("example.com/v1 SchemaChange", {"phase": "Failed", "startedAt": AT}, "status.phase: Failed"),
+    ("jobset.x-k8s.io/v1alpha2 JobSet", conditions("Failed True"), "condition Failed: True"),
+    (SNAPSHOT, {"readyToUse": True, "creationTime": AT}, "status.readyToUse"),
+    (SNAPSHOT, {"readyToUse": False}, ""),
+    ("ray.io/v1 RayJob", {"jobStatus": "FAILED"}, "status.jobStatus: FAILED"),
+    ("litmuschaos.io/v1alpha1 ChaosEngine", {"engineStatus": "completed"}, "status.engineStatus: completed"),
+    ("k6.io/v1alpha1 TestRun", {"stage": "finished"}, "status.stage: finished"),
+    ("longhorn.io/v1beta2 SystemBackup", {"state": "Ready"}, "status.state: Ready"),
+    ("volsync.backube/v1alpha1 ReplicationDestination", {"lastManualSync": "once"}, "status.lastManualSync"),
+    ("ansible.com/v1 AWXRestore", {"restoreComplete": True, **conditions("Running True")}, "status.restoreComplete"),
+    ("core.gardener.cloud/v1beta1 Shoot", {"lastOperation": {"state": "Succeeded"}}, ""),
+    ("operators.coreos.com/v1alpha1 ClusterServiceVersion", {"phase": "Succeeded"}, ""),
+    (DATABASE, {"phase": "Completed", **conditions("Available True")}, ""),
+    (DATABASE, {"phase": "Ready", "completed": 3, "lastCompletionTime": AT}, ""),
+    (DATABASE, {"phase": "Failed"}, ""),
+    (DATABASE, conditions("Failed True"), ""),
+    ("example.com/v1 License", {"state": "valid"}, ""),
+    ("clickhouse.altinity.com/v1 ClickHouseInstallation", {"status": "Completed"}, ""),
+    ("grafana.integreatly.org/v1beta1 Grafana", {"stage": "complete"}, ""),
+    ("Widget", {}, ""),
+    ("Widget", "Succeeded", ""),
+    ("Widget", {"conditions": "Failed", "phase": ["Failed"], "state": {"phase": None}}, ""),
+]
+
+
+@pytest.mark.parametrize(("kind", "status", "said"), FINISHED)
+def test_work_that_had_ended_is_told_from_what_lasts_or_still_runs(kind: str, status: Any, said: str) -> None:
+    """Created again without its status it would run again: a migration twice. A false alarm would cost a word."""
+    assert finished_by(found(kind, status=status)) == said
+
+
+def test_snapshot_that_was_only_made_known_is_no_work() -> None:
+    """Made again it leads to the same copy. One that was taken of a claim would have what its disk has now."""
+    for source, said in (("volumeSnapshotContentName", ""), ("persistentVolumeClaimName", "status.readyToUse")):
+        assert finished_by(found(SNAPSHOT, spec={"source": {source: "a"}}, status={"readyToUse": True})) == said
+
+
+def test_build_of_openshift_is_known() -> None:
+    """It would build again, and push. The third field of a User names its identities, and is no message."""
+    assert finished_by(numbered("build.openshift.io/v1 Build", _3=message(_1="Complete"))) == "status.phase: Complete"
+    assert finished_by(numbered("user.openshift.io/v1 User", _3="github:17")) == ""

@@ -1,0 +1,107 @@
+"""An object shown as it was, and compared with what is there, whatever the server has, knows or says."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from etcd_dr.domain.objects.readable import applicable
+from etcd_dr.domain.objects.stored import Body, StoredObject
+from etcd_dr.domain.objects.wanted import Wanted
+from etcd_dr.errors import SnapshotDamaged
+from etcd_dr.workflows.objects.dry_run import Shown, State, differences, show_object
+from etcd_dr.workflows.objects.find import FoundObjects
+from fakes.object_server import FakeObjectServer
+from fakes.objects import document, found, owned, owner
+from rows import bend, rows
+from scenarios.objects_world import TROUBLES, ObjectsWorld
+
+DEPLOYMENT = owned("Deployment", "Widget", labels={"app": "shop"}, spec={"replicas": 3})
+
+
+@pytest.fixture
+def world() -> ObjectsWorld:
+    return ObjectsWorld()
+
+
+def show(each: StoredObject, world: ObjectsWorld | None) -> Shown:
+    return show_object(each, world and world.server, token="t1")
+
+
+@rows("orders", {"deleted": "", "to who has rights in it alone": "make Namespace/shop; fail forbidden create times=1"})
+def test_object_is_shown_with_the_metadata_that_it_had(world: ObjectsWorld, orders: str) -> None:
+    """And not with those of the dry run by which it is read."""
+    shown = show(DEPLOYMENT, bend(world, orders))
+
+    had = document("Deployment", labels={"app": "shop"}, ownerReferences=[owner("Widget")], spec={"replicas": 3})
+    assert (shown.untranslated, shown.document, world.server.written) == ("", had, [])
+
+
+@pytest.mark.parametrize("trouble", ["gone", "forbidden", "invalid"])
+def test_what_no_server_translates_is_shown_by_numbers_with_the_reason(world: ObjectsWorld, trouble: str) -> None:
+    shown, alone = show(DEPLOYMENT, bend(world, f"fail {trouble}")), show(DEPLOYMENT, None)
+
+    assert TROUBLES[trouble].message in shown.untranslated
+    assert (shown.document, shown.document["protobuf"]["fields"]) == (alone.document, {2: {1: 3}})
+
+
+@pytest.mark.parametrize("taken", [{"clusterIP": "10.0.0.9"}, {"ports": [{"port": 1, "nodePort": 30080}]}])
+def test_service_is_applied_without_addresses_that_another_one_has(world: ObjectsWorld, taken: dict[str, Any]) -> None:
+    """What is shown has them all the same."""
+    spec = {"ports": [{"port": 80, "nodePort": 30080}, {"port": 81}], "type": "NodePort"}
+    service = found("Service", spec={**spec, "clusterIP": "10.0.0.9", "clusterIPs": ["10.0.0.9"]})
+    free = show(service, world)
+    world.make("Service/b", namespace="default", spec=taken)
+
+    shown = show(service, world)
+    ready, left_out = applicable(service, shown.document, needs_addresses=shown.needs_addresses)
+
+    assert (free.needs_addresses, shown.needs_addresses) == (False, True)
+    assert (shown.document, shown.document["spec"]["clusterIP"]) == (free.document, "10.0.0.9")
+    assert left_out == ("spec.ports[0].nodePort", "spec.clusterIP", "spec.clusterIPs")
+    assert ready["spec"] == {"ports": [{"port": 80}, {"port": 81}], "type": "NodePort"}
+
+
+def test_deleted_account_is_shown_with_its_tokens_and_applied_without(world: ObjectsWorld) -> None:
+    secrets = [{"name": "web-token-abcde"}, {"name": "own"}]
+    account = found("ServiceAccount", secrets=secrets)
+
+    shown = show(account, world).document
+
+    assert (shown["secrets"], applicable(account, shown)[0]["secrets"]) == (secrets, secrets[1:])
+
+
+def test_living_object_without_a_spec_is_shown(world: ObjectsWorld) -> None:
+    """The second field of a StorageClass is a text."""
+    kind, fields = "storage.k8s.io/v1 StorageClass", {"namespace": "", "provisioner": "x/y"}
+    world.serve(kind, "storageclasses")
+    world.make(kind, **fields)
+
+    shown = show(found(kind, **fields), world)
+
+    assert (shown.untranslated, shown.document["provisioner"]) == ("", "x/y")
+
+
+def test_damaged_object_is_told_as_such() -> None:
+    """Its name could still be read, so that it is in the lists."""
+    with pytest.raises(SnapshotDamaged):
+        show(DEPLOYMENT.with_body(Body(DEPLOYMENT.body.content + b"\x12\x7f")), None)
+
+
+COMPARED = {
+    "of a namespace, what nothing makes again": (Wanted(namespaces=("shop",)), ["bare"]),
+    "the same by its name": (Wanted(names=(("namespace", "shop"),)), ["bare"]),
+    "what controllers write, by its kind": (Wanted(namespaces=("shop",), kinds=("po",)), ["a", "bare"]),
+    "and by its name": (Wanted(names=(("pod", "a"),)), ["a"]),
+}
+
+
+@rows("wanted, deleted", COMPARED)
+def test_what_controllers_write_is_compared_only_where_it_is_asked_for(wanted: Wanted, deleted: list[str]) -> None:
+    """To say that nothing differs would be wrong then: nobody has looked."""
+    objects = filter(wanted.has, (owned("Pod", "Deployment"), found("Pod/bare"), owned("ReplicaSet", "Deployment")))
+
+    told = differences(FoundObjects(tuple(objects)), wanted, server=FakeObjectServer())
+
+    assert [(each.identity.name, each.state) for each in told] == [(name, State.DELETED) for name in deleted]
