@@ -1,4 +1,4 @@
-"""What tests of `etcd-dr objects` share: the command beside a real cluster, a restore without its last wait, and a comparison.
+"""What tests of `etcd-dr objects` share: the command beside a real cluster, a restore, and a comparison.
 
 - The command looks again 20 s after it has created something. One test sees that; the others call its workflows with a
   pause of their own (`bring_back`), in which they can also let the world move on.
@@ -12,7 +12,6 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -25,15 +24,7 @@ from etcd_dr.boltdb import open_versions
 from etcd_dr.domain.objects.plan import Outcome, Restored
 from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.ports.kubernetes import Document
-from etcd_dr.workflows.objects.find import (
-    FoundObjects,
-    ObjectDatabase,
-    ObjectHistory,
-    OpenValue,
-    as_it_is,
-    find_deleted,
-    find_live,
-)
+from etcd_dr.workflows.objects.find import ObjectDatabase, ObjectHistory, OpenValue, as_it_is, find_deleted, find_live
 from etcd_dr.workflows.objects.plan import RestoreTerms, plan_restore
 from etcd_dr.workflows.objects.restore import RestorePorts, restore_objects
 from fakes.context import fake_context
@@ -62,16 +53,6 @@ def administrator(server: KubeApiserver) -> Iterator[KubernetesApi]:
         api.close()
 
 
-@dataclass(frozen=True, slots=True)
-class Meanwhile:
-    """What happens beside a restore: `planned` once its plan is there, `pause` whenever it waits."""
-
-    planned: Callable[[], object] = lambda: None
-    pause: Callable[[float], object] = lambda _: None
-    told: list[str] = field(default_factory=list)
-    """What people are told while it waits."""
-
-
 def bring_back(
     server: KubeApiserver,
     wanted: Wanted,
@@ -80,30 +61,21 @@ def bring_back(
     open_value: OpenValue = as_it_is,
     terms: RestoreTerms | None = None,
     kubeconfig: Path | None = None,
-    meanwhile: Meanwhile | None = None,
+    pause: Callable[[float], None] = lambda _: None,
+    tell: Callable[[str], object] = lambda _: None,
 ) -> tuple[Restored, ...]:
-    """Do what `restore --before-deletion --yes` does, or `restore --from FILE --yes`, without the second look and its wait."""
-    meanwhile = meanwhile or Meanwhile()
-    context = fake_context(clock=SystemClock())
+    """Do what `restore --before-deletion --yes` does, or `--from FILE`, without the second look and its wait."""
     with ExitStack() as opened:
         objects = KubernetesObjects(open_api(kubeconfig=kubeconfig or server.admin_kubeconfig))
         opened.callback(objects.close)
-        found = _find_in(file, wanted, open_value) if file is not None else _find_deleted(server, wanted)
+        if file is not None:
+            found = find_live(ObjectDatabase(opened.enter_context(open_versions(file)), open_value), wanted)
+        else:
+            etcd = GrpcEtcdConnector(etcd_section(server.etcd.endpoints, server.etcd.client_tls), clock=SystemClock())
+            with etcd.history(server.etcd.endpoints[0], deadline=60) as history:
+                found = find_deleted(ObjectHistory(history), wanted)
         plan = plan_restore(found, server=objects, terms=terms or RestoreTerms())
-        meanwhile.planned()
-        ports = RestorePorts(objects, lambda seconds: meanwhile.pause(seconds) and None, context, meanwhile.told.append)
-        return restore_objects(plan, ports=ports)
-
-
-def _find_in(file: Path, wanted: Wanted, open_value: OpenValue) -> FoundObjects:
-    with open_versions(file) as versions:
-        return find_live(ObjectDatabase(versions, open_value), wanted)
-
-
-def _find_deleted(server: KubeApiserver, wanted: Wanted) -> FoundObjects:
-    connector = GrpcEtcdConnector(etcd_section(server.etcd.endpoints, server.etcd.client_tls), clock=SystemClock())
-    with connector.history(server.etcd.endpoints[0], deadline=60) as history:
-        return find_deleted(ObjectHistory(history), wanted)
+        return restore_objects(plan, ports=RestorePorts(objects, pause, fake_context(clock=SystemClock()), tell))
 
 
 def outcomes(results: Iterable[Restored]) -> dict[str, Outcome]:
@@ -120,8 +92,8 @@ _OF_A_LIFE = ("creationTimestamp", "generation", "resourceVersion", "selfLink", 
 def unlike(before: Objects, after: Objects) -> dict[str, Any]:
     """Return what differs, by KIND NAME: a missing object, or its fields then and now.
 
-    What has a name of its own in each life (pods, slices, tokens) is only counted. Left out are status, and what the server
-    gives each life. A uid counts as the name of its object, so an owner reference is the same when it leads to the same object.
+    What has a name of its own in each life (pods, slices, tokens) is only counted. Status and what the server gives
+    each life are left out. A uid counts as the name of its object, so owners are the same where they lead to the same.
     """
     then, now = _comparable(before), _comparable(after)
     return {name: _fields(then.get(name), now.get(name)) for name in {**then, **now} if then.get(name) != now.get(name)}

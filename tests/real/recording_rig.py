@@ -2,8 +2,8 @@
 
 rig = RecordingRig(cluster, tmp_path)
 operator = rig.operator()
-rig.wait_until_stored(rig.witness())                  # a member's HashKV at its revision, then the log has that revision
-rig.check()                                           # each witnessed revision is built and compared, or lies in a gap that is named
+rig.wait_until_stored(rig.witness())  # a member's HashKV at its revision, then the log has that revision
+rig.check()                           # each witnessed revision is built and compared, or lies in a gap
 """
 
 from __future__ import annotations
@@ -30,10 +30,11 @@ from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.machine import RestoreOrder
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.workflows.changes.build import fetch_moment
+from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment
 from etcd_dr.workflows.changes.read import read_change_log
 from fakes.etcd_section import etcd_section
 from real.operator_process import OperatorUnderTest
+from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import LocalCluster
 from real.snapshot_rig import SnapshotRig
 from real.store_settings import open_bucket
@@ -42,7 +43,7 @@ DEADLINE_SECONDS = 60.0
 
 
 def restart_on(snapshot: Path, cluster: LocalCluster) -> None:
-    """Wipe the only member of a cluster, and start it on a snapshot that the stock tool restored, under the ids that it had."""
+    """Wipe the only member of a cluster, and start it under its ids on a snapshot that the stock tool restored."""
     [member] = cluster.members
     member.wipe()
     order = RestoreOrder(
@@ -60,34 +61,42 @@ def restart_on(snapshot: Path, cluster: LocalCluster) -> None:
     member.wait_until_healthy()
 
 
-def _section(bucket: S3Section) -> dict[str, Any]:
-    names = {"bucket", "endpoint", "access_key_file", "secret_key_file"}
-    return {"s3": bucket.model_dump(mode="json", include=names)}
+def snapshots_in(directory: Path, cluster: LocalCluster) -> SnapshotRig:
+    """Return a rig whose store is the folder `store`."""
+    (directory / "store").mkdir()
+    store = DirectoryObjectStore(DirectorySection(path=directory / "store"), clock=SystemClock(), tokens=SystemTokens())
+    return SnapshotRig(cluster, store, directory)
+
+
+def build(rig: SnapshotRig, selector: AtRevision, **options: Any) -> BuiltMoment | None:
+    """Build a revision that the log covers."""
+    found, file = (
+        select_moment(rig.catalogue, read_change_log(rig.archive), selector),
+        rig.identity_file.parent / "x.db",
+    )
+    ports = {"archive": rig.archive, "decoder": rig.decoder, "files": PartFiles(), "overwrite": True}
+    return fetch_moment(found.moment, file, **ports, **options) if found.is_exact else None
 
 
 class RecordingRig:
     """`bucket` None: segments go into a directory. The operators encrypt, and have no private key."""
 
     def __init__(self, cluster: LocalCluster, directory: Path, *, bucket: S3Section | None = None) -> None:
-        (directory / "store").mkdir()
-        place = DirectorySection(path=directory / "store")
-        self.store: ObjectStore = (
-            open_bucket(bucket)
-            if bucket is not None
-            else DirectoryObjectStore(place, clock=SystemClock(), tokens=SystemTokens())
-        )
-        self._store_section = _section(bucket) if bucket is not None else {"directory": place.model_dump(mode="json")}
         self.cluster, self.directory = cluster, directory
-        self.layout = ClusterLayout("", "prod")
-        self.snapshots = SnapshotRig(cluster, self.store, directory)
-        self.snapshots.layout = self.layout
+        self.snapshots = snapshots_in(directory, cluster)
+        self.snapshots.layout = self.layout = ClusterLayout("", "prod")
+        self.store: ObjectStore = self.snapshots.store
+        self._store_section: dict[str, Any] = {"directory": {"path": str(directory / "store")}}
         self.witnessed: dict[int, HashKv] = {}
         self.operators: list[OperatorUnderTest] = []
+        if bucket is not None:
+            self.move_to(bucket)
 
     def move_to(self, bucket: S3Section) -> None:
         """Have all that comes next in another bucket: operators, and what is read."""
         self.store = self.snapshots.store = open_bucket(bucket)
-        self._store_section = _section(bucket)
+        names = {"bucket", "endpoint", "access_key_file", "secret_key_file"}
+        self._store_section = {"s3": bucket.model_dump(mode="json", include=names)}
 
     def operator(
         self, *, changes: dict[str, Any] | None = None, through: Sequence[str] = (), **more: Any
@@ -110,9 +119,9 @@ class RecordingRig:
         self.operators.append(OperatorUnderTest(place, config, through=through))
         return self.operators[-1]
 
-    def witness(self, *, endpoint: str = "") -> int:
-        """Ask the first member that answers for its hash, or a certain one, and return the revision that it is about."""
-        for each in [endpoint] if endpoint else [*self.cluster.endpoints] * 5:
+    def witness(self) -> int:
+        """Ask the first member that answers for its hash, and return the revision that it is about."""
+        for each in [*self.cluster.endpoints] * 5:
             try:
                 with closing(self.snapshots.connector.connect(each)) as member:
                     hashed = member.hash_kv(revision=0, deadline=10)
@@ -140,22 +149,19 @@ class RecordingRig:
             assert time.monotonic() < end, f"revision {revision} is not stored: {self.log}\n{self._logs()}"
             time.sleep(0.1)
 
+    def keep_up(self, load: LoadWriter) -> int:
+        """Let some more be written, and return a witnessed revision once it is stored."""
+        load.wait_for(50)
+        self.wait_until_stored(revision := self.witness())
+        return revision
+
     def check(self) -> dict[int, bool]:
         """Build every witnessed revision that the log says it covers, and compare; return which ones it covers."""
         covered = {}
-        catalogue, log = self.snapshots.catalogue, self.log
         for revision, theirs in self.witnessed.items():
-            found = select_moment(catalogue, log, AtRevision(revision, by=datetime.now(UTC)))
-            covered[revision] = found.is_exact
-            if found.is_exact:
-                built = fetch_moment(
-                    found.moment,
-                    self.directory / "built.db",
-                    archive=self.snapshots.archive,
-                    decoder=self.snapshots.decoder,
-                    files=PartFiles(),
-                    overwrite=True,
-                )
+            built = build(self.snapshots, AtRevision(revision, by=datetime.now(UTC)))
+            covered[revision] = built is not None
+            if built is not None:
                 ours = boltdb.hash_kv(built.path, revision=theirs.revision, compact_revision=theirs.compact_revision)
                 assert ours == theirs
         return covered

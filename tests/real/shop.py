@@ -11,12 +11,12 @@ from __future__ import annotations
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import suppress
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
-from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.errors import ApiUnreachable, KubernetesError, ResourceConflict, ResourceMissing
 from etcd_dr.ports.kubernetes import Document
+from real.lost_objects import administrator
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.kube_controllers import takes_pods
 from real.shop_manifests import FINALIZER, NEW_IMAGE, NODE, cluster_manifests, node_manifest, shop_manifests
@@ -33,10 +33,11 @@ def fill_shop(server: KubeApiserver, namespace: str = "shop") -> None:
     two classes, which `delete_shop` leaves alone.
     """
     server.make_namespace(namespace)
-    with closing(_open(server)) as api:
+    add_node(server)
+    with administrator(server) as api:
         for manifest in cluster_manifests(namespace):
-            _create_once(api, manifest)
-        _open_node(api)
+            with suppress(ResourceConflict):
+                _create(api, manifest, namespace=None)
         wait_while(lambda: None if takes_pods(api.get, namespace, release=server.release) else "no token for pods yet")
         made: dict[tuple[str, str], Document] = {}
         for manifest in shop_manifests(namespace, release=server.release):
@@ -52,20 +53,11 @@ def fill_shop(server: KubeApiserver, namespace: str = "shop") -> None:
 
 
 def add_node(server: KubeApiserver) -> None:
-    """Register the node that `settle` runs pods on; `fill_shop` does so, too."""
-    with closing(_open(server)) as api:
-        _create_once(api, node_manifest())
-        _open_node(api)
-
-
-def _create_once(api: KubernetesApi, manifest: Document) -> None:
-    with suppress(ResourceConflict):  # another shop of this server has it already
-        _create(api, manifest, namespace=None)
-
-
-def _open_node(api: KubernetesApi) -> None:
-    """Take off the taint that a node is made with, as the controller for nodes would."""
-    api.merge(f"/api/v1/nodes/{NODE}", {"spec": {"taints": None}})
+    """Register the node that `settle` runs pods on, and take its taint off, as the controller for nodes would."""
+    with administrator(server) as api:
+        with suppress(ResourceConflict):  # another shop of this server has it already
+            _create(api, node_manifest(), namespace=None)
+        api.merge(f"/api/v1/nodes/{NODE}", {"spec": {"taints": None}})
 
 
 def shop_objects(server: KubeApiserver, namespace: str = "shop") -> dict[tuple[str, str], Document]:
@@ -74,7 +66,7 @@ def shop_objects(server: KubeApiserver, namespace: str = "shop") -> dict[tuple[s
     Such as ("deployments.apps", "web") and ("configmaps", "web"); each in the version that the server prefers.
     """
     found: dict[tuple[str, str], Document] = {}
-    with closing(_open(server)) as api:
+    with administrator(server) as api:
         for kind, path in _kinds(api).items():
             listed = api.get(path.format(namespace=namespace))
             for each in listed["items"]:
@@ -91,7 +83,7 @@ def delete_shop(server: KubeApiserver, namespace: str = "shop", *, seconds: floa
     here, in the place of their operator, once they are being deleted. So is that of the namespace once nothing is left in
     it: its controller would look again after some eight seconds.
     """
-    with closing(_open(server)) as api:
+    with administrator(server) as api:
         api.delete(f"/api/v1/namespaces/{namespace}")
         wait_while(lambda: _remains(api, namespace), seconds=seconds)
 
@@ -101,7 +93,7 @@ def settle(server: KubeApiserver, namespace: str = "shop") -> None:
 
     Returns once all workloads, claims, services and token Secrets in it are as they should be.
     """
-    with closing(_open(server)) as api:
+    with administrator(server) as api:
         wait_while(lambda: _run_pods(api, namespace) or next(_unsettled(api, namespace), None))
 
 
@@ -125,6 +117,8 @@ def _status(pod: Document) -> Document:
     now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     is_done = pod["spec"]["restartPolicy"] == "Never"
     state = {"terminated": {"exitCode": 0, "finishedAt": now}} if is_done else {"running": {"startedAt": now}}
+    runs = {"imageID": "", "ready": not is_done, "restartCount": 0, "state": state}
+    containers = pod["spec"]["containers"]
     conditions = {"PodScheduled": True, "Initialized": True, "ContainersReady": not is_done, "Ready": not is_done}
     return {
         "phase": "Succeeded" if is_done else "Running",
@@ -135,11 +129,8 @@ def _status(pod: Document) -> Document:
         "conditions": [
             {"type": name, "status": str(is_met), "lastTransitionTime": now} for name, is_met in conditions.items()
         ],
-        "containerStatuses": [
-            {"name": each["name"], "image": each["image"], "imageID": "", "ready": not is_done, "restartCount": 0, "state": state}
-            for each in pod["spec"]["containers"]
-        ],
-    }  # fmt: skip
+        "containerStatuses": [{"name": each["name"], "image": each["image"], **runs} for each in containers],
+    }
 
 
 _SETTLED: dict[str, Callable[[Document, Document], object]] = {
@@ -147,11 +138,11 @@ _SETTLED: dict[str, Callable[[Document, Document], object]] = {
         spec["replicas"] == status.get("replicas") == status.get("updatedReplicas") == status.get("availableReplicas")
     ),
     "/apis/apps/v1/namespaces/{}/statefulsets": lambda spec, status: spec["replicas"] == status.get("readyReplicas"),
-    "/apis/apps/v1/namespaces/{}/daemonsets": lambda _, status: status["numberReady"] == status["desiredNumberScheduled"] > 0,
+    "/apis/apps/v1/namespaces/{}/daemonsets": lambda _, now: now["numberReady"] == now["desiredNumberScheduled"] > 0,
     "/apis/batch/v1/namespaces/{}/jobs": lambda _, status: "completionTime" in status,
     "/api/v1/namespaces/{}/persistentvolumeclaims": lambda _, status: status.get("phase") == "Bound",
     "/api/v1/namespaces/{}/resourcequotas": lambda _, status: "used" in status,
-}  # fmt: skip
+}
 """How to know from spec and status that the controllers are done with an object."""
 
 
@@ -182,16 +173,10 @@ def _remains(api: KubernetesApi, namespace: str) -> str | None:
             if "deletionTimestamp" in each["metadata"] and FINALIZER in each["metadata"].get("finalizers", []):
                 api.merge(f"{databases}/{each['metadata']['name']}", {"metadata": {"finalizers": None}})
     path = f"/api/v1/namespaces/{namespace}"
-    try:
+    with suppress(ResourceMissing, ResourceConflict):  # its controller was quicker
         found = api.get(path)
         if not any(api.get(kind.format(namespace=namespace))["items"] for kind in _kinds(api).values()):
             api.replace(f"{path}/finalize", {**found, "spec": {}})
-    except (ResourceMissing, ResourceConflict):  # its controller was quicker
-        return _remaining(api, path)
-    return str(found["status"])
-
-
-def _remaining(api: KubernetesApi, path: str) -> str | None:
     with suppress(ResourceMissing):
         return str(api.get(path)["status"])
     return None
@@ -236,10 +221,6 @@ def _plural(kind: str) -> str:
 
 def _root(api_version: str) -> str:
     return f"/apis/{api_version}" if "/" in api_version else f"/api/{api_version}"
-
-
-def _open(server: KubeApiserver) -> KubernetesApi:
-    return open_api(kubeconfig=server.admin_kubeconfig)
 
 
 def wait_while(why: Callable[[], str | None], *, seconds: float = _SECONDS) -> None:

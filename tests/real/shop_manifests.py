@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from fakes.objects import document
+
 Manifest = dict[str, Any]
 
 NODE = "worker"
@@ -25,7 +27,6 @@ _STORAGE = {"accessModes": ["ReadWriteOnce"], "storageClassName": "shop"}
 def cluster_manifests(namespace: str) -> list[Manifest]:
     """Return what the namespace needs outside itself. The volumes are its own; all else may serve several."""
     return [
-        node_manifest(),
         _object("scheduling.k8s.io/v1", "PriorityClass", "shop", value=1000),
         _object("storage.k8s.io/v1", "StorageClass", "shop", provisioner="kubernetes.io/no-provisioner"),
         definition_manifest(),
@@ -36,17 +37,12 @@ def cluster_manifests(namespace: str) -> list[Manifest]:
 
 def shop_manifests(namespace: str, *, release: tuple[int, int]) -> list[Manifest]:
     """Return the objects inside the namespace, for a server of this release."""
-    return [
-        *_settings(),
-        *_rights(namespace),
-        *_databases(),
-        *_network(),
-        *_workloads(namespace, release),
-        *_limits(release),
-    ]
+    inside = [*_settings(), *_rights(namespace), *_databases(), *_network()]
+    return [*inside, *_workloads(namespace, release), *_limits(release)]
 
 
 def _settings() -> list[Manifest]:
+    login = {".dockerconfigjson": '{"auths": {}}'}
     return [
         _object("v1", "ConfigMap", "web", data={"currency": "EUR", "nginx.conf": "worker_processes 2;\n"}),
         _object("v1", "ConfigMap", "catalogue", data={"items": "tea,coffee"}, binaryData={"logo": "iVBORw0KGgo="}),
@@ -54,13 +50,7 @@ def _settings() -> list[Manifest]:
         _object("v1", "Secret", "payment", stringData={"key": "test-payment-key"}),
         _object("v1", "Secret", "signing", stringData={"key": "test-signing-key"}, immutable=True),
         _object("v1", "Secret", "tls", type="kubernetes.io/tls", stringData={"tls.crt": "", "tls.key": ""}),
-        _object(
-            "v1",
-            "Secret",
-            "registry",
-            type="kubernetes.io/dockerconfigjson",
-            stringData={".dockerconfigjson": '{"auths": {}}'},
-        ),
+        _object("v1", "Secret", "registry", type="kubernetes.io/dockerconfigjson", stringData=login),
     ]
 
 
@@ -81,14 +71,14 @@ def _rights(namespace: str) -> list[Manifest]:
 def _databases() -> list[Manifest]:
     """Return custom resources, what belongs to them, and one that belongs to something built in."""
     ready = {"phase": "Ready", "endpoint": "orders.shop.example:5432"}
-    orders, catalogue = ("Database", "orders"), ("ConfigMap", "catalogue")
+    orders, catalogue = "Database/orders", "ConfigMap/catalogue"
     return [
         _object(_CUSTOM, "Database", "orders", finalizers=[FINALIZER], spec={"sizeGiB": 20}, status=ready),
         _object(_CUSTOM, "Database", "search", owner=catalogue, spec={"sizeGiB": 5}, status={"phase": "Failed"}),
         _object("v1", "ConfigMap", "orders-connection", owner=orders, data={"host": "orders.shop.example"}),
         # A password that an operator made up: nobody can make it again.
-        _object("v1", "Secret", "orders-password", owner=orders, is_controlled=True, stringData={"password": "test-only"}),
-    ]  # fmt: skip
+        _object("v1", "Secret", "orders-password", owner=orders, controls=True, stringData={"password": "test-only"}),
+    ]
 
 
 def _network() -> list[Manifest]:
@@ -114,66 +104,48 @@ def _workloads(namespace: str, release: tuple[int, int]) -> list[Manifest]:
     yearly = {"schedule": "0 0 29 2 *", "jobTemplate": {"spec": once}}
     media = [{"name": "media", "persistentVolumeClaim": {"claimName": "media"}}]
     web = _pod("web", serviceAccountName="web", priorityClassName="shop", volumes=media)
-    store = {
-        "serviceName": "store",
-        "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": _claim(namespace, "data-store-0")}],
-    }
+    disks = [{"metadata": {"name": "data"}, "spec": _claim(namespace, "data-store-0")}]
+    store = {"serviceName": "store", "volumeClaimTemplates": disks}
     return [
         _object("v1", "PersistentVolumeClaim", "media", spec=_claim(namespace, "media")),
         _object("apps/v1", "Deployment", "web", spec={"replicas": 2, **_selecting("web"), "template": web}),
-        _object("v1", "Secret", "web-session", owner=("Deployment", "web"), stringData={"key": "test-session-key"}),
+        _object("v1", "Secret", "web-session", owner="Deployment/web", stringData={"key": "test-session-key"}),
         _object("apps/v1", "StatefulSet", "store", spec={**store, **_selecting("store"), "template": _pod("store")}),
         _object("apps/v1", "DaemonSet", "logs", spec={**_selecting("logs"), "template": _pod("logs")}),
         _object("batch/v1", "Job", "migrate", spec={"template": _pod("migrate", restartPolicy="Never")}),
         _object(nightly, "CronJob", "report", spec=yearly),
         # As `kubectl create job --from=cronjob/report` does.
-        _object("batch/v1", "Job", "report-now", owner=("CronJob", "report"), is_controlled=True, spec=once),
+        _object("batch/v1", "Job", "report-now", owner="CronJob/report", controls=True, spec=once),
         _object("v1", "Pod", "toolbox", spec=_pod("toolbox")["spec"]),
         _object("coordination.k8s.io/v1", "Lease", "web-leader", spec={"holderIdentity": "web-1"}),
-    ]  # fmt: skip
+    ]
 
 
 def _limits(release: tuple[int, int]) -> list[Manifest]:
     """Return what judges other objects; a quota refuses them until its controller has counted what is there."""
     policy = "policy/v1" if release >= (1, 21) else "policy/v1beta1"
     web = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}
+    scaled = {"scaleTargetRef": web, "minReplicas": 2, "maxReplicas": 5}
     memory = {"type": "Container", "default": {"memory": "256Mi"}}
     return [
-        _object("autoscaling/v1", "HorizontalPodAutoscaler", "web", spec={"scaleTargetRef": web, "minReplicas": 2, "maxReplicas": 5}),
-        _object(policy, "PodDisruptionBudget", "web", spec={"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}}),
+        _object("autoscaling/v1", "HorizontalPodAutoscaler", "web", spec=scaled),
+        _object(policy, "PodDisruptionBudget", "web", spec={"minAvailable": 1, **_selecting("web")}),
         _object("v1", "LimitRange", "memory", spec={"limits": [memory]}),
         _object("v1", "ResourceQuota", "shop", spec={"hard": {"pods": "40", "services.nodeports": "4"}}),
-    ]  # fmt: skip
+    ]
 
 
-def _object(
-    api_version: str,
-    kind: str,
-    name: str,
-    *,
-    owner: tuple[str, str] | None = None,
-    is_controlled: bool = False,
-    annotations: dict[str, str] | None = None,
-    finalizers: list[str] | None = None,
-    **fields: Any,
-) -> Manifest:
-    metadata: Manifest = {"name": name, "labels": {"shop": "yes"}}
-    if owner is not None:
-        metadata["ownerReferences"] = [{"kind": owner[0], "name": owner[1], "controller": is_controlled}]
-    if annotations is not None:
-        metadata["annotations"] = annotations
-    if finalizers is not None:
-        metadata["finalizers"] = finalizers
-    return {"apiVersion": api_version, "kind": kind, "metadata": metadata, **fields}
+def _object(version: str, kind: str, name: str, *, owner: str = "", controls: bool = False, **fields: Any) -> Manifest:
+    owner_kind, _, owner_name = owner.partition("/")
+    owners = [{"kind": owner_kind, "name": owner_name, "controller": controls}] if owner else []
+    return document(f"{version} {kind}/{name}", namespace="", labels={"shop": "yes"}, ownerReferences=owners, **fields)
 
 
 def _pod(app: str, **spec: Any) -> Manifest:
-    """Return a pod's template. Without a grace period it is gone as soon as it is deleted, with no kubelet to say so."""
+    """Return a pod's template. Without a grace period it is gone once it is deleted, with no kubelet to say so."""
     container = {"name": app, "image": f"registry.shop.example/{app}:1", "resources": {"requests": {"cpu": "50m"}}}
-    return {
-        "metadata": {"labels": {"app": app}},
-        "spec": {"containers": [container], "terminationGracePeriodSeconds": 0, **spec},
-    }
+    spec |= {"containers": [container], "terminationGracePeriodSeconds": 0}
+    return {"metadata": {"labels": {"app": app}}, "spec": spec}
 
 
 def _selecting(app: str) -> Manifest:
@@ -208,10 +180,8 @@ def node_manifest() -> Manifest:
 
 def definition_manifest(group: str = "shop.example") -> Manifest:
     """Return the definition of Database, with what older forms of it have in other places: a default and a column."""
-    spec = {
-        "type": "object",
-        "properties": {"sizeGiB": {"type": "integer"}, "replicas": {"type": "integer", "default": 1}},
-    }
+    fields = {"sizeGiB": {"type": "integer"}, "replicas": {"type": "integer", "default": 1}}
+    spec = {"type": "object", "properties": fields}
     status = {"type": "object", "x-kubernetes-preserve-unknown-fields": True}
     version = {
         "name": "v1",
@@ -222,9 +192,5 @@ def definition_manifest(group: str = "shop.example") -> Manifest:
         "additionalPrinterColumns": [{"name": "Phase", "type": "string", "jsonPath": ".status.phase"}],
     }
     names = {"plural": "databases", "singular": "database", "kind": "Database", "listKind": "DatabaseList"}
-    return _object(
-        "apiextensions.k8s.io/v1",
-        "CustomResourceDefinition",
-        f"databases.{group}",
-        spec={"group": group, "scope": "Namespaced", "names": names, "versions": [version]},
-    )
+    said = {"group": group, "scope": "Namespaced", "names": names, "versions": [version]}
+    return _object("apiextensions.k8s.io/v1", "CustomResourceDefinition", f"databases.{group}", spec=said)

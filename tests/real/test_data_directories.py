@@ -11,16 +11,13 @@ from pathlib import Path
 import pytest
 
 from etcd_dr import boltdb
-from etcd_dr.adapters.local_files import MemoryScratch
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.workflows.objects.data_directory import LogVersions, find_data_directory, open_data_directory, open_log
-from etcd_dr.workflows.objects.places import OpenDatabase
-from fakes.context import fake_context
+from etcd_dr.workflows.objects.data_directory import LogVersions, open_log
+from fakes.data_directory import opened
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded
 from real.snapshot_rig import compact_through
 
-FreshCluster = Callable[..., LocalCluster]
 Written = dict[tuple[bytes, int], bytes | None]
 KEYS = [b"/registry/pods/shop/%d" % number for number in range(8)]
 
@@ -52,57 +49,13 @@ def write_much(gateway: EtcdGateway, *, rounds: int) -> Written:
     return written
 
 
-@contextmanager
-def opened(path: Path, notes: list[str] | None = None) -> Iterator[OpenDatabase]:
-    found = find_data_directory(path)
-    assert found is not None
-    tell = pytest.fail if notes is None else notes.append
-    with open_data_directory(
-        found, scratch=MemoryScratch(limit_bytes=1 << 28), tell=tell, context=fake_context()
-    ) as database:
-        yield database
-
-
 def as_written(changes: Iterator[KeyVersion]) -> Written:
     return {(each.key, each.revision): each.value for each in changes if each.key != b"/last"}
 
 
-@pytest.mark.quick
-@pytest.mark.every_etcd
-def test_compacted_versions_are_still_in_the_log(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """Of a running member, of a copy without a database, and where the first files of the log are gone."""
-    cluster = fresh_cluster(size=1)
-    with cluster.gateway() as gateway:
-        written = write_much(gateway, rounds=150)
-        compact_through(gateway, max(revision for _, revision in written))
-        written[b"/late", gateway.put(b"/late", b"1")] = b"1"
-        gateway.put(b"/last", b"1")  # whether it is committed stands behind it in the log, or not yet
-    directory = cluster.members[0].data_dir
-
-    with opened(directory) as database:
-        assert as_written(database.versions.changes()) == written
-        key, revision = next(pair for pair, value in written.items() if value is None)
-        last = max(each for each_key, each in written if each_key == key and each < revision)
-        assert database.versions.at({key: revision - 1})[key].value == written[key, last]
-        assert database.versions.at({key: revision}) == {}
-
-    copy = shutil.copytree(directory, tmp_path / "copy")
-    (copy / "member" / "snap" / "db").unlink()
-    notes: list[str] = []
-    with opened(copy, notes) as database:
-        assert as_written(database.versions.changes()) == written
-    assert len(notes) == 1
-
-    cluster.stop()
-    with later_half(directory) as versions:
-        found = as_written(versions.changes())
-    assert found.items() <= written.items()
-    assert len(found) > len(written) // 2 - 5
-
-
 @contextmanager
 def later_half(directory: Path) -> Iterator[LogVersions]:
-    """Lend what is known when etcd has deleted the first files: it does so after 320 MB, for which no test has the time."""
+    """Lend what is known when etcd has deleted the first files: it does so after 320 MB, which takes too long."""
     database = directory / "member" / "snap" / "db"
     status = boltdb.examine(database).status
     assert status is not None
@@ -117,18 +70,41 @@ def later_half(directory: Path) -> Iterator[LogVersions]:
 
 @pytest.mark.quick
 @pytest.mark.every_etcd
-def test_restored_member_is_older_than_its_log(
-    fresh_cluster: FreshCluster, stock_tools: StockTools, tmp_path: Path
+def test_compacted_versions_are_still_in_the_log(
+    fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
 ) -> None:
-    """The log begins at 1 like a new cluster's, and knows nothing of the keys that were restored."""
-    cluster = fresh_cluster(size=1)
-    with cluster.gateway() as gateway:
-        first = gateway.put(b"/a", b"1")
-    snapshot = stock_tools.save_snapshot(cluster, tmp_path / "db")
-    stock_tools.etcdutl("snapshot", "restore", snapshot, "--data-dir", tmp_path / "restored")
+    """Of a running member, of a copy without a database, and where the first files of the log are gone.
 
-    with opened(tmp_path / "restored") as database:
-        assert as_written(database.versions.changes()) == {(b"/a", first): b"1"}
-        assert list(database.versions.keys()) == [b"/a"]
-    with open_log(tmp_path / "restored" / "member" / "wal", stop=lambda: None) as log:
+    The log of a restored member begins at 1 like a new cluster's, and knows nothing of the keys that were restored.
+    """
+    cluster, notes = fresh_cluster(size=1), list[str]()
+    with cluster.gateway() as gateway:
+        written = write_much(gateway, rounds=150)
+        compact_through(gateway, max(revision for _, revision in written))
+        written[b"/late", late := gateway.put(b"/late", b"1")] = b"1"
+        gateway.put(b"/last", b"1")  # whether it is committed stands behind it in the log, or not yet
+    directory = cluster.members[0].data_dir
+
+    with opened(directory) as versions:
+        assert as_written(versions.changes()) == written
+        key, revision = next(pair for pair, value in written.items() if value is None)
+        last = max(each for each_key, each in written if each_key == key and each < revision)
+        assert (versions.at({key: revision - 1})[key].value, versions.at({key: revision})) == (written[key, last], {})
+        alive = {*versions.keys(), b"/last"}
+
+    copy = shutil.copytree(directory, tmp_path / "copy")
+    (copy / "member" / "snap" / "db").unlink()
+    with opened(copy, notes=notes) as versions:
+        assert (as_written(versions.changes()), len(notes)) == (written, 1)
+
+    snapshot, restored = stock_tools.save_snapshot(cluster, tmp_path / "db"), tmp_path / "restored"
+    stock_tools.etcdutl("snapshot", "restore", snapshot, "--data-dir", restored)
+    with opened(restored) as versions, open_log(restored / "member" / "wal", stop=lambda: None) as log:
+        assert (as_written(versions.changes()), set(versions.keys())) == ({(b"/late", late): b"1"}, alive)
         assert (log.first, log.is_whole) == (1, False)
+
+    cluster.stop()
+    with later_half(directory) as versions:
+        found = as_written(versions.changes())
+    assert found.items() <= written.items()
+    assert len(found) > len(written) // 2 - 5

@@ -1,8 +1,8 @@
 """What is built for a moment is what the live cluster had then: every record, version and lease, and HashKV.
 
-Writers put, delete ranges, write transactions, also nested ones, attach keys to leases that expire or are revoked, and compact, while a
-plain watch records. At revisions that the test does not choose the member is asked for all it has; each is built afterwards, and
-restored with etcd's own tools.
+Writers put, delete ranges, write transactions, also nested ones, attach keys to leases that expire or are revoked, and
+compact, while a watch records. At revisions that the test does not choose the member is asked for all it has;
+each is built afterwards, and restored with etcd's own tools.
 """
 
 from __future__ import annotations
@@ -13,45 +13,33 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable
-from contextlib import closing
-from dataclasses import dataclass
-from datetime import timedelta
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from etcd_dr import boltdb
-from etcd_dr.adapters.context import SystemClock, SystemTokens
-from etcd_dr.adapters.local_files import PartFiles
-from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-from etcd_dr.config.stores import DirectorySection
-from etcd_dr.domain.changes.choosing import select_moment
 from etcd_dr.domain.changes.payload import PayloadWriter
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.snapshots.selection import AtRevision
-from etcd_dr.workflows.changes.build import BuiltMoment, KeptHistory, fetch_moment
-from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.errors import Cancelled
+from etcd_dr.workflows.changes.build import KeptHistory
+from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.changes.store import Recorded, store_segment
+from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded
-from real.peers.watch_log import WatchLog
-from real.recording_rig import restart_on
+from real.recording_rig import build, restart_on, snapshots_in
 from real.snapshot_rig import SnapshotRig
 
 FreshCluster = Callable[..., LocalCluster]
 Keys = dict[str, tuple[str, ...]]
+"""Each key with create and mod revision, version, lease and value."""
 SECOND = timedelta(seconds=1)
 MANUAL = Path(__file__).resolve().parents[2] / "docs" / "stored-format.md"
-
-
-@dataclass(frozen=True)
-class Witnessed:
-    """What a member said at a revision: its hash, and each key with create and mod revision, version, lease and value."""
-
-    hash_kv: HashKv
-    keys: Keys
 
 
 def keys_of(gateway: EtcdGateway, revision: int = 0) -> Keys:
@@ -76,155 +64,164 @@ def grant_leases(gateway: EtcdGateway, count: int) -> dict[int, int]:
     return granted
 
 
+def payload_of(events: dict[int, list[bytes]], leases: dict[int, int], *, at: datetime) -> PayloadWriter:
+    writer = PayloadWriter()
+    for lease, seconds in leases.items():
+        writer.lease(lease, seconds)
+    for each in events.values():
+        writer.revision(each, received_ms=int(at.timestamp() * 1000))
+    return writer
+
+
+@contextmanager
+def watched(rig: SnapshotRig, leases: dict[int, int]) -> Iterator[Callable[[int], dict[int, list[bytes]]]]:
+    """Watch from now on, note the seconds of leases, and lend what returns the events up to a revision."""
+    events: dict[int, list[bytes]] = {}
+
+    def follow() -> None:
+        with suppress(Cancelled):
+            for changes in feed:
+                leases.update(
+                    {each: feed.granted_seconds(each, deadline=60) for each in changes.leases - leases.keys()}
+                )
+                events.update(enumerate(changes.revisions, start=changes.first))
+
+    def up_to(revision: int) -> dict[int, list[bytes]]:
+        rig.cluster.members[0].wait_until(lambda: revision in events, deadline_seconds=60)
+        return {number: list(each) for number, each in list(events.items()) if number <= revision}
+
+    with ThreadPoolExecutor(1) as pool, rig.connector.follow(rig.cluster.endpoints[0], since=None, deadline=60) as feed:
+        following = pool.submit(follow)
+        try:
+            yield up_to
+        finally:
+            feed.cancel()
+            following.result()
+
+
 class RecordedCluster:
-    """One member under load, with a snapshot, a log of changes behind it, and what the member said on the way."""
+    """One member under load, with a snapshot, a log of changes behind it, and the hashes that it said on the way.
+
+    `keys` are what it had at the last of them, which is of `revision`.
+    """
 
     def __init__(self, cluster: LocalCluster, directory: Path, *, seed: int, points: int) -> None:
-        self.cluster, self.directory, self._random = cluster, directory, random.Random(seed)
-        (directory / "store").mkdir()
-        store = DirectoryObjectStore(
-            DirectorySection(path=directory / "store"), clock=SystemClock(), tokens=SystemTokens()
-        )
-        self.rig = SnapshotRig(cluster, store, directory)
-        self.witnessed: dict[int, Witnessed] = {}
+        self.cluster, self.rig, self._random = cluster, snapshots_in(directory, cluster), random.Random(seed)
+        self.hashes: list[HashKv] = []
         [member] = cluster.members
         with member.gateway() as gateway:
-            granted = grant_leases(gateway, 60)
+            of_the_snapshot = grant_leases(gateway, 60)
+        self.leases = dict(of_the_snapshot)
         with LoadWriter(cluster, seed=seed, keeps=150) as first, LoadWriter(cluster, seed=seed + 1) as second:
-            # Before the snapshot: what follows on it may be compacted by the time that it is taken.
-            begun = first.wait_until_compacted()
-            with WatchLog(member, cluster.client_tls, after=begun) as watch, member.gateway() as gateway:
+            first.wait_until_compacted()
+            with watched(self.rig, self.leases) as up_to, member.gateway() as gateway:
                 self.base = self.rig.take().snapshot
                 for number in range(points):
                     second.wait_for(self._random.randrange(20, 80))
                     write_nested(gateway, number)
-                    self._witness(gateway)
-                last = max(self.witnessed)
-                self.events, self.leases = watch.up_to(last), watch.leases
-        self._store(self.base.manifest.database.revision, last)
-        self.leases = granted | self.leases
+                    with closing(self.rig.connector.connect(member.endpoint)) as asked:
+                        self.hashes.append(asked.hash_kv(revision=0, deadline=30))
+                self.revision = self.hashes[-1].revision
+                self.keys = keys_of(gateway, self.revision)
+                events = up_to(self.revision)
+        self._store(events, {lease: seconds for lease, seconds in self.leases.items() if lease not in of_the_snapshot})
 
-    def _witness(self, gateway: EtcdGateway) -> None:
-        with closing(self.rig.connector.connect(self.cluster.endpoints[0])) as member:
-            hashed = member.hash_kv(revision=0, deadline=30)
-        self.witnessed[hashed.revision] = Witnessed(hashed, keys_of(gateway, hashed.revision))
-
-    def _store(self, after: int, last: int) -> None:
+    def _store(self, events: dict[int, list[bytes]], leases: dict[int, int]) -> None:
         """Store what was recorded as segments that overlap, as two replicas would."""
-        at, first = self.base.taken_at, after + 1
-        while first <= last:
-            until = min(last, first + self._random.randrange(5, 60))
-            begin = max(after + 1, first - self._random.randrange(10))
-            writer = PayloadWriter()
-            for lease, seconds in self.leases.items():
-                writer.lease(lease, seconds)
-            for revision in range(begin, until + 1):
-                writer.revision(self.events[revision], received_ms=int((at + SECOND).timestamp() * 1000))
-            recorded = Recorded(
-                begin,
-                until,
-                at,
-                at + SECOND,
-                writer.changes,
-                writer.payload(),
-                self.base.manifest.source.cluster_id or "",
+        manifest = self.base.manifest
+        at, first = self.base.taken_at, manifest.database.revision + 1
+        while first <= self.revision:
+            until = min(self.revision, first + self._random.randrange(5, 60))
+            begin = max(manifest.database.revision + 1, first - self._random.randrange(10))
+            writer = payload_of({each: events[each] for each in range(begin, until + 1)}, leases, at=at + SECOND)
+            piece = Recorded(
+                begin, until, at, at + SECOND, writer.changes, writer.payload(), manifest.source.cluster_id
             )
-            store_segment(self.rig.archive, self.base.id, recorded, encoder=self.rig.encoder, previous=None)
+            store_segment(self.rig.archive, self.base.id, piece, encoder=self.rig.encoder, previous=None)
             at, first = at + SECOND, until + 1
 
-    def build(self, revision: int, **options: Any) -> BuiltMoment:
-        log = read_change_log(self.rig.archive)
-        found = select_moment(self.rig.catalogue, log, AtRevision(revision))
-        assert found.is_exact
-        archive, decoder, path = self.rig.archive, self.rig.decoder, self.directory / f"{revision}.db"
-        return fetch_moment(found.moment, path, archive=archive, decoder=decoder, files=PartFiles(), **options)
-
-
-def assert_is(path: Path, witnessed: Witnessed) -> None:
-    """Compare a built file with what the member said."""
-    theirs = witnessed.hash_kv
-    assert boltdb.hash_kv(path, revision=theirs.revision, compact_revision=theirs.compact_revision) == theirs
-
-
-def leases_of(gateway: EtcdGateway, keys: Keys) -> dict[str, int]:
-    """Return the granted seconds of the leases that keys are attached to."""
-    leases = {lease for _, _, _, lease, _ in keys.values() if lease}
-    return {each: int(gateway.call("/v3/lease/timetolive", {"ID": each}).get("grantedTTL", 0)) for each in leases}
+    def build_by_the_manual(self, folder: Path, *programs: Path) -> Path:
+        """Run the commands of docs/stored-format.md and the script beside it, as they stand there."""
+        self.rig.fetch(self.base, folder / "snapshot.db")
+        shutil.copy(MANUAL.with_name("moment.py"), folder)
+        _, _, manual = MANUAL.read_text("utf-8").partition("### Any moment, without etcd-dr")
+        commands = manual.partition("```sh\n")[2].partition("```")[0]
+        names = {"STRETCH": self.base.id, "KEY": self.rig.identity_file, "REVISION": self.revision}
+        for name, value in {**names, "NEW-DIRECTORY": "new"}.items():
+            commands = re.sub(rf"\b{name}\b", str(value), commands)
+        path = os.pathsep.join([*(str(program.parent) for program in programs), os.environ["PATH"]])
+        subprocess.run(["sh", "-euc", commands], check=True, cwd=folder, env={"PATH": path})
+        assert (folder / "new" / "member").is_dir()
+        return folder / "then.db"
 
 
 @pytest.mark.quick
 @pytest.mark.every_etcd
-def test_every_moment_is_as_the_cluster_was(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
-    """HashKV of each built file is the member's own; the last one restored has its keys, versions and leases, and writes on."""
-    world = RecordedCluster(fresh_cluster(size=1), tmp_path, seed=32, points=4)
+def test_every_moment_is_as_the_cluster_was_also_by_the_manual(
+    fresh_cluster: FreshCluster, stock_program: Callable[[str], Path], tmp_path: Path
+) -> None:
+    """HashKV of each built file is the member's own; the last one restored has its keys, versions and leases."""
+    world = RecordedCluster(cluster := fresh_cluster(size=1), tmp_path, seed=32, points=4)
 
-    built = {revision: world.build(revision) for revision in world.witnessed}
+    for theirs in world.hashes:
+        built = build(world.rig, AtRevision(theirs.revision)).path
+        assert boltdb.hash_kv(built, revision=theirs.revision, compact_revision=theirs.compact_revision) == theirs
+    if cluster.binaries.release >= (3, 5):  # the manual needs etcdutl
+        programs = Path(sys.executable), cluster.binaries.etcd, stock_program("age"), stock_program("zstd")
+        by_hand = world.build_by_the_manual(tmp_path / "store" / world.rig.layout.root, *programs)
+        assert boltdb.examine(by_hand, check_trailer=True).is_intact
+        assert list(boltdb.iter_records(by_hand, b"key")) == list(boltdb.iter_records(built, b"key"))
 
-    for revision, witnessed in world.witnessed.items():
-        assert_is(built[revision].path, witnessed)
-    revision, witnessed = max(world.witnessed.items())
-    restart_on(built[revision].path, world.cluster)
-    with world.cluster.gateway() as gateway:
-        assert keys_of(gateway) == witnessed.keys
-        seconds = leases_of(gateway, witnessed.keys)
-        assert seconds == {each: world.leases[int(each)] or 60 for each in seconds}
+    restart_on(built, cluster)
+    with cluster.gateway() as gateway:
+        assert keys_of(gateway) == world.keys
+        for lease in {lease for _, _, _, lease, _ in world.keys.values() if lease}:
+            granted = gateway.call("/v3/lease/timetolive", {"ID": lease}).get("grantedTTL", 0)
+            assert int(granted) == (world.leases[int(lease)] or 60)
 
 
 @pytest.mark.every_etcd
 def test_what_was_superseded_long_ago_is_left_out(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
     """The file is smaller, has the same keys and hash, and etcd counts their versions on as before."""
     world = RecordedCluster(fresh_cluster(size=1), tmp_path, seed=64, points=3)
-    revision, witnessed = max(world.witnessed.items())
+    whole = build(world.rig, AtRevision(world.revision)).path.rename(tmp_path / "whole.db")
 
-    whole = world.build(revision).path.rename(tmp_path / "whole.db")
-    built = world.build(revision, history=KeptHistory(2 * SECOND, least_bytes=0))
+    built = build(world.rig, AtRevision(world.revision), history=KeptHistory(2 * SECOND, least_bytes=0))
 
     hashed = boltdb.hash_kv(built.path)
     assert built.size_bytes < whole.stat().st_size
-    assert hashed.compact_revision > witnessed.hash_kv.compact_revision
+    assert hashed.compact_revision > world.hashes[-1].compact_revision
     assert hashed == boltdb.hash_kv(whole, compact_revision=hashed.compact_revision)
     restart_on(built.path, world.cluster)
     with world.cluster.gateway() as gateway:
-        assert keys_of(gateway) == witnessed.keys
-        puts = [{"requestPut": {"key": key, "value": ""}} for key in witnessed.keys]
+        assert keys_of(gateway) == world.keys
+        puts = [{"requestPut": {"key": key, "value": ""}} for key in world.keys]
         for at in range(0, len(puts), 100):  # all are written before the shortest leases end
             gateway.call("/v3/kv/txn", {"success": puts[at : at + 100]})
-        now = keys_of(gateway)
-        assert {
-            key: (created, str(int(version) + 1)) for key, (created, _, version, _, _) in witnessed.keys.items()
-        } == {key: (created, version) for key, (created, _, version, _, _) in now.items()}
+        counted = {key: (created, int(version)) for key, (created, _, version, *_) in keys_of(gateway).items()}
+    assert counted == {key: (created, int(version) + 1) for key, (created, _, version, *_) in world.keys.items()}
 
 
-@pytest.mark.quick
-def test_the_manual_builds_the_same_without_etcd_dr(
-    fresh_cluster: FreshCluster, stock_program: Callable[[str], Path], tmp_path: Path
-) -> None:
-    """The commands of docs/stored-format.md and the script beside it, as they stand there, give the records that we build."""
-    world = RecordedCluster(fresh_cluster(size=1), tmp_path, seed=96, points=2)
-    revision = max(world.witnessed)
-    built = world.build(revision)
-    folder = tmp_path / "store" / world.rig.layout.root
-    world.rig.fetch(world.base, folder / "snapshot.db")
-    _, _, manual = MANUAL.read_text("utf-8").partition("### Any moment, without etcd-dr")
-    commands = manual.partition("```sh\n")[2].partition("```")[0]
-    shutil.copy(MANUAL.with_name("moment.py"), folder)
-    names = {"STRETCH": world.base.id, "KEY": world.rig.identity_file, "REVISION": revision, "NEW-DIRECTORY": "new"}
-    for name, value in names.items():
-        commands = re.sub(rf"\b{name}\b", str(value), commands)
-    programs = [Path(sys.executable), world.cluster.binaries.etcd, stock_program("age"), stock_program("zstd")]
-    path = os.pathsep.join(str(program.parent) for program in programs)
+@pytest.mark.every_etcd
+def test_each_snapshot_proves_the_log_that_leads_to_it(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
+    """Whatever was written and compacted meanwhile. One lost event is found, and no more is."""
+    cluster = fresh_cluster(size=1)
+    rig, digests = snapshots_in(tmp_path, cluster), ChangeDigests(tmp_path)
+    base = rig.take().snapshot
+    digests.begin(base.id, after=(after := base.manifest.database.revision))
 
-    done = subprocess.run(
-        ["sh", "-euc", commands],
-        check=False,
-        cwd=folder,
-        env={"PATH": f"{path}:{os.environ['PATH']}"},
-        capture_output=True,
-        text=True,
-    )
+    with watched(rig, {}) as up_to:
+        for agrees in (True, True, False):
+            with LoadWriter(cluster, seed=after, keeps=100) as load:
+                load.wait_until_compacted()
+                load.wait_for(100)
+            with closing(rig.connector.connect(cluster.endpoints[0])) as member:
+                last = member.status(deadline=60).revision
+            new = {revision: events for revision, events in up_to(last).items() if revision > after}
+            if not agrees:
+                [events for events in new.values() if len(events) > 1][-1].pop()
+            digests.take_in(payload_of(new, {}, at=base.taken_at).payload(), after + 1)
 
-    assert done.returncode == 0, done.stderr
-    assert (folder / "new" / "member").is_dir()
-    by_hand = folder / "then.db"
-    assert boltdb.examine(by_hand, check_trailer=True).is_intact
-    assert list(boltdb.iter_records(by_hand, b"key")) == list(boltdb.iter_records(built.path, b"key"))
+            compared, after = rig.take(hooks=SnapshotHooks(changes=digests)).snapshot.manifest.changes, last
+
+            assert (compared.agrees, compared.records > 20) == (agrees, True), compared.detail

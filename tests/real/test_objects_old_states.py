@@ -1,253 +1,323 @@
-"""What was changed since a snapshot: shown, and given its old state, by name, by label, or all of a namespace."""
+"""What was changed since a snapshot, on a real API server: shown, and put back with a person's own rights."""
 
 from __future__ import annotations
 
+import json
+import random
+import subprocess
+import time
 from base64 import b64encode
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
 import pytest
+import yaml
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.domain.objects.plan import Outcome
 from etcd_dr.domain.objects.rules import Word
 from etcd_dr.domain.objects.wanted import Wanted, parse_names
-from etcd_dr.errors import ResourceMissing
+from etcd_dr.domain.yaml_text import yaml_text
+from etcd_dr.errors import ApiDenied, ResourceMissing
 from etcd_dr.ports.kubernetes import Document
+from etcd_dr.wiring import value_opener
 from etcd_dr.workflows.objects.plan import RestoreTerms
+from fakes.objects import document, owner
 from real.lost_objects import administrator, bring_back, command_for, outcomes
 from real.peers.kube_apiserver import KubeApiserver
 from real.shop_manifests import NEW_IMAGE
-from scenarios.command_line import CommandLine
+from scenarios.command_line import Done
 
 SECRET, NEW_SECRET = "test-payment-key", "test-other-key"
 IMAGE = "registry.shop.example/web:1"
+GROUPS = {"deployments": "apps", "jobs": "batch", "horizontalpodautoscalers": "autoscaling"}
+GROUPS |= {"ingresses": "networking.k8s.io", "rolebindings": "rbac.authorization.k8s.io"}
 
 
-@dataclass(frozen=True, slots=True)
-class Changed:
-    """A namespace whose Deployment, ConfigMaps and Secret were changed after a snapshot was taken."""
+class Shop:
+    """A namespace of its own, whose objects are named as `configmaps/web`, and commands that read its snapshot."""
 
-    namespace: str
-    file: Path
-    cli: CommandLine
-    api: KubernetesApi
+    def __init__(self, server: KubeApiserver, api: KubernetesApi, directory: Path) -> None:
+        self.server, self.api, self.cli = server, api, command_for(server, directory)
+        self.namespace, self.file = server.make_namespace(f"old-{uuid4().hex[:8]}"), directory / "then.db"
 
-    def get(self, path: str) -> Document:
-        return self.api.get(place(self.namespace, path))
+    def path(self, what: str) -> str:
+        group = GROUPS.get(what.partition("/")[0])
+        return f"{f'/apis/{group}' if group else '/api'}/v1/namespaces/{self.namespace}/{what}"
 
-    def currencies(self) -> dict[str, str]:
-        """Return what the two ConfigMaps say now."""
-        return {name: self.get(f"configmaps/{name}")["data"]["currency"] for name in ("web", "other")}
+    def make(self, what: str, **fields: object) -> Document:
+        kind, _, name = what.partition("/")
+        with suppress(ResourceMissing):
+            self.api.delete(self.path(what))
+        return self.api.create(self.path(kind), {"metadata": {"name": name, "labels": {"app": name}}, **fields})
 
+    def get(self, what: str) -> Document:
+        return self.api.get(self.path(what))
 
-def place(namespace: str, path: str) -> str:
-    root = "/apis/apps/v1" if path.startswith("deployments") else "/api/v1"
-    return f"{root}/namespaces/{namespace}/{path}"
+    def edit(self, what: str, **fields: object) -> None:
+        self.api.merge(self.path(what), fields)
+
+    def save(self) -> None:
+        assert self.cli("snapshot", "save", self.file).status == 0
+
+    def say(self, words: str, *more: object) -> Done:
+        return self.cli("objects", *words.split(), *more, "-n", self.namespace, "--from", self.file)
+
+    def ask(self, words: str, *more: object) -> Document:
+        done = self.say(words, *more, "-o", "json")
+        assert done.status == 0, done.err
+        return done.document
+
+    def currencies(self) -> list[str]:
+        return [self.get(f"configmaps/{name}")["data"]["currency"] for name in ("web", "other")]
 
 
 @pytest.fixture
-def changed(kube_apiserver: KubeApiserver, tmp_path: Path) -> Iterator[Changed]:
-    namespace, file = kube_apiserver.make_namespace(f"old-{uuid4().hex[:8]}"), tmp_path / "then.db"
-    cli = command_for(kube_apiserver, tmp_path)
+def shop(kube_apiserver: KubeApiserver, tmp_path: Path) -> Iterator[Shop]:
     with administrator(kube_apiserver) as api:
-
-        def make(path: str, **fields: object) -> None:
-            kind, _, name = path.partition("/")
-            api.create(place(namespace, kind), {"metadata": {"name": name, "labels": {"app": name}}, **fields})
-
-        containers = [{"name": "web", "image": IMAGE}]
-        template = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": containers}}
-        make("deployments/web", spec={"selector": {"matchLabels": {"app": "web"}}, "replicas": 2, "template": template})
-        for name in ("web", "other"):
-            make(f"configmaps/{name}", data={"currency": "EUR"})
-        make("secrets/payment", stringData={"key": SECRET})
-        target = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}
-        scaler = {"metadata": {"name": "web"}, "spec": {"scaleTargetRef": target, "maxReplicas": 5}}
-        api.create(f"/apis/autoscaling/v1/namespaces/{namespace}/horizontalpodautoscalers", scaler)
-        # Up to 1.21 it is stored in another version than it is listed in.
-        backend = {"service": {"name": "web", "port": {"number": 80}}}
-        ingress = {"metadata": {"name": "web"}, "spec": {"defaultBackend": backend}}
-        api.create(f"/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses", ingress)
-        assert cli("snapshot", "save", file).status == 0
-        new = {"replicas": 4, "template": {"spec": {"containers": [{**containers[0], "image": NEW_IMAGE}]}}}
-        api.merge(place(namespace, "deployments/web"), {"spec": new})
-        for name in ("web", "other"):
-            api.merge(place(namespace, f"configmaps/{name}"), {"data": {"currency": "USD", "added": "since"}})
-        api.merge(place(namespace, "secrets/payment"), {"stringData": {"key": NEW_SECRET}})
-        yield Changed(namespace, file, cli, api)
+        yield Shop(kube_apiserver, api, tmp_path)
 
 
-def test_a_deployment_gets_its_old_state_after_a_look_at_what_differs(changed: Changed) -> None:
-    """The difference has nothing that controllers write, nor how many an autoscaler wants; and only the named object changes."""
-    named = ("deployment/web", "-n", changed.namespace, "--from", changed.file)
+@pytest.fixture
+def changed(shop: Shop) -> Shop:
+    """A Deployment, two ConfigMaps and a Secret were changed after the snapshot."""
+    template = {"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "web", "image": IMAGE}]}}
+    shop.make(
+        "deployments/web", spec={"selector": {"matchLabels": {"app": "web"}}, "replicas": 2, "template": template}
+    )
+    for name in ("web", "other"):
+        shop.make(f"configmaps/{name}", data={"currency": "EUR"})
+    shop.make("secrets/payment", stringData={"key": SECRET})
+    target = {"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"}
+    shop.make("horizontalpodautoscalers/web", spec={"scaleTargetRef": target, "maxReplicas": 5})
+    # Up to 1.21 it is stored in another version than it is listed in.
+    shop.make("ingresses/web", spec={"defaultBackend": {"service": {"name": "web", "port": {"number": 80}}}})
+    shop.save()
+    template["spec"]["containers"][0]["image"] = NEW_IMAGE
+    shop.edit("deployments/web", spec={"replicas": 4, "template": template})
+    for name in ("web", "other"):
+        shop.edit(f"configmaps/{name}", data={"currency": "USD", "added": "since"})
+    shop.edit("secrets/payment", stringData={"key": NEW_SECRET})
+    return shop
 
-    seen = changed.cli("objects", "diff", *named, "-o", "json")
-    done = changed.cli("objects", "restore", *named, "--yes", "-o", "json")
-    left = changed.cli("objects", "diff", *named, "-o", "json")
 
-    [different] = seen.document["objects"]
-    image = {"path": "spec.template.spec.containers[web].image", "then": IMAGE, "now": NEW_IMAGE}
-    assert different["changes"] == [image]
-    assert (done.status, [each["outcome"] for each in done.document["results"]]) == (0, ["put-back"]), done.err
-    deployment = changed.get("deployments/web")
-    assert deployment["spec"]["template"]["spec"]["containers"][0]["image"] == IMAGE
-    assert deployment["spec"]["replicas"] == 4
-    assert "etcd-dr" not in {each["manager"] for each in deployment["metadata"]["managedFields"]}
-    assert left.document["objects"] == []
-    assert changed.currencies() == {"web": "USD", "other": "USD"}
+def told(objects: list[Document], field: str) -> str:
+    return ", ".join(sorted(f"{each['kind']}/{each['name']} {each[field]}" for each in objects))
 
 
-def test_a_label_picks_what_gets_its_old_state(changed: Changed) -> None:
-    """Also what was added since is gone from it, and what has other labels stays."""
-    words = ("-n", changed.namespace, "-l", "app=web", "--kind", "configmaps", "--from", changed.file)
+def test_old_states_and_differences_are_shown_and_secrets_only_where_they_are_asked_for(changed: Shop) -> None:
+    """What controllers made or wrote since, and what is merely listed in another version, is no difference."""
+    changed.make("configmaps/new")
+    changed.edit("deployments/web/status", status={"replicas": 77})
+    owned = {"name": "web-1-x", "ownerReferences": [owner("ReplicaSet/web-1")]}
+    changed.make("pods/web-1-x", metadata=owned, spec={"containers": [{"name": "web", "image": IMAGE}]})
+    commands = ("list", "show secret/payment", "diff secret/payment", "restore secret/payment --dry-run")
 
-    careful = changed.cli("objects", "restore", *words, "--yes", "-o", "json")
-    untouched = changed.currencies()
-    done = changed.cli("objects", "restore", *words, "--put-back", "--yes")
+    shown = changed.ask("show deployment/web")
+    looks = [changed.say(f"{command} {output}") for command in commands for output in ("", "-o json")]
 
-    assert [each["action"] for each in careful.document["plan"]] == ["changed"]
-    assert untouched == {"web": "USD", "other": "USD"}
-    assert done.status == 0, done.err
-    assert changed.currencies() == {"web": "EUR", "other": "USD"}
+    assert told(changed.ask("diff")["objects"], "state") == (
+        "ConfigMap/new created, ConfigMap/other changed, ConfigMap/web changed, Deployment/web changed, "
+        "Secret/payment changed"
+    )
+    assert (shown["spec"]["template"]["spec"]["containers"][0]["image"], shown["spec"]["replicas"]) == (IMAGE, 2)
+    assert shown.get("status", {}).get("replicas", 0) <= 2
+    then, now = (b64encode(value.encode()).decode() for value in (SECRET, NEW_SECRET))
+    said = "".join(look.out + look.err for look in looks)
+    assert ({look.status for look in looks}, [v for v in (SECRET, NEW_SECRET, then, now) if v in said]) == ({0}, []), (
+        said
+    )
+    assert changed.ask("show secret/payment --show-secrets")["data"] == {"key": then}
+    [secret] = changed.ask("diff secret/payment --show-secrets")["objects"]
+    assert secret["changes"] == [{"path": "data.key", "then": then, "now": now}]
+
+
+def test_old_states_are_given_by_name_by_label_and_to_a_namespace(changed: Shop) -> None:
+    """Only to what is meant, and not to how many replicas an autoscaler wants. What was added since is gone."""
+    [different] = changed.ask("diff deployment/web")["objects"]
+    assert different["changes"] == [
+        {"path": "spec.template.spec.containers[web].image", "then": IMAGE, "now": NEW_IMAGE}
+    ]
+    assert told(changed.ask("restore deployment/web --yes")["results"], "outcome") == "Deployment/web put-back"
+    live = changed.get("deployments/web")
+    assert (live["spec"]["template"]["spec"]["containers"][0]["image"], live["spec"]["replicas"]) == (IMAGE, 4)
+    assert "etcd-dr" not in {each["manager"] for each in live["metadata"]["managedFields"]}
+    assert changed.ask("diff deployment/web")["objects"] == []
+
+    by_label = "restore -l app=web --kind configmaps --yes"
+    assert (told(changed.ask(by_label)["plan"], "action"), changed.currencies()) == (
+        "ConfigMap/web changed",
+        ["USD"] * 2,
+    )
+    assert (changed.say(by_label, "--put-back").status, changed.currencies()) == (0, ["EUR", "USD"])
     assert changed.get("configmaps/web")["data"] == {"currency": "EUR"}
 
+    rest = told(changed.ask("restore --put-back --yes")["results"], "outcome")
+    assert (rest, changed.currencies()) == ("ConfigMap/other put-back, Secret/payment put-back", ["EUR"] * 2)
 
-def test_a_namespace_gets_its_old_state(changed: Changed) -> None:
-    """All that was changed in it, and nothing is created or deleted."""
-    done = changed.cli(
-        "objects", "restore", "-n", changed.namespace, "--put-back", "--from", changed.file, "--yes", "-o", "json"
+
+def test_only_the_rights_of_a_kubeconfig_count(changed: Shop, tmp_path: Path) -> None:
+    """Who acts as somebody else has the rights of that one. Where a login fails, nothing is tried as nobody."""
+    content = yaml.safe_load(changed.server.admin_kubeconfig.read_text())
+    admin, file = content["users"][0]["user"], tmp_path / "person.kubeconfig"
+
+    def restore(user: Document, words: str = "") -> Done:
+        content["users"][0]["user"] = user
+        file.write_text(yaml.safe_dump(content))
+        return changed.say(f"restore configmap/web --yes -o json {words} --kubeconfig", file)
+
+    for refused in (restore({**admin, "as": "jane"}), restore(admin, "--as jane --as-group system:authenticated")):
+        assert refused.status == ApiDenied.exit_status
+        assert 'User "jane" cannot get resource "configmaps"' in refused.error["message"]
+    plugin = {"apiVersion": "client.authentication.k8s.io/v1", "command": "false", "interactiveMode": "Never"}
+    failed = restore({"exec": plugin})
+    assert (failed.status != 0, "the login plug-in false gave no credentials" in failed.error["message"]) == (
+        True,
+        True,
     )
-
-    assert done.status == 0, done.err
-    assert sorted((each["kind"], each["name"], each["outcome"]) for each in done.document["results"]) == [
-        ("ConfigMap", "other", "put-back"),
-        ("ConfigMap", "web", "put-back"),
-        ("Deployment", "web", "put-back"),
-        ("Secret", "payment", "put-back"),
-    ]
-    assert changed.currencies() == {"web": "EUR", "other": "EUR"}
+    assert changed.currencies() == ["USD", "USD"]
+    assert (restore(admin, "--as jane --as-group system:masters").status, changed.currencies()) == (0, ["EUR", "USD"])
 
 
-def test_a_namespace_differs_in_what_people_changed_and_made(changed: Changed) -> None:
-    """What controllers made since, and what is merely listed in another version, is no difference."""
-    changed.api.create(place(changed.namespace, "configmaps"), {"metadata": {"name": "new"}})
-    owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-1", "uid": "u1", "controller": True}
-    pod = {
-        "metadata": {"name": "web-1-x", "ownerReferences": [owner]},
-        "spec": {"containers": [{"name": "web", "image": IMAGE}]},
-    }
-    changed.api.create(place(changed.namespace, "pods"), pod)
-
-    seen = changed.cli("objects", "diff", "-n", changed.namespace, "--from", changed.file, "-o", "json")
-
-    assert sorted((each["kind"], each["name"], each["state"]) for each in seen.document["objects"]) == [
-        ("ConfigMap", "new", "created"),
-        ("ConfigMap", "other", "changed"),
-        ("ConfigMap", "web", "changed"),
-        ("Deployment", "web", "changed"),
-        ("Secret", "payment", "changed"),
-    ]
-
-
-def test_an_object_is_shown_as_it_was(changed: Changed) -> None:
-    """Its status is that of then, too."""
-    changed.api.merge(f"{place(changed.namespace, 'deployments/web')}/status", {"status": {"replicas": 77}})
-
-    shown = changed.cli(
-        "objects", "show", "deployment/web", "-n", changed.namespace, "--from", changed.file, "-o", "json"
-    )
-
-    assert shown.document["spec"]["template"]["spec"]["containers"][0]["image"] == IMAGE
-    assert shown.document["spec"]["replicas"] == 2
-    assert shown.document.get("status", {}).get("replicas", 0) <= 2
-
-
-def test_secrets_are_hidden_unless_they_are_asked_for(changed: Changed) -> None:
-    """In a list, an object, a difference and a plan, in tables and documents."""
-    named = ("secret/payment", "-n", changed.namespace, "--from", changed.file)
-    looks = [
-        changed.cli("objects", *words, *more)
-        for words in (
-            ("list", "-n", changed.namespace, "--from", changed.file),
-            ("show", *named),
-            ("diff", *named),
-            ("restore", *named, "--dry-run"),
-        )
-        for more in ((), ("-o", "json"))
-    ]
-    shown = changed.cli("objects", "show", *named, "--show-secrets", "-o", "json")
-    differs = changed.cli("objects", "diff", *named, "--show-secrets", "-o", "json")
-
-    encoded, now = (b64encode(value.encode()).decode() for value in (SECRET, NEW_SECRET))
-    said = "".join(look.out + look.err for look in looks)
-    assert [look.status for look in looks] == [0] * len(looks), said
-    assert not [value for value in (SECRET, NEW_SECRET, encoded, now) if value in said]
-    assert shown.document["data"] == {"key": encoded}
-    assert differs.document["objects"][0]["changes"] == [{"path": "data.key", "then": encoded, "now": now}]
-
-
-def test_a_volume_gets_its_old_state_and_keeps_the_claim_that_it_has_now(changed: Changed) -> None:
+def test_a_volume_gets_its_old_state_and_keeps_the_claim_that_it_has_now(shop: Shop) -> None:
     """Led to the claim of then, it would be released, and its disk deleted."""
-    volumes, name = "/api/v1/persistentvolumes", changed.namespace
-    claim = {"kind": "PersistentVolumeClaim", "namespace": changed.namespace, "name": "data", "uid": str(uuid4())}
+    volumes, name, now = "/api/v1/persistentvolumes", shop.namespace, str(uuid4())
     spec = {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/data"}}
-    changed.api.create(
-        volumes, {"metadata": {"name": name, "labels": {"tier": "fast"}}, "spec": {**spec, "claimRef": claim}}
-    )
-    assert changed.cli("snapshot", "save", changed.file, "--overwrite").status == 0
-    now = {"spec": {"claimRef": {"uid": str(uuid4())}}, "metadata": {"labels": {"tier": "slow"}}}
-    changed.api.merge(f"{volumes}/{name}", now)
+    spec["claimRef"] = {"kind": "PersistentVolumeClaim", "namespace": name, "name": "data", "uid": str(uuid4())}
+    shop.api.create(volumes, {"metadata": {"name": name, "labels": {"tier": "fast"}}, "spec": spec})
+    shop.save()
+    shop.api.merge(f"{volumes}/{name}", {"spec": {"claimRef": {"uid": now}}, "metadata": {"labels": {"tier": "slow"}}})
 
-    done = changed.cli("objects", "restore", f"pv/{name}", "--from", changed.file, "--yes", "-o", "json")
+    done = shop.cli("objects", "restore", f"pv/{name}", "--from", shop.file, "--yes", "-o", "json")
 
-    volume = changed.api.get(f"{volumes}/{name}")
+    volume = shop.api.get(f"{volumes}/{name}")
     assert [each["reason"] for each in done.document["plan"]] == ["metadata.labels.tier: slow now, fast then"]
-    assert volume["metadata"]["labels"] == {"tier": "fast"}
-    assert volume["spec"]["claimRef"]["uid"] == now["spec"]["claimRef"]["uid"]
+    assert (volume["metadata"]["labels"], volume["spec"]["claimRef"]["uid"]) == ({"tier": "fast"}, now)
 
 
-def test_what_cannot_be_changed_in_place_is_made_anew_where_a_person_allows_it(
-    changed: Changed, kube_apiserver: KubeApiserver
-) -> None:
-    """Another role, an immutable Secret, and a Service with an address of its own where there was none, and the other way round."""
-    namespace, api = changed.namespace, changed.api
-    inside, roles = f"/api/v1/namespaces/{namespace}", f"/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}"
-
-    def make(path: str, **fields: object) -> None:
-        collection, _, name = path.rpartition("/")
-        with suppress(ResourceMissing):
-            api.delete(path)
-        api.create(collection, {"metadata": {"name": name}, **fields})
-
-    def make_all(*, role: str, key: str, addresses: dict[str, Document]) -> None:
-        reference = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role}
-        make(f"{roles}/rolebindings/web", roleRef=reference, subjects=[])
-        make(f"{inside}/secrets/fixed", immutable=True, stringData={"key": key})
-        for name, spec in addresses.items():
-            make(f"{inside}/services/{name}", spec={"ports": [{"port": 80}], **spec})
+def test_what_cannot_be_changed_in_place_is_made_anew_where_a_person_allows_it(shop: Shop) -> None:
+    """Another role, an immutable Secret, and Services that have lost or got an address of their own."""
 
     def states() -> list[object]:
-        services = {name: api.get(f"{inside}/services/{name}")["spec"]["clusterIP"] for name in ("one", "other")}
-        return [api.get(f"{roles}/rolebindings/web")["roleRef"], api.get(f"{inside}/secrets/fixed")["data"], services]
+        addresses = [shop.get(f"services/{name}")["spec"]["clusterIP"] for name in ("one", "other")]
+        return [shop.get("rolebindings/web")["roleRef"], shop.get("secrets/fixed")["data"], addresses]
 
-    make_all(role="view", key="then", addresses={"one": {"clusterIP": "None"}, "other": {}})
-    then = states()
-    assert changed.cli("snapshot", "save", changed.file, "--overwrite").status == 0
-    # One after the other: the address that the second one had is not given to the first.
-    make_all(role="edit", key="now", addresses={"one": {}, "other": {"clusterIP": "None"}})
+    def make_all(word: str, *, headless: str) -> list[object]:
+        shop.make("rolebindings/web", roleRef={"apiGroup": GROUPS["rolebindings"], "kind": "ClusterRole", "name": word})
+        shop.make("secrets/fixed", immutable=True, stringData={"key": word})
+        for name in ("one", "other"):  # in this order, the address that the second one had is not given to the first
+            shop.make(f"services/{name}", spec={"ports": [{"port": 80}], "clusterIP": "None" * (name == headless)})
+        return states()
+
+    then, _, now = make_all("view", headless="one"), shop.save(), make_all("edit", headless="other")
     names = ("rolebinding/web", "secret/fixed", "service/one", "service/other")
-    wanted = Wanted(names=parse_names(names), namespaces=(namespace,))
+    wanted = Wanted(names=parse_names(names), namespaces=(shop.namespace,))
+    restore = partial(bring_back, shop.server, wanted, file=shop.file)
 
-    careful = bring_back(kube_apiserver, wanted, file=changed.file, terms=RestoreTerms(named=wanted))
-    untouched = states()
-    allowed = RestoreTerms(named=wanted, allowed=frozenset({Word.REPLACE}))
-    done = bring_back(kube_apiserver, wanted, file=changed.file, terms=allowed)
+    assert (restore(terms=RestoreTerms(named=wanted)), states()) == ((), now)
+    done = restore(terms=RestoreTerms(named=wanted, allowed=frozenset({Word.REPLACE})))
+    assert (outcomes(done), states()) == (dict.fromkeys(names, Outcome.CREATED), then)
 
-    assert careful == ()
-    assert untouched != then
-    assert outcomes(done) == dict.fromkeys(names, Outcome.CREATED)
-    assert states() == then
+
+def admitted(create: Callable[[], Document]) -> Document:
+    """Create what has a new PriorityClass: the server's admission hears of that a moment later."""
+    ends = time.monotonic() + 60
+    while time.monotonic() < ends:
+        with suppress(ApiDenied):
+            return create()
+    return create()
+
+
+def test_deleted_pods_and_jobs_are_shown_and_can_be_created_again(shop: Shop, tmp_path: Path) -> None:
+    """Also while their account and their priority class are gone. Their old uids are in none of them."""
+    classes, priority = "/apis/scheduling.k8s.io/v1/priorityclasses", {"metadata": {"name": shop.namespace}, "value": 1}
+    spec = {
+        "containers": [{"name": "web", "image": IMAGE}],
+        "restartPolicy": "Never",
+        "priorityClassName": shop.namespace,
+    }
+    shop.api.create(classes, priority)
+    then = {"pods/web": admitted(partial(shop.make, "pods/web", spec=spec))}
+    then["jobs/report"] = shop.make("jobs/report", spec={"template": {"spec": spec}})
+    shop.save()
+    for path in (*map(shop.path, then), f"{classes}/{shop.namespace}"):
+        shop.api.delete(path)
+
+    shown = {name: shop.say("show", name).out for name in then}
+
+    assert {name: shop.ask("show", name)["spec"] for name in then} == {
+        name: each["spec"] for name, each in then.items()
+    }
+    assert [name for name, each in then.items() if each["metadata"]["uid"] in shown[name]] == []
+    shop.api.create(classes, priority)
+    other = Shop(shop.server, shop.api, tmp_path)  # no controller takes the old Job away for good
+    for name, text in shown.items():
+        again = yaml.safe_load(text.replace(f"namespace: {shop.namespace}", f"namespace: {other.namespace}"))
+        made = admitted(partial(other.make, name, **again))
+    assert made["spec"]["selector"] != then["jobs/report"]["spec"]["selector"]
+
+
+WORDS = "y n Y No on OFF true Null ~ = << 0 017 0o17 0x1F 0b11 0b-1 1_000 1e3 1E+3 12345e67 5. -.5 +.inf .NaN 1_e_3"
+PIECES = [*WORDS.split(), "1:30:00", "190:20:30.15", "2020-01-01", "2020-1-1T0:0:0Z", "", "b: c", " # d", "- ", "---"]
+PIECES += [*" \t\n\r\x00\x1b\x7f\x85\xa0\u2028\u2029\ufeff☕😀ä\U0010ffffa'\"\\%&!|>{", "\n\n", "\r\n", "x" * 130]
+
+
+@pytest.mark.quick
+def test_kubectl_reads_every_text_as_it_was(stock_program: Callable[[str], Path]) -> None:
+    """Its YAML is another one than Python's: `y`, `1e3` and `0o17` are no texts to it."""
+    chance = random.Random(7)
+    texts = [*PIECES, *("".join(chance.choices(PIECES, k=chance.randint(2, 6))) for _ in range(600))]
+    data, notes = {f"k{place}": text for place, text in enumerate(texts)}, {text: text for text in texts}
+    words = [stock_program("kubectl"), "label", "--local", "-f", "-", "a=b", "-o", "json"]
+    written = yaml_text(document("ConfigMap", annotations=notes, data=data)).encode()
+
+    said = json.loads(subprocess.run(words, input=written, capture_output=True, check=True).stdout)
+
+    assert (said["data"], said["metadata"]["annotations"]) == (data, notes)
+
+
+# k3s and RKE2 name rotated keys by their time.
+SEALED = {
+    "secret/payment": ("aescbc", "aescbckey-2026-03-09T09:46:54+01:00", {"data": {"key": "dGhlbg=="}}),
+    "configmap/web": ("aesgcm", "2026-03-09", {"data": {"key": "then"}}),
+    "serviceaccount/web": ("secretbox", "key1", {"imagePullSecrets": [{"name": "then"}]}),
+}
+
+
+@pytest.mark.matrix
+def test_encrypted_objects_come_back_with_the_api_servers_own_keys(
+    fresh_kube_apiserver: Callable[..., KubeApiserver], shop: Shop, tmp_path: Path
+) -> None:
+    """Without the keys, or of a kms, kinds and names are listed. With them the namespace moves to another cluster."""
+    keys, secret, resources = tmp_path / "encryption.yaml", f"{b64encode(bytes(range(32))).decode()}\n", []
+    for what, (provider, name, _) in SEALED.items():
+        providers = [{provider: {"keys": [{"name": name, "secret": secret}]}}, {"identity": {}}]
+        resources += [{"resources": [f"{what.partition('/')[0]}s"], "providers": providers}]
+    content = {"apiVersion": "apiserver.config.k8s.io/v1", "kind": "EncryptionConfiguration", "resources": resources}
+    keys.write_text(yaml.safe_dump(content))
+    server, paths = fresh_kube_apiserver(encryption_config=keys), {w.replace("/", "s/"): SEALED[w][2] for w in SEALED}
+    with administrator(server) as api, server.etcd.gateway() as gateway:
+        sealed = Shop(server, api, tmp_path)
+        for path, fields in paths.items():
+            sealed.make(path, **fields)
+        gateway.put_through(f"/registry/secrets/{sealed.namespace}/far".encode(), b"k8s:enc:kms:v2:vault:\x0a\x05bytes")
+        sealed.save()
+        for path, fields in paths.items():
+            sealed.edit(path, **dict.fromkeys(fields))
+
+        listed, closed = sealed.ask("list"), sealed.say("restore --yes -o json", *SEALED).document
+        opened = sealed.ask("restore --yes --encryption-config", keys, *SEALED)
+
+        assert [fields.items() <= sealed.get(path).items() for path, fields in paths.items()] == [True] * 3
+    moved = bring_back(shop.server, Wanted((sealed.namespace,)), file=sealed.file, open_value=value_opener(keys))
+    namespace, shop.namespace = f"namespace/{sealed.namespace}", sealed.namespace
+
+    ways = {f"{each['kind'].lower()}/{each['name']}": each["encrypted"] for each in listed["objects"]}
+    assert ways == {namespace: None, "secret/far": "kms vault", **{w: " ".join(SEALED[w][:2]) for w in SEALED}}
+    assert {each["action"] for each in closed["plan"]} == {"refused"}
+    assert [each["outcome"] for each in opened["results"]] == ["put-back"] * 3
+    assert outcomes(moved) == dict.fromkeys((namespace, *SEALED), Outcome.CREATED)
+    assert shop.get("secrets/payment")["data"] == {"key": "dGhlbg=="}

@@ -1,7 +1,7 @@
 """A webhook that an API server asks before it takes an object, as a Service of a cluster serves it.
 
-The Service has to be of type ExternalName and name `localhost`: an API server of the tests has no way to a pod. It agrees to
-everything and keeps the names that it was asked for.
+The Service has to be of type ExternalName and name `localhost`: an API server of the tests has no way to a pod. It
+agrees to everything and keeps the names that it was asked for.
 """
 
 from __future__ import annotations
@@ -11,7 +11,6 @@ import ssl
 from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -19,27 +18,15 @@ from threading import Thread
 from typing import Any
 
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 from cryptography.x509.oid import NameOID
 
 
-@dataclass
-class AdmissionWebhook:
-    """A running webhook. `client_config` is how a webhook configuration leads to it."""
-
-    client_config: dict[str, Any]
-    asked: list[str] = field(default_factory=list)
-
-    @property
-    def port(self) -> int:
-        found: int = self.client_config["service"]["port"]
-        return found
-
-
 @contextmanager
-def admission_webhook(directory: Path, *, namespace: str, service: str) -> Iterator[AdmissionWebhook]:
-    """Serve a webhook on loopback for a Service of that name, which the caller makes."""
+def admission_webhook(directory: Path, *, namespace: str, service: str) -> Iterator[tuple[dict[str, Any], list[str]]]:
+    """Serve a webhook on loopback for a Service of that name, which the caller makes; lend its clientConfig."""
     certificate = _certificate(directory, f"{service}.{namespace}.svc")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(certificate)
@@ -67,7 +54,7 @@ def admission_webhook(directory: Path, *, namespace: str, service: str) -> Itera
         place = {"namespace": namespace, "name": service, "port": server.server_port}
         authority = b64encode(certificate.read_bytes().partition(b"-----BEGIN PRIVATE")[0]).decode()
         try:
-            yield AdmissionWebhook({"service": place, "caBundle": authority}, asked)
+            yield ({"service": place, "caBundle": authority}, asked)
         finally:
             server.shutdown()
 
@@ -76,21 +63,11 @@ def _certificate(directory: Path, host: str) -> Path:
     """Write a certificate that vouches for itself, and its key behind it."""
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, host)])
     now = datetime.now(UTC)
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - timedelta(hours=1))
-        .not_valid_after(now + timedelta(days=1))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
-        .sign(key, hashes.SHA256())
-    )
+    since, until, serial = now - timedelta(hours=1), now + timedelta(days=1), x509.random_serial_number()
+    builder = x509.CertificateBuilder(name, name, key.public_key(), serial, since, until)
+    builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=False)
+    certificate = builder.add_extension(x509.BasicConstraints(True, None), critical=True).sign(key, hashes.SHA256())
     file = directory / "webhook.pem"
-    written = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    file.write_bytes(certificate.public_bytes(serialization.Encoding.PEM) + written)
+    written = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    file.write_bytes(certificate.public_bytes(Encoding.PEM) + written)
     return file
