@@ -1,6 +1,6 @@
 """One case of an alert, and how it is written down for `promtool test rules`.
 
-- A row of a `Table` has the minute at which the alert is judged, the series, and what `fires`; without that it is silent.
+- A row of a `Table` has the minute of the judgement, the series, and what `fires`; without that it is silent.
 - Time begins at 0: minute 30 is Unix time 1800.
 - `series` maps a series, as PromQL writes it, to its values: a number holds all the time; `steps` tells changes.
 - A series that names its `pod` is exposed by that process alone; every other one by each process of the variant.
@@ -158,7 +158,7 @@ def _exposed(case: Case, name: str, values: Values, variant: Variant) -> Iterato
 
 
 def _labelled(name: str, pod: str) -> str:
-    metric, labels = re.fullmatch(r"(\w+)(?:\{(.*)\})?", name, flags=re.DOTALL).groups()  # type: ignore[union-attr]  # a case is well-formed
+    metric, labels = re.fullmatch(r"(\w+)(?:\{(.*)\})?", name, flags=re.DOTALL).groups()
     own = f'pod="etcd-dr-{pod}",instance="10.0.0.{ord(pod)}:9379",job="etcd-dr"'
     return f"{metric}{{{', '.join(filter(None, (labels, own)))}}}"
 

@@ -1,4 +1,4 @@
-"""The Kubernetes API and the fake keep the contract of the port; the definitions of our kinds have room for all of it."""
+"""The Kubernetes API and the fake keep the contract of the port; our definitions have room for all of it."""
 
 from __future__ import annotations
 

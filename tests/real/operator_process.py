@@ -50,7 +50,7 @@ def stalling(cluster: LocalCluster, tcp_proxy: Callable[[int], TcpProxy]) -> Tcp
 
 
 class OperatorUnderTest:
-    """One running `etcd-dr operator` with its log, killed at the end of a `with`. `through` is a command that starts it."""
+    """A running `etcd-dr operator`, killed at the end of a `with`. `through` is a command that starts it."""
 
     def __init__(self, directory: Path, config: dict[str, Any], *, through: Sequence[str] = ()) -> None:
         self.directory = directory

@@ -1,4 +1,4 @@
-"""The chart's rules and dashboards, judged by promtool: each alert fires when it should, once, and is silent otherwise."""
+"""The chart's rules and dashboards, judged by promtool: each alert fires when it should, once, and only then."""
 
 from __future__ import annotations
 

@@ -290,7 +290,7 @@ def hand_over_amid_requests(rig: Rig, first: OperatorUnderTest) -> None:
 def test_api_that_dies_in_the_middle_of_a_request_gets_its_answer_later(
     rig: Rig, tcp_proxy: Callable[[int], TcpProxy]
 ) -> None:
-    """The snapshot is stored while the API is gone, and the status says so when it is back: once, and by nobody else."""
+    """The snapshot is stored while the API is gone, and the status says so when it is back: once."""
     del rig.prod["schedule"]
     rig.prod["health"] = {"interval": "1h"}  # the one round at the start: no more bytes than are awaited
     proxy = stalling(rig.etcd, tcp_proxy)

@@ -1,4 +1,4 @@
-"""`readiness`, `objectives` and `kit` over a real directory, without etcd: answers and statuses that a monitor reads."""
+"""`readiness`, `objectives` and `kit` over a real directory, without etcd: answers and exit statuses."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def test_empty_store_keeps_no_promise(cli: CommandLine) -> None:
 
 
 def test_log_of_changes_is_judged_where_nothing_but_the_store_is_known(tmp_path: Path) -> None:
-    """A laptop has no word about recording in its configuration: what would be lost is what came after the log's end."""
+    """A laptop is not configured for recording: what would be lost is what came after the log's end."""
     world, cli = RecordedWorld(tmp_path), CommandLine(tmp_path, {"PATH": ""})
     store = world.keep_in(tmp_path / "kept")
 

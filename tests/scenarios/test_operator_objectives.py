@@ -1,4 +1,4 @@
-"""An objective is told to be at risk before it is broken, and to be met again afterwards: in the report and in metrics."""
+"""An objective is at risk before it is broken, and met again afterwards: in the report and in metrics."""
 
 from __future__ import annotations
 

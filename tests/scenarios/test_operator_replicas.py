@@ -1,7 +1,7 @@
 """Several replicas of the operator: one of them writes, a slot has one snapshot, and a silent API stops nothing.
 
-A row of SLOTS begins with `a` as the leader and `b` as its follower. It has orders for the ReplicaWorld, what is carried
-out in the middle of the first upload, who took the snapshots in which term, and what a replica says (or, with `!`, not).
+A row of SLOTS begins with `a` as the leader and `b` as its follower. It has orders for the ReplicaWorld, those for the
+middle of the first upload, who took the snapshots in which term, and what a replica says (or, with `!`, not).
 """
 
 from __future__ import annotations

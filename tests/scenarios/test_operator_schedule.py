@@ -182,7 +182,7 @@ def fill(world: OperatorWorld, *, hours: int, **retention: int | timedelta) -> N
 def test_full_store_gets_room_by_retention_and_the_snapshot_is_taken_at_once(
     world: OperatorWorld, keep_last: int
 ) -> None:
-    """Else nothing would ever make room. That holds as well for a store that has as many as are kept, and not one more."""
+    """Else nothing would ever make room. Also in a store that has as many as are kept, and not one more."""
     fill(world, hours=5, keep_last=keep_last)
     newest = world.catalogue.newest
 

@@ -132,7 +132,7 @@ def test_last_good_one_stays_while_a_full_store_has_no_room_for_its_pin(world: T
 
 
 def test_deletion_between_a_snapshot_and_its_retention_is_told_once(world: TrippingWorld) -> None:
-    """The run that has just committed is still under way: what is left is saved at the next look, and it is one trip."""
+    """The run that has just committed is still under way: what is left is saved at the next look, in one trip."""
     put = world.store.put
 
     def put_and_lose_keys(key: str, body: bytes, *, if_absent: bool) -> StoreEntry:

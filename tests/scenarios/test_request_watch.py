@@ -96,7 +96,7 @@ def test_failure_is_told_once_and_does_not_make_it_deaf(world: ListeningWorld, f
 
 
 def test_stop_does_not_wait_for_an_api_that_does_not_begin_to_answer(world: ListeningWorld) -> None:
-    """It would for more than a minute, and cost the process its clean end and other replicas the wait for its leases."""
+    """That would cost the process its clean end, and other replicas the wait for its leases."""
     asked, ended = Event(), Event()
 
     def watch(*_: object, **__: object) -> None:

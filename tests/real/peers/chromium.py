@@ -1,4 +1,4 @@
-"""A headless Chromium that a test drives, spoken to over a pipe in the DevTools protocol: no driver, no library, no port.
+"""A headless Chromium that a test drives over a pipe in the DevTools protocol: no driver, no library, no port.
 
     with Chromium(program, directory) as browser:
         tab = browser.open("http://127.0.0.1:9380/")
@@ -66,7 +66,7 @@ class Chromium:
         self._heard: list[dict[str, Any]] = []
 
     def __enter__(self) -> Self:
-        # The browser reads commands from its descriptor 3 and writes answers to 4; ours are above, lest one covers another.
+        # The browser reads commands from its descriptor 3 and writes answers to 4; ours are above, out of their way.
         theirs_in, self._to = (_above(end) for end in os.pipe())
         self._from, theirs_out = (_above(end) for end in os.pipe())
         command = [str(self._program), *_QUIET, f"--user-data-dir={self._profile}", "about:blank"]
@@ -121,7 +121,7 @@ class Chromium:
         return tab
 
     def ask(self, method: str, *, session: str = "", **parameters: Any) -> dict[str, Any]:
-        """Return the result of one command. Raises RuntimeError for an error of the browser, TimeoutError for silence."""
+        """Return the result of a command. Raises RuntimeError for the browser's error, TimeoutError for silence."""
         self._numbers += 1
         number = self._numbers
         message: dict[str, Any] = {"id": number, "method": method, "params": parameters}

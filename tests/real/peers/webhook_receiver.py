@@ -63,7 +63,7 @@ _ELEMENTS = {"TextBlock": {"text"}, "RichTextBlock": {"inlines"}}
 
 
 def teams(message: Any) -> Answering:
-    """Return what a workflow says of a card. The real one answers 202 and fails later; a test must not wait for that."""
+    """Return what a workflow says of a card. The real one answers 202 and fails later; no test waits for that."""
     is_small = len(json.dumps(message, ensure_ascii=False).encode("utf-16-le")) <= 28 * 1024
     cards = [
         attachment["content"]

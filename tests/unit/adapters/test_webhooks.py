@@ -1,4 +1,4 @@
-"""Webhooks over real HTTP: tries, pauses, secrets and authorities; what Slack, PagerDuty, Teams and programs are sent."""
+"""Webhooks over real HTTP: tries, pauses, secrets and authorities; what each kind of receiver is sent."""
 
 from __future__ import annotations
 

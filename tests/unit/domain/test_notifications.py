@@ -1,7 +1,7 @@
 """What counts as wrong, where the help is, and when a receiver is told what.
 
-A row of TOLD has a receiver's preferences; looks such as `3:down,skew`, which name a minute and what holds then; and all
-that is said, in order, as `minute:change:code`.
+A row of TOLD has a receiver's preferences; looks such as `3:down,skew`, which name a minute and what holds then; and
+all that is said, in order, as `minute:change:code`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Jobs go on when the clock is set back, after an error of the scheduler, and to their end at a stop; libraries' logs."""
+"""Jobs go on when the clock is set back, after an error, and to their end at a stop; libraries log as we do."""
 
 from __future__ import annotations
 

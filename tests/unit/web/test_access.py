@@ -51,7 +51,7 @@ def test_only_the_whole_token_in_its_header_opens_it(guarded: PageClient) -> Non
 
 
 def test_browser_signs_in_and_out(guarded: PageClient) -> None:
-    """The cookie is out of reach of scripts and of other sites, is not the token, and is kept to TLS where there is TLS."""
+    """The cookie is out of reach of scripts and of other sites, is not the token, and keeps to TLS where there is."""
     answer = guarded.sign_in(TOKEN)
 
     cookie, *flags = answer.headers["set-cookie"].split("; ")
