@@ -9,14 +9,13 @@ import base64
 import uuid
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
-from cryptography.x509.oid import NameOID
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.control_plane import open_api_server
@@ -32,25 +31,15 @@ _SYSTEM = "/api/v1/namespaces/kube-system"
 _REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
 
 
-class Others(Protocol):
-    """What the other components of a control plane do, and the revision that all of it came after."""
-
-    def make_account(self, name: str) -> None: ...
-    def bind(self, name: str, node: str) -> None: ...
-    def run(self, name: str) -> None: ...
-    def ask_for_certificate(self, node: str) -> None: ...
-    def approve(self) -> None: ...
-
-
 @dataclass(frozen=True, slots=True)
 class Place:
     server: ApiServer
-    others: Others
+    others: FakeKubernetes | ByHand
     since: int
 
 
 class ByHand:
-    """Plays them against a real server."""
+    """Plays the other components of a control plane against a real server."""
 
     def __init__(self, api: KubernetesApi) -> None:
         self._api = api
@@ -58,7 +47,9 @@ class ByHand:
         self._make(f"{_SYSTEM}/pods", _mirror_pod())
         self._api.merge(f"{_SYSTEM}/pods/kube-apiserver-{NODE}/status", {"status": {"hostIP": "10.0.0.1"}})
         self._make("/api/v1/nodes", {"metadata": {"name": NODE}})
-        self._api.merge(f"/api/v1/nodes/{NODE}/status", {"status": {"conditions": [_condition("Ready")]}})
+        self._api.merge(
+            f"/api/v1/nodes/{NODE}/status", {"status": {"conditions": [{"type": "Ready", "status": "True"}]}}
+        )
         self._make("/api/v1/namespaces", {"metadata": {"name": "kube-node-lease"}})
         self.hear_of(NODE)
         subset = {"addresses": [{"ip": "10.0.0.1"}], "ports": [{"name": "https", "port": 6443}]}
@@ -86,12 +77,7 @@ class ByHand:
     def ask_for_certificate(self, node: str) -> None:
         """As its kubelet does, and so in its name."""
         key = ec.generate_private_key(ec.SECP256R1())
-        subject = x509.Name(
-            [
-                x509.NameAttribute(NameOID.ORGANIZATION_NAME, "system:nodes"),
-                x509.NameAttribute(NameOID.COMMON_NAME, f"system:node:{node}"),
-            ]
-        )
+        subject = x509.Name.from_rfc4514_string(f"CN=system:node:{node},O=system:nodes")
         names = x509.SubjectAlternativeName([x509.DNSName(node)])
         request = x509.CertificateSigningRequestBuilder().subject_name(subject).add_extension(names, critical=False)
         pem = request.sign(key, SHA256()).public_bytes(Encoding.PEM)
@@ -127,10 +113,6 @@ def _mirror_pod() -> dict[str, Any]:
     }
 
 
-def _condition(kind: str) -> dict[str, str]:
-    return {"type": kind, "status": "True"}
-
-
 @pytest.fixture(params=[pytest.param("fake"), pytest.param("kubernetes", marks=pytest.mark.slow)])
 def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     if request.param == "fake":
@@ -150,20 +132,14 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
     admin.close()
 
 
-def test_a_server_that_is_ready_has_no_failed_checks(place: Place) -> None:
-    """And it is the one that was named which answers, not the kubeconfig's own."""
-    assert place.server.unready(deadline=SECONDS) == ()
-
-
 def test_a_new_pod_is_followed_from_the_namespace_to_its_run(place: Place) -> None:
     """What is missing names the component that must act next."""
     name = f"trial-{uuid.uuid4().hex[:12]}"
+    assert place.server.unready(deadline=SECONDS) == ()  # the server that was named answers, not the kubeconfig's own
 
-    assert "account" in place.server.try_out(name, deadline=SECONDS).missing
-    assert "account" in place.server.try_out(name, deadline=SECONDS).missing
+    assert all("account" in place.server.try_out(name, deadline=SECONDS).missing for _ in range(2))
     place.others.make_account(name)
-    assert "node" in place.server.try_out(name, deadline=SECONDS).missing
-    assert "node" in place.server.try_out(name, deadline=SECONDS).missing
+    assert all("node" in place.server.try_out(name, deadline=SECONDS).missing for _ in range(2))
     place.others.bind(name, NODE)
     waiting = place.server.try_out(name, deadline=SECONDS)
     assert ("run" in waiting.missing, waiting.node) == (True, NODE)
@@ -199,11 +175,8 @@ def test_what_a_kubelet_said_before_the_data_was_saved_does_not_count(place: Pla
 
 
 def test_requests_without_an_answer_are_seen_beside_the_nodes(place: Place) -> None:
-    """Until somebody approves them."""
-    assert [(node.name, node.is_ready) for node in place.server.nodes_and_requests(deadline=SECONDS).nodes] == [
-        (NODE, True)
-    ]
-    assert place.server.nodes_and_requests(deadline=SECONDS).requests == ()
+    before = place.server.nodes_and_requests(deadline=SECONDS)
+    assert ([(node.name, node.is_ready) for node in before.nodes], before.requests) == ([(NODE, True)], ())
 
     place.others.ask_for_certificate(NODE)
 

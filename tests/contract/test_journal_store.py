@@ -1,4 +1,4 @@
-"""Every journal keeps the contract of the port: in a directory, in a store, in both, and the fake."""
+"""Every journal keeps the contract of the port: in a directory, in a store, and in both."""
 
 from __future__ import annotations
 
@@ -18,12 +18,10 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.journal import MirroredJournal, StoreJournal
 from fakes.clock import MORNING
 from fakes.context import fake_context
-from fakes.journal_store import FakeJournalStore, made_plan
 from fakes.object_store import FakeObjectStore
+from scenarios.recovery_world import made_plan
 
 ID = "20260820T030000Z-000000000001"
-LAYOUT = ClusterLayout(prefix="backups", cluster="prod")
-Opener = Callable[[Path], JournalStore]
 
 
 def entry(number: int, *, kind: EntryKind = EntryKind.BEGUN, by: str = "alice@home") -> JournalEntry:
@@ -31,71 +29,49 @@ def entry(number: int, *, kind: EntryKind = EntryKind.BEGUN, by: str = "alice@ho
     return JournalEntry(recovery_id=ID, number=number, at=at, kind=kind, by=by, facts={"lag": 0, "name": "m1"})
 
 
-def _mirrored(directory: Path) -> JournalStore:
-    here, mirror = DirectoryJournal(directory), StoreJournal(Archive(FakeObjectStore(), LAYOUT, fake_context()))
-    return MirroredJournal(here, mirror, fake_context())
+def in_store(*, put_if_absent: bool = True) -> StoreJournal:
+    store = FakeObjectStore(put_if_absent=put_if_absent)
+    return StoreJournal(Archive(store, ClusterLayout("backups", "prod"), fake_context()))
 
 
-@pytest.fixture(
-    params=[
-        pytest.param(DirectoryJournal, id="directory"),
-        pytest.param(lambda _: StoreJournal(Archive(FakeObjectStore(), LAYOUT, fake_context())), id="store"),
-        pytest.param(
-            lambda _: StoreJournal(Archive(FakeObjectStore(put_if_absent=False), LAYOUT, fake_context())),
-            id="store-that-looks",
-        ),
-        pytest.param(_mirrored, id="mirrored"),
-        pytest.param(lambda _: FakeJournalStore(), id="fake"),
-    ]
-)
+JOURNALS: dict[str, Callable[[Path], JournalStore]] = {
+    "directory": DirectoryJournal,
+    "store": lambda _: in_store(),
+    "store-that-looks": lambda _: in_store(put_if_absent=False),
+    "mirrored": lambda directory: MirroredJournal(DirectoryJournal(directory), in_store(), fake_context()),
+}
+
+
+@pytest.fixture(params=JOURNALS)
 def journal(request: pytest.FixtureRequest, tmp_path: Path) -> JournalStore:
-    opener: Opener = request.param
-    return opener(tmp_path / "recoveries")
+    return JOURNALS[request.param](tmp_path / "recoveries")
 
 
-def test_an_unknown_recovery_has_no_plan_and_no_entries(journal: JournalStore) -> None:
-    """Asking for what is not there is no error."""
-    assert journal.plan(ID) is None
-    assert journal.entries(ID) == ()
-    assert journal.recovery_ids() == []
+def test_plans_are_kept_once_and_listed_oldest_first(journal: JournalStore) -> None:
+    later = "20260821T030000Z-000000000000"
+    assert (journal.plan(ID), journal.entries(ID), journal.recovery_ids()) == (None, (), [])
 
-
-def test_a_plan_comes_back_as_it_was_kept(journal: JournalStore) -> None:
-    """What was confirmed is what is carried out, byte for byte."""
-    journal.create(made_plan())
-
-    assert journal.plan(ID) == made_plan()
-    assert list(journal.recovery_ids()) == [ID]
-
-
-def test_the_same_plan_again_is_success_and_another_one_is_busy(journal: JournalStore) -> None:
-    """A plan is kept once under its id."""
-    journal.create(made_plan())
-    journal.create(made_plan())
-
+    for plan in (made_plan(later), made_plan(), made_plan()):
+        journal.create(plan)
     with pytest.raises(Busy):
         journal.create(made_plan(by="mallory@elsewhere"))
+    journal.put_report(ID, "report.md", b"first")
+    journal.put_report(ID, "report.md", b"may be written again")
+
+    assert (journal.plan(ID), list(journal.recovery_ids())) == (made_plan(), [ID, later])
 
 
-def test_entries_come_back_in_order(journal: JournalStore) -> None:
-    """The journal is read as it was written."""
-    journal.create(made_plan())
-    kept = [entry(1), entry(2, kind=EntryKind.INTENT), entry(3, kind=EntryKind.DONE)]
-    for each in kept:
-        journal.append(each)
-
-    assert list(journal.entries(ID)) == kept
-    assert journal.lag == 0
-
-
-def test_the_same_entry_again_is_success_and_another_one_under_its_number_is_busy(journal: JournalStore) -> None:
+def test_entries_are_kept_once_and_come_back_in_order(journal: JournalStore) -> None:
     """Two runs of one recovery collide at their next entry."""
     journal.create(made_plan())
-    journal.append(entry(1))
-    journal.append(entry(1))
+    kept = [entry(1), entry(2, kind=EntryKind.INTENT), entry(3, kind=EntryKind.DONE)]
 
+    for each in (kept[0], *kept):
+        journal.append(each)
     with pytest.raises(Busy):
         journal.append(entry(1, by="bob@elsewhere"))
+
+    assert (list(journal.entries(ID)), journal.lag) == (kept, 0)
 
 
 def test_a_gap_is_damage(journal: JournalStore) -> None:
@@ -108,82 +84,38 @@ def test_a_gap_is_damage(journal: JournalStore) -> None:
         journal.entries(ID)
 
 
-def test_recoveries_are_listed_in_order(journal: JournalStore) -> None:
-    """Ids begin with their time, so the oldest comes first."""
-    later = "20260821T030000Z-000000000000"
-    journal.create(made_plan(later))
-    journal.create(made_plan())
-
-    assert list(journal.recovery_ids()) == [ID, later]
-
-
-def test_a_report_replaces_an_earlier_one(journal: JournalStore) -> None:
-    """A report may be written again: it says how far the recovery is."""
-    journal.create(made_plan())
-    journal.put_report(ID, "report.md", b"first")
-    journal.put_report(ID, "report.md", b"second")
-
-    assert journal.plan(ID) is not None
+def test_no_id_becomes_a_path_and_no_report_takes_another_name(journal: JournalStore) -> None:
+    for recovery_id in ("..", "a/b", "", "/etc", "x" * 200, "a\nb"):
+        for ask in (journal.plan, journal.entries):
+            with pytest.raises(UsageError):
+                ask(recovery_id)
+    for name in ("plan.json", "../report.md", "report.html"):
+        with pytest.raises(UsageError):
+            journal.put_report(ID, name, b"")
 
 
-@pytest.mark.parametrize("recovery_id", ["..", "a/b", "", "/etc", "x" * 200, "a\nb"])
-def test_what_is_no_recovery_id_never_becomes_a_path(journal: JournalStore, recovery_id: str) -> None:
-    """Ids come from command lines and stores: a hostile one is refused."""
-    with pytest.raises(UsageError):
-        journal.plan(recovery_id)
-    with pytest.raises(UsageError):
-        journal.entries(recovery_id)
-
-
-@pytest.mark.parametrize("name", ["plan.json", "../report.md", "report.html"])
-def test_a_report_cannot_take_another_name(journal: JournalStore, name: str) -> None:
-    """A report never overwrites a plan or an entry."""
-    with pytest.raises(UsageError):
-        journal.put_report(ID, name, b"")
-
-
-def test_directories_and_files_are_for_their_owner_only(tmp_path: Path) -> None:
-    """Plans name hosts and paths; nobody else reads them."""
-    journal = DirectoryJournal(tmp_path / "state" / "recoveries")
+def test_files_are_private_and_what_a_killed_writer_left_is_no_entry(tmp_path: Path) -> None:
+    journal = DirectoryJournal(root := tmp_path / "state" / "recoveries")
     journal.create(made_plan())
     journal.append(entry(1))
     journal.put_report(ID, "report.json", b"{}")
 
-    modes = {stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "state").rglob("*") if path.is_file()}
-    folders = {stat.S_IMODE(path.stat().st_mode) for path in (tmp_path / "state").rglob("*") if path.is_dir()}
+    modes = {(path.is_dir(), stat.S_IMODE(path.stat().st_mode)) for path in root.parent.rglob("*")}
+    (root / ID / "journal" / ".000002.json.part-1234abcd").write_bytes(b'{"version"')
 
-    assert modes == {0o600}
-    assert folders == {0o700}
-
-
-def test_the_part_of_an_entry_whose_writer_was_killed_is_no_entry(tmp_path: Path) -> None:
-    """A file without its name does not count, and does no harm."""
-    journal = DirectoryJournal(tmp_path)
-    journal.create(made_plan())
-    journal.append(entry(1))
-    (tmp_path / ID / "journal" / ".000002.json.part-1234abcd").write_bytes(b'{"version"')
-
+    assert modes == {(False, 0o600), (True, 0o700)}
     assert journal.entries(ID) == (entry(1),)
 
 
-def test_an_entry_that_does_not_parse_is_damage(tmp_path: Path) -> None:
-    """What was changed by hand is said with its file."""
-    journal = DirectoryJournal(tmp_path)
+def test_entry_that_does_not_parse_is_damage_and_a_newer_format_is_not_guessed_at(tmp_path: Path) -> None:
+    journal, path = DirectoryJournal(tmp_path), tmp_path / ID / "journal" / "000001.json"
     journal.create(made_plan())
-    path = tmp_path / ID / "journal" / "000001.json"
-    path.write_bytes(b'{"version": 1, "number": "x"}')
 
+    path.write_bytes(b'{"version": 1, "number": "x"}')
     with pytest.raises(JournalDamaged) as raised:
         journal.entries(ID)
-
     assert raised.value.subject == str(path)
 
-
-def test_a_newer_format_is_named_as_such(tmp_path: Path) -> None:
-    """A journal of a later etcd-dr is not guessed at."""
-    journal = DirectoryJournal(tmp_path)
-    journal.create(made_plan())
-    (tmp_path / ID / "journal" / "000001.json").write_bytes(b'{"version": 2}')
-
+    path.write_bytes(b'{"version": 2}')
     with pytest.raises(ManifestVersionUnknown):
         journal.entries(ID)

@@ -6,7 +6,9 @@ import errno
 import os
 import stat
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -28,36 +30,32 @@ PEER = "https://127.0.0.1:2380"
 class Bench:
     """A restorer with a whole and a damaged source, and the version of server that it is for."""
 
-    def __init__(self, restorer: Restorer, *, whole: Path, damaged: Path, server: EtcdVersion, directory: Path) -> None:
-        self.restorer, self.whole, self.damaged, self.server = restorer, whole, damaged, server
-        self.directory = directory
+    def __init__(self, restorer: Restorer, place: Path, *, whole: bytes, damaged: bytes, server: EtcdVersion) -> None:
+        self.restorer, self.server = restorer, server
+        self.directory, self.whole, self.damaged = place / "restored", place / "whole.db", place / "damaged.db"
+        self.directory.mkdir()
+        self.whole.write_bytes(whole)
+        self.damaged.write_bytes(damaged)
         self.cancellation = CancellationSwitch()
 
-    def order(self, **changes: object) -> RestoreOrder:
-        plain: dict[str, object] = {
-            "source": self.whole,
-            "data_dir": self.directory / "m1.etcd",
-            "name": "m1",
-            "peer_urls": (PEER,),
-            "initial_cluster": {"m1": (PEER,)},
-            "token": "drill-1",
-        }
-        return RestoreOrder(**{**plain, **changes})  # type: ignore[arg-type]
+    def order(self, **changes: Any) -> RestoreOrder:
+        plain = RestoreOrder(self.whole, self.directory / "m1.etcd", "m1", (PEER,), {"m1": (PEER,)}, "drill-1")
+        return replace(plain, **changes)
 
     def restore(self, order: RestoreOrder) -> None:
         self.restorer.restore(order, server=self.server, cancellation=self.cancellation)
 
+    def wrap_tool(self, binaries: EtcdBinaries, first: str) -> None:
+        """Let a line of shell come before the real tool."""
+        real, tools = binaries.etcdutl or binaries.etcdctl, self.directory.parent / "tools"
+        tools.mkdir()
+        (tools / real.name).write_text(f'#!/bin/sh\n{first}\nexec {real} "$@"\n')
+        (tools / real.name).chmod(0o755)
+        self.restorer = EtcdutlRestorer(InstalledPrograms([tools]))
+
     @property
     def left(self) -> list[str]:
         return sorted(path.name for path in self.directory.iterdir())
-
-
-def fake_bench(directory: Path) -> Bench:
-    whole, damaged = directory.parent / "whole.db", directory.parent / "damaged.db"
-    whole.write_bytes(b"a database")
-    damaged.write_bytes(DAMAGED)
-    server = EtcdVersion(3, 5, 30)
-    return Bench(FakeRestorer(), whole=whole, damaged=damaged, server=server, directory=directory)
 
 
 @pytest.fixture(scope="session")
@@ -72,31 +70,19 @@ def saved_snapshot(
 
 @pytest.fixture
 def etcd_bench(etcd_binaries: EtcdBinaries, saved_snapshot: bytes, tmp_path: Path) -> Bench:
-    directory = tmp_path / "restored"
-    directory.mkdir()
-    whole, damaged = tmp_path / "whole.db", tmp_path / "damaged.db"
-    whole.write_bytes(saved_snapshot)
-    damaged.write_bytes(saved_snapshot.replace(b"easy to find", b"hard to find"))
+    damaged = saved_snapshot.replace(b"easy to find", b"hard to find")
     server = EtcdVersion.parse(etcd_binaries.version)
     assert server is not None
     restorer = EtcdutlRestorer(InstalledPrograms([etcd_binaries.etcd.parent]))
-    return Bench(restorer, whole=whole, damaged=damaged, server=server, directory=directory)
+    return Bench(restorer, tmp_path, whole=saved_snapshot, damaged=damaged, server=server)
 
 
-def whole_directory_appears(bench: Bench) -> None:
-    bench.restore(bench.order())
-
-    made = bench.directory / "m1.etcd"
-    assert bench.left == ["m1.etcd"]
-    assert stat.S_IMODE(made.stat().st_mode) == 0o700
-    assert (made / "member" / "snap" / "db").is_file()
-
-
-def source_is_left_alone(bench: Bench) -> None:
-    before, bytes_before = bench.whole.stat(), bench.whole.read_bytes()
+def whole_directory_appears_and_the_source_is_left_alone(bench: Bench) -> None:
+    before, bytes_before, made = bench.whole.stat(), bench.whole.read_bytes(), bench.directory / "m1.etcd"
 
     bench.restore(bench.order())
 
+    assert (bench.left, stat.S_IMODE(made.stat().st_mode), (made / DATABASE).is_file()) == (["m1.etcd"], 0o700, True)
     after = bench.whole.stat()
     assert bench.whole.read_bytes() == bytes_before
     assert (after.st_mtime_ns, after.st_ino, after.st_mode) == (before.st_mtime_ns, before.st_ino, before.st_mode)
@@ -127,21 +113,14 @@ def data_is_never_overwritten(bench: Bench) -> None:
     assert (precious / "wal").read_text() == "precious"
 
 
-def empty_directory_is_no_data(bench: Bench) -> None:
-    (bench.directory / "m1.etcd").mkdir()
-
-    bench.restore(bench.order())
-
-    assert (bench.directory / "m1.etcd" / "member" / "snap" / "db").is_file()
-
-
 def another_members_database_is_copied(bench: Bench) -> None:
+    (bench.directory / "m1.etcd").mkdir()  # an empty directory is no data
     bench.restore(bench.order())
-    first = bench.directory / "m1.etcd" / "member" / "snap" / "db"
+    first = bench.directory / "m1.etcd" / DATABASE
 
     bench.restore(bench.order(data_dir=bench.directory / "m2.etcd", database=first))
 
-    second = bench.directory / "m2.etcd" / "member" / "snap" / "db"
+    second = bench.directory / "m2.etcd" / DATABASE
     assert bench.left == ["m1.etcd", "m2.etcd"]
     assert second.read_bytes() == first.read_bytes()
     assert not second.samefile(first)
@@ -156,45 +135,32 @@ def cancelled_leaves_nothing(bench: Bench) -> None:
     assert bench.left == []
 
 
-def other_minor_is_refused(bench: Bench) -> None:
-    other = EtcdVersion(bench.server.major, bench.server.minor + 40, 0)
-
+def other_minor_is_refused_and_an_unknown_server_gets_the_newest(bench: Bench) -> None:
     with pytest.raises(ToolMissing):
-        bench.restorer.version_for(other)
-
-
-def unknown_server_gets_the_newest(bench: Bench) -> None:
+        bench.restorer.version_for(EtcdVersion(bench.server.major, bench.server.minor + 40, 0))
     assert bench.restorer.version_for(None) == bench.server
 
 
 PROMISES: tuple[Callable[[Bench], None], ...] = (
-    whole_directory_appears,
-    source_is_left_alone,
+    whole_directory_appears_and_the_source_is_left_alone,
     damage_leaves_nothing,
     missing_source_is_named,
     data_is_never_overwritten,
-    empty_directory_is_no_data,
     another_members_database_is_copied,
     cancelled_leaves_nothing,
-    other_minor_is_refused,
-    unknown_server_gets_the_newest,
+    other_minor_is_refused_and_an_unknown_server_gets_the_newest,
 )
 each_promise = pytest.mark.parametrize("promise", PROMISES, ids=lambda promise: promise.__name__)
 
 
 @each_promise
 def test_fake_keeps(promise: Callable[[Bench], None], tmp_path: Path) -> None:
-    """The fake is what workflows are tested with, so it promises the same."""
-    directory = tmp_path / "restored"
-    directory.mkdir()
-
-    promise(fake_bench(directory))
+    promise(Bench(FakeRestorer(), tmp_path, whole=b"a database", damaged=DAMAGED, server=EtcdVersion(3, 5, 30)))
 
 
 @pytest.mark.every_etcd
 @each_promise
 def test_etcds_own_tool_keeps(promise: Callable[[Bench], None], etcd_bench: Bench) -> None:
-    """etcdutl, and etcdctl of 3.4, keep it in every version."""
     promise(etcd_bench)
 
 
@@ -256,11 +222,11 @@ def test_revision_is_raised_where_the_tool_can(etcd_bench: Bench) -> None:
 def test_database_is_one_file_where_nothing_will_write(etcd_bench: Bench) -> None:
     """What is streamed to its node needs no copy of its own here."""
     etcd_bench.restore(etcd_bench.order())
-    first = etcd_bench.directory / "m1.etcd" / "member" / "snap" / "db"
+    first = etcd_bench.directory / "m1.etcd" / DATABASE
 
     etcd_bench.restore(etcd_bench.order(data_dir=etcd_bench.directory / "m2.etcd", database=first, may_link=True))
 
-    assert (etcd_bench.directory / "m2.etcd" / "member" / "snap" / "db").samefile(first)
+    assert (etcd_bench.directory / "m2.etcd" / DATABASE).samefile(first)
 
 
 def test_database_is_copied_where_the_kernel_cannot(etcd_bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -278,40 +244,27 @@ def test_tool_that_refuses_an_empty_snapshot_restores_the_whole_one(
     etcd_bench: Bench, etcd_binaries: EtcdBinaries, tmp_path: Path
 ) -> None:
     """Sharing saves time; a tool that it does not work with costs no more than that."""
-    real = etcd_binaries.etcdutl or etcd_binaries.etcdctl
-    tools = tmp_path / "tools"
-    tools.mkdir()
-    program = tools / real.name
-    program.write_text(f'#!/bin/sh\ncase "$3" in *.empty) echo no such bucket; exit 2 ;; esac\nexec {real} "$@"\n')
-    program.chmod(0o755)
-    etcd_bench.restorer = EtcdutlRestorer(InstalledPrograms([tools]))
+    etcd_bench.wrap_tool(etcd_binaries, 'case "$3" in *.empty) echo no such bucket; exit 2 ;; esac')
 
     etcd_bench.restore(etcd_bench.order(database=tmp_path / "is-not-looked-at"))
 
     assert etcd_bench.left == ["m1.etcd"]
-    assert (etcd_bench.directory / "m1.etcd" / "member" / "snap" / "db").is_file()
+    assert (etcd_bench.directory / "m1.etcd" / DATABASE).is_file()
 
 
-def test_remains_of_a_killed_process_are_removed(etcd_bench: Bench) -> None:
-    """Only those of the same destination: another one may be in the making."""
+def test_neither_remains_nor_the_environment_disturb_the_tool(
+    etcd_bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Remains of another destination may be in the making. etcdctl refuses flags that a variable contradicts."""
     for name in (".m1.etcd.restoring-00000000", ".m2.etcd.restoring-00000000"):
         (etcd_bench.directory / name / "member").mkdir(parents=True)
         (etcd_bench.directory / f"{name}.empty").touch()
+    for name, value in {"ETCDCTL_WRITE_OUT": "nonsense", "ETCD_NAME": "somebody-else", "ETCDCTL_API": "2"}.items():
+        monkeypatch.setenv(name, value)
 
     etcd_bench.restore(etcd_bench.order())
 
     assert etcd_bench.left == [".m2.etcd.restoring-00000000", ".m2.etcd.restoring-00000000.empty", "m1.etcd"]
-
-
-def test_environment_of_etcd_does_not_reach_the_tool(etcd_bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    """etcdctl refuses flags that a variable contradicts, and takes those that none does."""
-    monkeypatch.setenv("ETCDCTL_WRITE_OUT", "nonsense")
-    monkeypatch.setenv("ETCD_NAME", "somebody-else")
-    monkeypatch.setenv("ETCDCTL_API", "2")
-
-    etcd_bench.restore(etcd_bench.order())
-
-    assert etcd_bench.left == ["m1.etcd"]
 
 
 def test_names_that_etcd_would_take_apart_are_refused(etcd_bench: Bench) -> None:
@@ -323,15 +276,9 @@ def test_names_that_etcd_would_take_apart_are_refused(etcd_bench: Bench) -> None
 
 
 @pytest.mark.every_etcd
-def test_disk_without_room_is_told_as_that(etcd_bench: Bench, etcd_binaries: EtcdBinaries, tmp_path: Path) -> None:
+def test_disk_without_room_is_told_as_that(etcd_bench: Bench, etcd_binaries: EtcdBinaries) -> None:
     """A limit on the size of files fails like a full disk, in the tool's words; nothing is left."""
-    real = etcd_binaries.etcdutl or etcd_binaries.etcdctl
-    tools = tmp_path / "tools"
-    tools.mkdir()
-    program = tools / real.name
-    program.write_text(f'#!/bin/sh\n[ "$1" = version ] || ulimit -f 8\nexec {real} "$@"\n')
-    program.chmod(0o755)
-    etcd_bench.restorer = EtcdutlRestorer(InstalledPrograms([tools]))
+    etcd_bench.wrap_tool(etcd_binaries, '[ "$1" = version ] || ulimit -f 8')
 
     with pytest.raises(LocalStorageFull) as caught:
         etcd_bench.restore(etcd_bench.order())

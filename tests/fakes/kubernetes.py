@@ -1,6 +1,6 @@
 """The Kubernetes API of a recovered control plane in memory, to be bent: not ready yet, silent, led by the dead.
 
-- What kube-controller-manager, kube-scheduler and a kubelet do is done by `make_account`, `bind` and `run`; with `works`
+- What the controllers, the scheduler and a kubelet do is done by `make_account`, `bind` and `run`; with `works`
   each of them acts as soon as it is asked for.
 - Every write has a revision of its own, after `since`; the leads came with the data, at its first revision.
 """
@@ -31,7 +31,7 @@ class FakeTrial:
 
 @dataclass
 class FakeKubernetes:
-    """What all API servers of a cluster see. `nodes`: whether each is ready; `left_out`: the Service does not lead there."""
+    """What all API servers of a cluster see. `nodes`: whether each is ready."""
 
     nodes: dict[str, bool]
     since: int = 1_000_000_000
@@ -39,7 +39,6 @@ class FakeKubernetes:
     policy: str = ""
     leads: dict[str, Lead] = field(default_factory=dict)
     heard: dict[str, int] = field(default_factory=dict)
-    left_out: set[str] = field(default_factory=set)
     trials: dict[str, FakeTrial] = field(default_factory=dict)
     requests: list[SigningRequest] = field(default_factory=list)
     deleted: list[str] = field(default_factory=list)
@@ -89,7 +88,6 @@ class FakeApiServer:
     def __init__(self, cluster: FakeKubernetes, url: str) -> None:
         self._cluster = cluster
         self._url = url
-        self.closed = False
 
     def unready(self, *, deadline: float) -> tuple[str, ...]:
         return self._do("unready", lambda: ())
@@ -109,14 +107,8 @@ class FakeApiServer:
 
     def lacking(self, *, since: int, deadline: float) -> tuple[str, ...]:
         def look() -> tuple[str, ...]:
-            silent = self._silent(since)
-            return tuple(
-                f"node {node} is not ready"
-                if not is_ready or node in silent
-                else f"the Service kubernetes does not lead to {node}"
-                for node, is_ready in self._cluster.nodes.items()
-                if not is_ready or node in silent or node in self._cluster.left_out
-            )
+            silent, nodes = self._silent(since), self._cluster.nodes
+            return tuple(f"node {node} is not ready" for node in nodes if not nodes[node] or node in silent)
 
         return self._do("lacking", look)
 
@@ -144,7 +136,7 @@ class FakeApiServer:
         return self._do("sight", look)
 
     def close(self) -> None:
-        self.closed = True
+        pass
 
     def _silent(self, since: int) -> tuple[str, ...]:
         return tuple(node for node, revision in self._cluster.heard.items() if revision <= since)

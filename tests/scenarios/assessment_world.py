@@ -1,31 +1,35 @@
 """A cluster, its nodes and its store over fakes, for stories about what a recovery sees, proposes and plans.
 
-    world = AssessmentWorld("cp1", "cp2", "cp3")
-    world.take_snapshot()
-    world.wipe("cp1", "cp2")
+    world = bend(AssessmentWorld(), "save; wipe cp1 cp2; data cp3 revision=600")
     assert world.assess().assessment.quorum is QuorumStatus.LOST_FOR_GOOD
-    plan = world.plan()
 
-Members and nodes have the same names. Bend `world.cluster[name]` and `world.plane.node(name)` as their fakes allow.
+Members and nodes have the same names, cp1 (the leader) to cp3, and `all` names every one. They are at revision 1000.
+Snapshots are called S1, S2 in the order in which they were taken, and the id of a member is called <cp2>.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
+from functools import cached_property, partial
+from typing import Any
 
-from etcd_dr.domain.cluster import EtcdVersion, Member, id_text
-from etcd_dr.domain.health.observation import Answer, Certificate, CertificateRole
-from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.changes.change_log import SegmentName
+from etcd_dr.domain.cluster import EtcdVersion, id_text
+from etcd_dr.domain.health.membership import RaftMembers, StoredMembers
+from etcd_dr.domain.health.observation import Answer, Certificate, CertificateRole, ClockReading
+from etcd_dr.domain.layout import ClusterLayout, SnapshotId
+from etcd_dr.domain.nodes.distributions import K3S, Server
+from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.assessment import Statement
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, Way
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.snapshots.catalogue import ClusterMarker
-from etcd_dr.domain.snapshots.manifest import Manifest, TopologyMember
-from etcd_dr.domain.snapshots.proof import ProofName
-from etcd_dr.domain.snapshots.selection import trust_named
+from etcd_dr.domain.snapshots.manifest import TopologyMember
+from etcd_dr.domain.snapshots.selection import parse_selector, trust_named
+from etcd_dr.errors import StoreDenied, StoreUnreachable
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.recovery.plan import (
@@ -36,195 +40,309 @@ from etcd_dr.workflows.recovery.plan import (
     plan_recovery,
     propose_recovery,
 )
-from fakes.catalogue import State, snapshot
-from fakes.clock import FakeClock
-from fakes.context import fake_context
+from fakes.catalogue import snapshot
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
-from fakes.etcd import FakeCluster, FakeEtcdConnector, named_member
-from fakes.member_probe import FakeMemberProbe
-from fakes.object_store import FakeObjectStore
+from fakes.etcd import FakeCluster, named_member
+from scenarios.world import World
 
 CLUSTER_ID = 0xCDF818194E3A8C32
-LAYOUT = ClusterLayout("", "prod")
-DATABASE = b"d" * 1000
+_DATABASE = b"d" * 1000
+LOG_LINES = {
+    "started": '{"level":"info","caller":"embed/etcd.go:323","msg":"starting an etcd server"}',
+    "served": '{"level":"info","caller":"embed/serve.go:103","msg":"ready to serve client requests"}',
+    "ended": '{"level":"fatal","caller":"etcdmain/etcd.go:204","msg":"discovery failed","error":"something new"}',
+    "nospace": '{"level":"warn","msg":"alarm raised","alarm":"NOSPACE","from":"1"}',
+    "no-backend": '{"level":"panic","msg":"failed to recover v3 backend from snapshot"}',
+    "no-snapshot-file": "failed to recover v3 backend from snapshot: failed to find database snapshot file",
+    "crc": "walpb: crc mismatch",
+    "freepages": "panic: freepages: failed to get all reachable pages",
+    "tocommit": "panic: tocommit(12) is out of range [lastIndex(3)]",
+    "removed": "the member has been permanently removed from the cluster",
+    "expired": "rejected connection: tls: certificate has expired",
+    "disk-full": "write wal/0.tmp: no space left on device",
+}
 
 
-class AssessmentWorld:
-    """Everything sound until a test bends it. The store's marker knows the cluster; there is no snapshot yet."""
+class AssessmentWorld(World):
+    """The store's marker knows the cluster; there is no snapshot yet."""
 
-    def __init__(self, *names: str, platform: str = "static-pod", nodes: tuple[str, ...] | None = None) -> None:
-        self.clock = FakeClock()
-        members = [named_member(name, database=DATABASE) for name in names or ("cp1", "cp2", "cp3")]
-        self.cluster = FakeCluster(*members, cluster_id=CLUSTER_ID)
-        self.store = FakeObjectStore()
-        self.connector = FakeEtcdConnector(self.cluster)
-        self.probe = FakeMemberProbe(self.cluster, now=self.clock.now)
-        chosen = tuple(m.name for m in self.cluster.members) if nodes is None else nodes
-        self.plane = FakeControlPlane([self._node(name) for name in chosen], platform=platform)
+    layout = ClusterLayout("", "prod")
+
+    def __init__(self) -> None:
+        super().__init__()
         self.statements: dict[str, Statement] = {}
+        self.options = DEFAULT_OPTIONS
+        self.tools: tuple[EtcdVersion, ...] | None = None
         self.with_store = True
         self.pause: Pause | None = None
-        self._remember_cluster(CLUSTER_ID)
+        self.meanings: dict[str, str] = {}
+        """The ids that S1 and <cp2> stand for."""
+        self.members("cp1", "cp2", "cp3")
+        self.marker_knows(CLUSTER_ID)
 
-    # Bending it
+    # What there is
+
+    def members(self, *names: str) -> None:
+        self.cluster = FakeCluster(*(named_member(name, database=_DATABASE) for name in names), cluster_id=CLUSTER_ID)
+        self.meanings |= {f"<{member.name}>": id_text(member.id) for member in self.cluster.members}
+
+    def size(self, count: int) -> None:
+        self.members(*(f"cp{number + 1}" for number in range(count)))
+
+    @cached_property
+    def plane(self) -> FakeControlPlane:
+        return FakeControlPlane([self._node(member.name) for member in self.cluster.members])
+
+    def nodes(self, *names: str) -> None:
+        """Configure these nodes, and not one for each member."""
+        self.plane = FakeControlPlane([self._node(name) for name in names])
+
+    def add_learner(self, name: str, **fields: object) -> None:
+        """Add a learner that is caught up, on a node of its own."""
+        others = self.plane.nodes
+        self.meanings[f"<{name}>"] = id_text(self.cluster.add_learner(name).id)
+        self.plane.nodes = (*others, self._node(name))
+        self.member(name, **fields)
+
+    def add_elsewhere(self, name: str) -> None:
+        """Add a voter at a URL that no configured node has. It never started, so the list knows it by its id alone."""
+        self.add_learner(name, is_learner=False, peer_urls=("https://10.0.0.7:2380",))
+        self.plane.nodes = self.plane.nodes[:-1]
+        self.silence(name)
+        self.cluster[name].name = ""
+
+    def run_by_k3s(self) -> None:
+        self.launch("all", server=Server(K3S))
+
+    def etcdutl(self, *versions: str) -> None:
+        """Have these versions at hand."""
+        self.tools = tuple(filter(None, map(EtcdVersion.parse, versions)))
+
+    # Fields of the fakes
+
+    def member(self, *names: str, **fields: object) -> None:
+        for name in names if names != ("all",) else [member.name for member in self.cluster.members]:
+            _set(self.cluster[name], fields)
+
+    def node(self, *names: str, **fields: object) -> None:
+        for node in self._nodes(names):
+            _set(node, fields)
+
+    def data(self, *names: str, **fields: object) -> None:
+        for node in self._nodes(names):
+            node.learn(**fields)
+
+    def launch(self, *names: str, **fields: Any) -> None:
+        for node in self._nodes(names):
+            assert node.launch is not None
+            node.launch = replace(node.launch, **fields)
+
+    def directory_shows(self, *names: str, **fields: Any) -> None:
+        """Let a look at the data directory find this, as fields of `DataState`."""
+        for node in self._nodes(names):
+            node._data_sight = lambda: DataState("/var/lib/etcd", exists=True, **fields)  # type: ignore[method-assign]
+
+    def written_at(self, at: datetime) -> None:
+        """Let the files of every data directory have this time."""
+        for node in self.plane.nodes:
+            node._data_sight = partial(replace, node._data_sight(), written_at=at)  # type: ignore[method-assign]
+
+    # What befalls members and nodes
+
+    def silence(self, *names: str) -> None:
+        """Let members answer nobody, whether their processes run or not."""
+        self.member(*names, refuses=True)
 
     def stop(self, *names: str) -> None:
         """End processes; their data stays as they left it."""
-        for name in names:
-            member = self.cluster[name]
+        for node in self._nodes(names):
+            member = self.cluster[node.name]
             member.stop()
-            if name in [node.name for node in self.plane.nodes]:
-                node = self.plane.node(name)
-                node.is_running = False
-                node.learn(revision=member.revision)
+            node.is_running = False
+            node.learn(revision=member.revision)
 
     def wipe(self, *names: str) -> None:
         """Lose processes and data."""
-        self.stop(*names)
-        for name in names:
-            self.plane.node(name).wipe()
+        for node in self._nodes(names):
+            node.wipe()
+            if node.name in [member.name for member in self.cluster.members]:
+                self.cluster[node.name].stop()
 
     def lose_node(self, *names: str) -> None:
         """Lose whole machines: neither etcd nor the node answers."""
-        for name in names:
-            self.cluster[name].stop()
-            self.plane.node(name).vanish(times=1_000_000)
+        for node in self._nodes(names):
+            self.cluster[node.name].stop()
+            node.vanish(times=1_000_000)
 
-    def expire_peer_certificate(self, name: str) -> None:
-        """Let the certificate of a member's peer port have ended an hour ago."""
-        [url] = self.cluster[name].row.peer_urls
+    def begin_anew(self, *names: str, **fields: Any) -> None:
+        """Lose disks, and start etcd on them with its usual flags: the old ids, and none of the keys."""
+        self.wipe(*names)
+        for node in self._nodes(names):
+            begun = FakeData(b"new", cluster_id=CLUSTER_ID, member_id=self.cluster[node.name].id, revision=1)
+            node.data = replace(begun, **fields)
+
+    def diverge(self, name: str, **fields: object) -> None:
+        self.cluster[name].diverge()
+        self.member(name, **fields)
+
+    def alarm(self, name: str, kind: str) -> None:
+        self.cluster.raise_alarm(name, kind)
+
+    def delete_files(self, *names: str) -> None:
+        for node in self._nodes(names):
+            node.delete_files()
+
+    def delete_wal(self, name: str) -> None:
+        self.plane.node(name).delete_wal()
+
+    def delete_database(self, *names: str) -> None:
+        self.stop(*names)
+        damage = "there is a WAL and no database"
+        self.directory_shows(*names, has_wal=True, cluster_id=CLUSTER_ID, member_id=1, damage=damage)
+
+    def move_data(self, *names: str, to: str = "/var/lib/etcd/member.old") -> None:
+        self.stop(*names)
+        self.directory_shows(*names, set_aside=(to,))
+
+    def move_address(self, *names: str) -> None:
+        """Let nodes come up with other addresses: etcd is started with the new ones, and its data has the old."""
+        for number, node in enumerate(self._nodes(names), start=1):
+            now = f"10.1.0.{number}"
+            self.launch(node.name, peer_urls=(f"https://{now}:2380",), peer_listeners=("https://0.0.0.0:2380",))
+            node.addresses = frozenset({now, "127.0.0.1"})
+            node.sought_at = self.cluster[node.name].peer_urls = (f"https://10.0.0.{number}:2380",)
+            self.cluster[node.name].stop()
+
+    def database_lists(self, name: str, *, votes: str = "", learns: str = "") -> None:
+        """Let a node's database list all members; raft in it knows who `votes` (cp1,cp2) and who `learns`."""
+        node, listed = self.plane.node(name), tuple(member.row for member in self.cluster.members)
+        node.listed = {row.id: row.peer_urls for row in listed}
+        if votes:
+            ids = (frozenset(row.id for row in listed if row.name in each.split(",")) for each in (votes, learns))
+            node.stored = StoredMembers(listed, frozenset(), RaftMembers(*ids))
+
+    def log(self, line: str, *names: str) -> None:
+        """Add a line, or the one of `LOG_LINES` that has this name, to the logs of these nodes."""
+        for node in self._nodes(names):
+            node.log_tail += (LOG_LINES.get(line, line),)
+
+    def log_error(self, name: str, error: str, *, minutes_ago: int, about: str = "", clock_lags: int = 0) -> None:
+        """Log an error with its time by the node's clock, which lags so many minutes; `about` is the peer at fault."""
+        at = (self.clock.now() - timedelta(minutes=minutes_ago + clock_lags)).isoformat()
+        peer = f'"msg":"prober detected unhealthy status","remote-peer-id":"{self.meanings[about]}",' if about else ""
+        self.node(name, clock=ClockReading(-60.0 * clock_lags, 0.5) if clock_lags else None)
+        self.log(f'{{"ts":"{at}",{peer}"error":"{error}"}}', name)
+
+    def expire_peer_certificates(self) -> None:
         ended = self.clock.now() - timedelta(hours=1)
-        self.probe.certificates[url] = Certificate(
-            role=CertificateRole.PEER,
-            subject=f"CN={name}",
-            issuer="CN=etcd-ca",
-            serial=name,
-            not_before=ended - timedelta(days=365),
-            not_after=ended,
-            source=url,
-        )
+        for member in self.cluster.members:
+            [url], name = member.row.peer_urls, member.name
+            valid: dict[str, Any] = {"not_before": ended - timedelta(days=365), "not_after": ended}
+            self.probe.certificates[url] = Certificate(
+                role=CertificateRole.PEER, subject=f"CN={name}", issuer="CN=etcd-ca", serial=name, source=url, **valid
+            )
 
     def expire_own_certificate(self) -> None:
-        """Let our client certificate have ended an hour ago."""
-        own = self.probe.own.value or ()
-        ended = self.clock.now() - timedelta(hours=1)
+        own, ended = self.probe.own.value or (), self.clock.now() - timedelta(hours=1)
         told = [replace(c, not_after=ended) if c.role is CertificateRole.CLIENT else c for c in own]
         self.probe.own = Answer(tuple(told))
+        self.member("all", tls_problem="the client certificate has expired")
 
-    def add_learner(self, name: str) -> FakeNode:
-        """Add a learner that is caught up, on a node of its own, and return the node."""
-        self.cluster.add_learner(name)
-        self.connector = FakeEtcdConnector(self.cluster)
-        node = self._node(name)
-        self.plane.nodes = (*self.plane.nodes, node)
-        return node
+    def write_meanwhile(self, *, up_to: int) -> None:
+        """Let members be at this revision when they are asked a second time."""
 
-    def take_snapshot(
-        self,
-        *,
-        hours_ago: float = 1.0,
-        revision: int = 900,
-        keys: int = 1,
-        entries: int | None = None,
-        state: State = "proven",
-        cluster_id: int = CLUSTER_ID,
-        etcd_version: str = "3.5.30",
-        size_bytes: int = 1_000_000,
-    ) -> str:
-        """Keep a snapshot in the store and return its id."""
-        taken_at = self.clock.now() - timedelta(hours=hours_ago)
-        kept = snapshot(
-            taken_at,
-            revision=revision,
-            keys=keys,
-            entries=entries,
-            state=state,
-            cluster_id=id_text(cluster_id),
-            stored=b"data",
+        def write_on(endpoint: str, method: str) -> None:
+            if method == "status" and self.cluster.calls.count((endpoint, method)) == 2:
+                self.member("all", revision=up_to)
+
+        self.cluster.on_call = write_on
+
+    # The store
+
+    def save(self, *, hours_ago: float = 1, cluster_id: int = CLUSTER_ID, size_bytes: int = 10**6, **more: Any) -> str:
+        """Keep a snapshot in the store and return its id; `more`: `etcd_version`, and what `snapshot` takes."""
+        at, etcd_version = self.clock.now() - timedelta(hours=hours_ago), more.pop("etcd_version", "3.5.30")
+        more = {"revision": 900, "keys": 1, "state": "proven", **more}
+        kept = snapshot(at, cluster_id=id_text(cluster_id), stored=b"data", **more)
+        topology = tuple(
+            TopologyMember(
+                id=id_text(m.id), name=m.name, peer_urls=m.peer_urls, client_urls=m.client_urls, is_learner=m.is_learner
+            )
+            for m in (member.row for member in self.cluster.members)
         )
-        manifest: Manifest = kept.manifest.but(
-            topology=tuple(_told(member.row) for member in self.cluster.members),
+        manifest = kept.manifest.but(
+            topology=topology,
             source=kept.manifest.source.but(etcd_version=etcd_version),
             database=kept.manifest.database.but(size_bytes=size_bytes, total_size_bytes=size_bytes),
             trailer_digest=kept.manifest.plain_digest,
         )
-        self.store.put(LAYOUT.data(kept.id), b"data", if_absent=True)
-        for number, proof in enumerate(kept.proofs):
-            name = ProofName(proof.level, proof.at, f"{number:012x}")
-            self.store.put(f"{LAYOUT.proofs(kept.id)}{name}", canonical_json(proof), if_absent=True)
-        self.store.put(LAYOUT.manifest(kept.id), canonical_json(manifest), if_absent=True)
+        self.plant(replace(kept, manifest=manifest), data=b"data")
+        self.meanings[f"S{1 + sum(name.startswith('S') for name in self.meanings)}"] = str(kept.id)
         return str(kept.id)
 
-    def say(self, statement: Statement, *names: str) -> None:
-        self.statements.update(dict.fromkeys(names, statement))
+    def record(self, *, revision: int = 1000, last: int = 1500, minutes_ago: int = 10, **more: Any) -> None:
+        """Keep a snapshot, and a log of changes behind it that ends with revision `last`, so long ago."""
+        taken = SnapshotId.parse(self.save(revision=revision, **{"entries": 1100, **more}))
+        name = SegmentName(revision + 1, last, taken.taken_at, self.clock.now() - timedelta(minutes=minutes_ago))
+        self.store.put(f"{self.layout.stretch(taken)}{name}", b"changes", if_absent=True)
+
+    def marker_knows(self, *cluster_ids: int) -> None:
+        ids, now = tuple(map(id_text, cluster_ids)), self.clock.now()
+        marker = ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=now, created_by="test")
+        self.store.put(self.layout.marker, canonical_json(marker), if_absent=False)
+
+    def store_fails(self, code: str, *operations: str) -> None:
+        [error] = [kind for kind in (StoreDenied, StoreUnreachable) if kind.code == code]
+        for operation in operations:
+            self.store.fail(operation, error("no", subject="store"), times=3)
+
+    # What a person says
+
+    def say(self, statement: str, *names: str) -> None:
+        self.statements |= {self.meanings.get(name, name): Statement(statement) for name in names}
+
+    def ask(self, way: str = "", *, snapshot: str = "", **options: Any) -> None:
+        """Ask for more than what is recommended; `options` are fields of `PlanOptions`."""
+        selector = parse_selector(self.meanings.get(snapshot, snapshot)) if snapshot else None
+        self.options = PlanOptions(way=Way(way) if way else None, selector=selector, **options)
 
     # Looking
 
     def assess(self, trusted: Sequence[str] = ()) -> Survey:
         """Return a survey. `trusted`: snapshots that a person trusts by their ids."""
-        observer = ClusterObserver(
-            self.connector, self.probe, clock=self.clock, options=ObserveOptions(deadline_seconds=60.0)
-        )
+        patient = ObserveOptions(deadline_seconds=60.0)
         ports = AssessPorts(
-            context=fake_context(clock=self.clock),
-            observer=observer,
+            context=self.context,
+            observer=ClusterObserver(self.connector, self.probe, clock=self.clock, options=patient),
             connector=self.connector,
             control_plane=self.plane,
             store=self.store if self.with_store else None,
             pause=self.pause,
         )
         return assess_cluster(
-            ports, LAYOUT, statements=self.statements, trusting=lambda all_: trust_named(all_, trusted)
+            ports, self.layout, statements=self.statements, trusting=lambda all_: trust_named(all_, trusted)
         )
 
-    def propose(
-        self, wishes: PlanOptions = DEFAULT_OPTIONS, *, tools: tuple[EtcdVersion, ...] | None = None
-    ) -> dict[Way, Candidate]:
-        """Return one candidate of each way: the recommended one, else a possible one, else any."""
-        found = propose_recovery(self.assess(), options=wishes, tools=tools)
-        ordered = sorted(found, key=lambda c: (not c.is_recommended, not c.is_ready, not c.is_possible))
-        return {way: next(c for c in ordered if c.way is way) for way in Way}
+    def propose(self, survey: Survey) -> tuple[Candidate, ...]:
+        return propose_recovery(survey, options=self.options, tools=self.tools)
 
-    def recommended(self, wishes: PlanOptions = DEFAULT_OPTIONS) -> Candidate | None:
-        found = [c for c in propose_recovery(self.assess(), options=wishes) if c.is_recommended]
-        assert len(found) <= 1
-        return found[0] if found else None
+    def plan(self, survey: Survey | None = None) -> Plan:
+        """Return the plan of what was asked for, or is recommended."""
+        survey, author = survey or self.assess(self.options.trust_unsigned), PlanAuthor("me@here", "0", self.context)
+        return plan_recovery(survey, self.propose(survey), author=author, options=self.options)
 
-    def plan(self, wishes: PlanOptions = DEFAULT_OPTIONS) -> Plan:
-        """Return the plan of what is wished for or recommended."""
-        survey = self.assess(wishes.trust_unsigned)
-        author = PlanAuthor("me@here", "0", fake_context(clock=self.clock))
-        return plan_recovery(survey, propose_recovery(survey, options=wishes), author=author, options=wishes)
+    def _nodes(self, names: tuple[str, ...]) -> Sequence[FakeNode]:
+        return self.plane.nodes if names == ("all",) else [self.plane.node(name) for name in names]
 
     def _node(self, name: str) -> FakeNode:
         member = next((m for m in self.cluster.members if m.name == name), None)
-        member_id = member.id if member else 0xF00
-        data = FakeData(database=DATABASE, cluster_id=CLUSTER_ID, member_id=member_id, revision=1000)
-        node = FakeNode(name, data=data)
+        node = FakeNode(name, data=FakeData(_DATABASE, CLUSTER_ID, member.id if member else 0xF00, revision=1000))
         if member is not None and node.launch is not None:
             node.launch = replace(node.launch, peer_urls=member.row.peer_urls, client_urls=(member.endpoint,))
         return node
 
-    def _remember_cluster(self, *cluster_ids: int) -> None:
-        marker = ClusterMarker(
-            cluster="prod",
-            etcd_cluster_ids=tuple(map(id_text, cluster_ids)),
-            created_at=self.clock.now(),
-            created_by="test",
-        )
-        self.store.put(LAYOUT.marker, canonical_json(marker), if_absent=False)
 
-
-def _told(member: Member) -> TopologyMember:
-    return TopologyMember(
-        id=id_text(member.id),
-        name=member.name,
-        peer_urls=member.peer_urls,
-        client_urls=member.client_urls,
-        is_learner=member.is_learner,
-    )
-
-
-def kinds(plan: Plan) -> list[tuple[int, str, str]]:
-    """Return (phase, kind, node or member) of each step, in order."""
-    return [(step.phase, step.kind, step.node or getattr(step, "member", "")) for step in plan.steps]
+def _set(fake: object, fields: dict[str, object]) -> None:
+    for name, value in fields.items():
+        assert hasattr(fake, name), name
+        setattr(fake, name, value)

@@ -1,23 +1,21 @@
-"""A whole world over fakes for stories about recoveries: nodes, a cluster that comes up, a store, a journal, a clock.
+"""The world of stories about carrying out a recovery: nodes, a cluster that comes up, a journal.
 
 world = RecoveryWorld(tmp_path)
-plan = world.restore_plan()
-world.plane.node("cp2").vanish("place_data")
-with pytest.raises(StepFailed):
-    world.run(plan)
-world.resume(plan)
-assert world.is_recovered(plan)
+world.stop_at("place_data")
+world.resume()
+assert world.is_recovered()
 """
 
 from __future__ import annotations
 
-import json
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
+from typing import Any
 
+import pytest
 from crc32c import crc32c
 
 from etcd_dr import boltdb
@@ -25,27 +23,29 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
 from etcd_dr.adapters.local_files import PartFiles
 from etcd_dr.domain.health.observation import Answer
-from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.nodes.etcd import Launch
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.domain.recovery.journal import JournalEntry
+from etcd_dr.domain.recovery.candidate import NOTHING_LOST, Candidate, LostFiles, Way
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.domain.recovery.new_cluster_options import Situation
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, facts_of
 from etcd_dr.domain.recovery.planner import make_plan
-from etcd_dr.errors import Cancelled, EtcdDrError
-from etcd_dr.ports.context import Cancellation, Context
+from etcd_dr.errors import Cancelled, EtcdDrError, StepFailed
+from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.machine import JournalStore, RestoreOrder
-from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.journal import MirroredJournal, StoreJournal
+from etcd_dr.workflows.recovery.journal import MirroredJournal, OnEntry, StoreJournal
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
+from etcd_dr.workflows.snapshots.companions import CompanionOrder
+from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
+from fakes.clock import MORNING
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeMember
-from fakes.etcd_admin import FakeAdminConnector
 from fakes.etcd_database import EtcdDatabase
 from fakes.kubernetes import FakeKubernetes
+from fakes.login import FakeLogin
 from fakes.restorer import FakeRestorer
 from scenarios.world import World
 
@@ -87,6 +87,19 @@ def raise_revision(database: EtcdDatabase, by: int) -> bytes:
     return database.to_bytes()
 
 
+def made_plan(recovery_id: str = "20260820T030000Z-000000000001", *, by: str = ALICE) -> Plan:
+    """Return a plan without steps."""
+    chosen = Candidate(way=Way.START, summary="start it", loss=Loss(text="nothing"))
+    facts = PlanFacts(cluster_id="c1", standing="may-return", members=())
+    origin = {"recovery_id": recovery_id, "made_at": MORNING, "made_by": by, "tool_version": "0"}
+    return Plan(cluster="prod", platform="local", chosen=chosen, facts=facts, steps=(), **origin)
+
+
+def when_done(kind: str, act: Callable[[], object]) -> OnEntry:
+    """Return what acts whenever a step of this kind is done."""
+    return lambda entry: act() if entry.kind is EntryKind.DONE and kind in entry.step else None
+
+
 def entry_count(plan: Plan) -> int:
     """A run without a failure writes its beginning, two entries for each step, and its end."""
     return 2 + 2 * len(plan.steps)
@@ -113,43 +126,43 @@ def _varint(value: int) -> bytes:
     return bytes([*out, value])
 
 
-def _stopped_by(ports: RecoveryPorts, cancellation: CancellationSwitch) -> RecoveryPorts:
-    """Return the ports for a run that can be stopped by itself."""
-    context = replace(ports.context, cancellation=cancellation)
-    return replace(ports, tools=replace(ports.tools, context=context))  # type: ignore[type-var]  # a GivenToolset
-
-
-class RecoveryWorld:
+class RecoveryWorld(World):
     """Three nodes whose data is all gone, one proven snapshot, and writers that still run."""
 
     def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.snapshots = World(directory, keys=_KEYS)
-        self.snapshot = self.snapshots.take().snapshot
-        self.clock, self.store = self.snapshots.clock, self.snapshots.store
-        self.cluster = self.snapshots.cluster
-        self.plane = FakeControlPlane([_node(name, number) for number, name in enumerate(NODES, start=1)])
+        super().__init__(directory, keys=_KEYS)
+        self.plane = FakeControlPlane([_node(name, f"m{number}") for number, name in enumerate(NODES, start=1)])
         self.kubernetes = FakeKubernetes(dict.fromkeys(NODES, True))
         self.restorer = TrueRestorer()
-        self.admins = FakeAdminConnector(self.cluster, now=self.clock.now)
-        self.cancellation = CancellationSwitch()
-        self.limits = RecoveryLimits(look_again_seconds=1.0)
+        self.login: FakeLogin | None = None
         self.added: tuple[str, ...] = ()
         self._recoveries = 0
-        for node, member in zip(self.plane.nodes, self.cluster.members, strict=True):
+        self.save()
+        for node in self.plane.nodes:
             node.wipe()
-            member.stop()
         self.follow()
 
-    def save(self, database: EtcdDatabase) -> None:
+    def save(self, database: EtcdDatabase | None = None, *, companions: CompanionOrder | None = None) -> None:
         """Let the newest snapshot be one of this database, taken before the disaster."""
-        for member in self.cluster.members:
-            member.start()
-        self.snapshots.share(database)
-        self.snapshot = self.snapshots.take().snapshot
-        self.restorer.restores = database
+        if database is not None:
+            self.share(database)
+            self.restorer.restores = database
+        self.start_members()
+        self.clock.advance(60)
+        order = SnapshotOrder(reason="on-demand", taken_by="test")
+        self.snapshot = take_snapshot(order, ports=replace(self.ports, companions=companions)).snapshot
         for member in self.cluster.members:
             member.stop()
+
+    def start_members(self) -> None:
+        for member in self.cluster.members:
+            member.start()
+
+    def keep_old_data(self) -> None:
+        """Let every node have its data, and two of them their etcd."""
+        for number, node in enumerate(self.plane.nodes, start=1):
+            node.data = FakeData(database=b"old", cluster_id=0xCDF818194E3A8C32, member_id=number, revision=100)
+            node.is_running = node.name != "cp3"
 
     def follow(self) -> None:
         """Let the members of the cluster come up and go down with the etcd of their nodes."""
@@ -165,10 +178,9 @@ class RecoveryWorld:
         own = boltdb.hash_kv(data.database)
         member.revision, member.compact_revision = own.revision, own.compact_revision
         member.database = data.database
-        plan = self.plan
-        if plan is not None and plan.expected is not None:
-            [expected] = [each for each in plan.expected.members if each.node == node.name]
-            member.id, member.cluster_id = int(expected.id, 16), int(plan.expected.cluster_id, 16)
+        if (cluster := self.plan.expected) is not None:
+            [expected] = [each for each in cluster.members if each.node == node.name]
+            member.id, member.cluster_id = int(expected.id, 16), int(cluster.cluster_id, 16)
             self.cluster.cluster_id = member.cluster_id
         self.cluster.hash_of = lambda revision, compact: _hash_of(data.database, revision, compact)
 
@@ -185,7 +197,7 @@ class RecoveryWorld:
             quorum=QuorumStatus.LOST_FOR_GOOD,
             reason="as it is",
             etcd_version="3.5.30",
-            highest_revision_seen=self.snapshots.database.revision + 500,
+            highest_revision_seen=self.database.revision + 500,
         )
 
     def _member(self, node: FakeNode, member: FakeMember) -> MemberAssessment:
@@ -211,11 +223,19 @@ class RecoveryWorld:
             version="3.5.30",
         )
 
-    def restore_plan(self) -> Plan:
-        return self._plan(Way.RESTORE, str(self.snapshot.id))
+    @cached_property
+    def plan(self) -> Plan:
+        """The plan that is carried out: a restore, unless a story assigns or runs another one."""
+        return self.restore_plan()
 
-    def rebuild_plan(self, survivor: str) -> Plan:
-        return self._plan(Way.REBUILD, survivor)
+    def restore_plan(self, lost_files: LostFiles = NOTHING_LOST) -> Plan:
+        return self._plan(Way.RESTORE, str(self.snapshot.id), lost_files)
+
+    def rebuild_plan(self, lost_files: LostFiles = NOTHING_LOST) -> Plan:
+        """Return the plan that rebuilds from m1, which has kept its data."""
+        if self.plane.node("cp1").data is None:
+            self.keep_data_of("cp1")
+        return self._plan(Way.REBUILD, "m1", lost_files)
 
     def join_plan(self, *names: str) -> Plan:
         """Return the plan that starts the other nodes, and these, which were added to the list and never started."""
@@ -227,107 +247,87 @@ class RecoveryWorld:
 
     def keep_data_of(self, name: str) -> None:
         """Let this node have the whole database still, with its etcd down."""
-        body = self.snapshots.database.to_bytes()
+        body = self.database.to_bytes()
         self.plane.node(name).data = FakeData(database=body, cluster_id=0xCDF818194E3A8C32, revision=_KEYS)
 
-    def _plan(self, way: Way, target: str) -> Plan:
-        self._recoveries += 1
-        candidate = Candidate(
-            way=way, target=target, summary="restore it", loss=Loss(revisions=500, text="500 revisions")
-        )
-        stamp = PlanOrigin(
-            recovery_id=f"20260820T04{self._recoveries:02d}00Z-00000000000{self._recoveries}",
-            token=f"token-{self._recoveries}",
-            made_at=self.clock.now(),
-            made_by=ALICE,
-            tool_version="0",
-        )
-        return make_plan(Situation(self.assessment(), Answer(self.snapshots.catalogue)), candidate, origin=stamp)
+    def _plan(self, way: Way, target: str, lost_files: LostFiles = NOTHING_LOST) -> Plan:
+        self._recoveries = number = self._recoveries + 1
+        loss = Loss(revisions=500, text="500 revisions")
+        candidate = Candidate(way=way, target=target, summary="restore it", loss=loss)
+        recovery_id = f"20260820T04{number:02d}00Z-00000000000{number}"
+        origin = PlanOrigin(recovery_id, f"token-{number}", self.clock.now(), ALICE, "0")
+        situation = Situation(self.assessment(), Answer(self.catalogue))
+        return make_plan(situation, candidate, origin=origin, lost_files=lost_files)
 
-    def facts_now(self, plan: Plan) -> PlanFacts:
-        return facts_of(self.assessment(), snapshot_id=plan.facts.snapshot_id)
+    def facts_now(self) -> PlanFacts:
+        return facts_of(self.assessment(), snapshot_id=self.plan.facts.snapshot_id)
 
-    def ports(
+    def recovery_ports(
         self, *, state: str = "state", without_store: bool = False, journal: JournalStore | None = None
     ) -> RecoveryPorts:
-        """Return the ports; `state` names the state directory: another machine is another directory."""
-        root, layout = self.directory / state / "recoveries", self.layout
+        """Return the ports of a new process; `state` names its state directory, which another machine has not."""
+        root, self.cancellation = self.directory / state / "recoveries", CancellationSwitch()
         here: JournalStore = journal or DirectoryJournal(root)
-        context = Context(
-            clock=self.clock,
-            tokens=self.snapshots.tokens,
-            events=self.snapshots.events,
-            progress=self.snapshots.progress,
-            cancellation=self.cancellation,
-        )
-        mirrored = MirroredJournal(here, StoreJournal(Archive(self.store, layout, context)), context)
         return RecoveryPorts(
-            tools=replace(self.snapshots.ports, restorer=self.restorer, files=PartFiles(), context=context),
+            tools=replace(self.ports, restorer=self.restorer, files=PartFiles(), login=self.login),
             etcd=self.admins,
             control_plane=self.plane,
-            journal=here if without_store else mirrored,
+            journal=here if without_store else MirroredJournal(here, StoreJournal(self.archive), self.context),
             work_places=DirectoryWorkPlaces(root),
             pause=FakePause(self.clock.advance, self.cancellation),
             kubernetes=self.kubernetes.open,
             without_store=without_store,
-            limits=self.limits,
+            limits=RecoveryLimits(look_again_seconds=1.0),
         )
-
-    plan: Plan | None = None
 
     def run(
-        self,
-        plan: Plan,
-        *,
-        ports: RecoveryPorts | None = None,
-        by: str = ALICE,
-        on_entry: Callable[[JournalEntry], object] = lambda entry: None,
+        self, plan: Plan | None = None, *, ports: RecoveryPorts | None = None, by: str = ALICE, **watching: OnEntry
     ) -> RecoveryOutcome:
-        self.plan = plan
-        return run_plan(plan, ports or self.ports(), by=by, facts_now=lambda: self.facts_now(plan), on_entry=on_entry)
+        self.plan = plan or self.plan
+        return run_plan(self.plan, ports or self.recovery_ports(), by=by, facts_now=self.facts_now, **watching)
 
-    def resume(
-        self, plan: Plan, *, ports: RecoveryPorts | None = None, by: str = ALICE, take_over: bool = False
-    ) -> RecoveryOutcome:
-        self.cancellation = CancellationSwitch()
-        ports = ports or self.ports()
-        ports = _stopped_by(ports, self.cancellation)
-        return resume_recovery(
-            plan.recovery_id, ports, by=by, take_over=take_over, facts_now=lambda: self.facts_now(plan)
-        )
+    def fail(self, plan: Plan | None = None, **how: Any) -> StepFailed:
+        """Run, and return the error of the step that fails."""
+        with pytest.raises(StepFailed) as raised:
+            self.run(plan, **how)
+        return raised.value
 
-    def abort(
-        self, plan: Plan, *, ports: RecoveryPorts | None = None, by: str = ALICE, take_over: bool = False
-    ) -> RecoveryOutcome:
-        self.cancellation = CancellationSwitch()
-        ports = ports or self.ports()
-        ports = _stopped_by(ports, self.cancellation)
-        return abort_recovery(plan.recovery_id, ports, by=by, take_over=take_over)
+    def stop_at(self, call: str, *, node: str = "cp2") -> StepFailed:
+        """Run until a node vanishes at this call."""
+        self.plane.node(node).vanish(call)
+        return self.fail()
+
+    def resume(self, *, state: str = "state", by: str = ALICE, take_over: bool = False) -> RecoveryOutcome:
+        ports = self.recovery_ports(state=state)
+        return resume_recovery(self.plan.recovery_id, ports, by=by, take_over=take_over, facts_now=self.facts_now)
+
+    def take_over(self) -> RecoveryOutcome:
+        """Resume as another person, on a machine that has only the store."""
+        return self.resume(state="office", by=BOB, take_over=True)
+
+    def abort(self, *, ports: RecoveryPorts | None = None, by: str = ALICE, take_over: bool = False) -> RecoveryOutcome:
+        return abort_recovery(self.plan.recovery_id, ports or self.recovery_ports(), by=by, take_over=take_over)
 
     @property
-    def layout(self) -> ClusterLayout:
-        return self.snapshots.layout
+    def journal(self) -> Sequence[JournalEntry]:
+        """The plan's journal, as the store has it."""
+        return StoreJournal(self.archive).entries(self.plan.recovery_id)
 
     @property
-    def archive(self) -> Archive:
-        return Archive(self.store, self.layout, self.snapshots.context)
+    def node_calls(self) -> set[str]:
+        return {call for node in self.plane.nodes for call in node.calls}
 
-    def stored_journal(self, plan: Plan) -> Sequence[JournalEntry]:
-        return StoreJournal(self.archive).entries(plan.recovery_id)
+    @property
+    def node_states(self) -> list[object]:
+        return [(node.data, node.is_running, dict(node.writers)) for node in self.plane.nodes]
 
-    def stored_report(self, plan: Plan) -> dict[str, object]:
-        body = self.store.body(f"{self.layout.recoveries}{plan.recovery_id}/report.json")
-        report: dict[str, object] = json.loads(body)
-        return report
-
-    def is_recovered(self, plan: Plan) -> bool:
+    def is_recovered(self) -> bool:
         """Whether every node runs the planned member and its writers, and nothing is locked."""
-        expected = plan.expected
+        nodes, expected = self.plane.nodes, self.plan.expected.members if self.plan.expected else ()
         return (
-            expected is not None
-            and all(node.is_running and node.writers["kube-apiserver"] for node in self.plane.nodes)
-            and all(node.data is not None and node.data.placed_by == plan.recovery_id for node in self.plane.nodes)
-            and {f"{member.id:x}" for member in self.cluster.members} == {member.id for member in expected.members}
+            all(node.is_running and node.writers["kube-apiserver"] for node in nodes)
+            and all(node.data is not None and node.data.placed_by == self.plan.recovery_id for node in nodes)
+            and {f"{member.id:x}" for member in self.cluster.members} == {member.id for member in expected}
             and not self.is_locked
         )
 
@@ -349,16 +349,9 @@ class FakePause:
         self._advance(seconds)
 
 
-def _node(name: str, number: int) -> FakeNode:
-    node = FakeNode(name)
-    assert node.launch is not None
-    node.launch = replace(
-        node.launch,
-        member_name=f"m{number}",
-        peer_urls=(f"https://m{number}.example:2380",),
-        client_urls=(f"https://m{number}.example:2379",),
-    )
-    return node
+def _node(name: str, member: str) -> FakeNode:
+    urls = (f"https://{member}.example:2380",), (f"https://{member}.example:2379",)
+    return FakeNode(name, launch=Launch(member, "/var/lib/etcd", *urls))
 
 
 @cache

@@ -1,4 +1,4 @@
-"""What lies in a snapshot's database and breaks a later start is said when it is taken: a member list that is wrong, an open downgrade."""
+"""What in a snapshot's database breaks a later start is said when it is taken: a wrong member list, a downgrade."""
 
 from __future__ import annotations
 
@@ -42,15 +42,6 @@ def test_removed_member_is_named_with_the_cure(world: World) -> None:
     assert [warning for warning in outcome.warnings if "old" in warning and "3.5.26" in warning]
 
 
-def test_sound_list_brings_no_warning(world: World) -> None:
-    keep(world, *listed(world), voters=listed(world))
-
-    outcome = world.take()
-
-    assert outcome.snapshot.manifest.database.misrecorded == ()
-    assert outcome.warnings == ()
-
-
 def test_member_that_is_added_meanwhile_is_not_taken_for_a_removed_one(world: World) -> None:
     """It joins between the member list and the file."""
     keep(world, *listed(world), OLD)
@@ -65,13 +56,16 @@ def test_member_that_is_added_meanwhile_is_not_taken_for_a_removed_one(world: Wo
 
 
 def test_topology_has_the_votes_that_raft_counts(world: World) -> None:
-    """A plan without any live member begins with it."""
+    """A plan without any live member begins with it. A sound list brings no warning."""
     *voters, learner = listed(world)
+    keep(world, *voters, learner, voters=listed(world))
+    sound = world.take()
     keep(world, *voters, learner, voters=tuple(voters))
 
-    manifest = world.take().snapshot.manifest
+    outcome = world.take()
 
-    assert {member.name: member.is_learner for member in manifest.topology} == {"m1": False, "m2": False, "m3": True}
+    assert [member.name for member in outcome.snapshot.manifest.topology if member.is_learner] == ["m3"]
+    assert (sound.snapshot.manifest.database.misrecorded, sound.warnings) == ((), ())
 
 
 def test_promoted_member_that_stays_a_learner_in_the_database_votes(world: World) -> None:

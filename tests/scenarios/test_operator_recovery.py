@@ -1,4 +1,4 @@
-"""Somebody recovers a cluster from elsewhere, and the operator sees how that goes: on the board, in metrics, in words."""
+"""Somebody recovers a cluster from elsewhere, and the operator sees how it goes: on the board and in metrics."""
 
 from __future__ import annotations
 
@@ -11,12 +11,10 @@ from etcd_dr.domain.notifications import conditions_of
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
-from etcd_dr.errors import StepFailed, StoreDenied
-from etcd_dr.workflows.archive import Archive
+from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.recovery.status import acquire_lock
-from fakes.context import fake_context
 from scenarios.operator_world import OperatorWorld
-from scenarios.recovery_world import RecoveryWorld
+from scenarios.recovery_world import ALICE, RecoveryWorld
 
 
 class WatchingWorld(OperatorWorld):
@@ -32,11 +30,8 @@ class WatchingWorld(OperatorWorld):
 
     def fail(self) -> Plan:
         """Begin a recovery whose second node cannot be reached when data is placed."""
-        plan = self.elsewhere.restore_plan()
-        self.elsewhere.plane.node("cp2").vanish("place_data")
-        with pytest.raises(StepFailed):
-            self.elsewhere.run(plan)
-        return plan
+        self.elsewhere.stop_at("place_data")
+        return self.elsewhere.plan
 
     def seen(self) -> WatchedRecovery | None:
         self.controller.refresh()
@@ -66,22 +61,6 @@ def test_where_nobody_recovers_there_is_nothing_and_two_requests(world: Watching
     assert world.metrics.registry.get_sample_value("etcd_dr_recovery_state") is None
 
 
-def test_recovery_under_way_is_seen_with_its_step(world: WatchingWorld) -> None:
-    """The operator reads in the middle of a step."""
-    plan = world.elsewhere.restore_plan()
-    seen: list[WatchedRecovery | None] = []
-
-    def look(entry: object) -> None:
-        if getattr(entry, "kind", None) is EntryKind.BEGUN:
-            seen.append(world.seen())
-
-    world.elsewhere.run(plan, on_entry=look)
-
-    [found] = seen
-    assert found is not None
-    assert (found.recovery_id, found.state, found.by) == (plan.recovery_id, WatchedState.RUNNING, "alice@home")
-
-
 def test_failed_step_is_told_until_somebody_goes_on(world: WatchingWorld) -> None:
     """In metrics for an alert, and as a message with the ways on and back."""
     plan = world.fail()
@@ -98,49 +77,50 @@ def test_failed_step_is_told_until_somebody_goes_on(world: WatchingWorld) -> Non
     assert f"etcd-dr recover resume {plan.recovery_id}" in condition.next_step
     assert f"etcd-dr recover abort {plan.recovery_id}" in condition.next_step
 
-    world.elsewhere.resume(plan)
+    world.elsewhere.resume()
 
     assert world.seen() is not None
     assert (world.state(plan, "failed"), world.state(plan, "finished")) == (0, 1)
 
 
-def test_what_is_over_is_told_for_a_day_and_read_once(world: WatchingWorld) -> None:
-    """Then the cluster is like any other."""
-    plan = world.elsewhere.restore_plan()
-    world.elsewhere.run(plan)
+def test_recovery_is_seen_under_way_and_told_for_a_day_after_its_end_without_being_read_again(
+    world: WatchingWorld,
+) -> None:
+    plan, seen = world.elsewhere.plan, []
+    world.elsewhere.run(on_entry=lambda entry: seen.append(world.seen()) if entry.kind is EntryKind.BEGUN else None)
     first = world.seen()
     world.store.calls.clear()
-    again = world.seen()
 
+    assert [each and (each.recovery_id, each.state, each.by) for each in seen] == [(plan.recovery_id, "running", ALICE)]
     assert first is not None
-    assert again == first
-    assert world.journal_reads() == []
+    assert (world.seen(), world.journal_reads()) == (first, [])
     world.clock.advance(timedelta(days=1, minutes=1).total_seconds())
-    assert world.seen() is None
-    assert world.state(plan, "finished") is None
+    assert (world.seen(), world.state(plan, "finished")) == (None, None)
 
 
-def test_only_new_entries_are_read(world: WatchingWorld) -> None:
-    """A journal of a hundred entries is not fetched anew with every reading."""
+def test_only_new_entries_are_read_and_what_was_seen_does_not_outlive_the_store(world: WatchingWorld) -> None:
     plan = world.fail()
     world.seen()
-    before = len(world.elsewhere.stored_journal(plan))
-    world.elsewhere.abort(plan)
-    added = len(world.elsewhere.stored_journal(plan)) - before
+    before = len(world.elsewhere.journal)
+    world.elsewhere.abort()
+    added = len(world.elsewhere.journal) - before
     world.store.calls.clear()
 
     found = world.seen()
 
-    assert found is not None
-    assert found.state is WatchedState.ABORTED
+    assert (found and found.state) is WatchedState.ABORTED
     assert len(world.journal_reads()) == added
+
+    world.store.faults.is_gone = True
+    world.controller.refresh()
+    assert world.state(plan, "aborted") is None
 
 
 def test_lock_that_somebody_left_behind_is_seen(world: WatchingWorld) -> None:
     """Killed between the lock and the plan: nobody else could begin."""
     since = world.clock.now()
     lock = RecoveryLock(recovery_id="20260820T040100Z-000000000009", by="bob@office", place="/state", since=since)
-    acquire_lock(Archive(world.store, world.layout, fake_context()), lock)
+    acquire_lock(world.archive, lock)
     world.clock.advance(3600)
 
     found = world.seen()
@@ -162,8 +142,7 @@ def test_damage_is_a_value_and_hides_no_snapshot(world: WatchingWorld, damage: s
 
     found = world.seen()
 
-    assert found is not None
-    assert found.state is WatchedState.DAMAGED
+    assert (found and found.state) is WatchedState.DAMAGED
     catalogue = world.board.of("prod").catalogue
     assert catalogue is not None
     assert len(catalogue.snapshots) == 1
@@ -179,14 +158,3 @@ def test_right_to_the_snapshots_alone_is_enough(world: WatchingWorld) -> None:
     assert state.catalogue is not None
     assert state.store_failure is None
     assert state.recovery.failure_code == StoreDenied.code
-
-
-def test_store_that_is_gone_takes_the_metric_along(world: WatchingWorld) -> None:
-    """What one replica saw last must not outlive what happened since."""
-    plan = world.fail()
-    world.seen()
-    world.store.faults.is_gone = True
-
-    world.controller.refresh()
-
-    assert world.state(plan, "failed") is None

@@ -1,856 +1,430 @@
 """No advice costs data: what is proposed where a plain answer would be the wrong one.
 
 Each of these was reported of a real cluster; tests/real/test_recovery_advice.py carries the advice out and counts the
-keys that are left.
+keys that are left. `scenarios.assessment_rows` explains the rows.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
-from pathlib import Path
+from datetime import timedelta
 
-import pytest
-
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, Statement
-from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, Way
-from etcd_dr.domain.recovery.histories import histories, history_text
+from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.plan import facts_of
-from etcd_dr.domain.recovery.steps import AwaitCluster, BuildData, FetchSurvivor, RemoveMember, StartEtcd
-from etcd_dr.errors import NothingPossible, StepFailed
-from etcd_dr.workflows.recovery.plan import propose_recovery
-from fakes.control_plane import FakeData
-from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld, kinds
-from scenarios.recovery_world import RecoveryWorld
+from fakes.clock import MORNING
+from rows import bend, rows
+from scenarios.assessment_rows import Lacks, Look, Row
+from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
+DISPUTE = "held, dispute: no advice"
 MANIFEST = "/etc/kubernetes/manifests/etcd.yaml, line 23"
-OTHER_ID = 0x0DD
+FORCED = f"launch cp3 forces_new_cluster='{MANIFEST}'"
+STOP_BY_HAND = "...mv /etc/kubernetes/manifests/etcd.yaml..."
+
+FORCED_NEW_CLUSTER = {
+    "--force-new-cluster is taken out by hand before a start, which would end the others": Row(
+        f"stop cp3; {FORCED}",
+        "held, cp3 down (forces-new-cluster): repair forces-new-cluster",
+        {"repair.manual_steps.0": f"...{MANIFEST}...", "steps": "preflight, by-hand...start-etcd..."},
+    ),
+    "it is a finding while all is well": Row(
+        FORCED, "held, cp3 healthy (forces-new-cluster): repair forces-new-cluster", {"nothing.obstacle": "...cp3..."}
+    ),
+    "nothing joins with it": Row(
+        f"save; wipe cp3; {FORCED}",
+        "held, cp3 wiped (forces-new-cluster): repair forces-new-cluster",
+        {"replace.obstacle": f"...{MANIFEST}..."},
+    ),
+    "nothing is built with it": Row(
+        f"save; wipe cp2 cp3; {FORCED}",
+        "lost, cp2 wiped, cp3 wiped (forces-new-cluster): no advice",
+        {"rebuild.obstacle": f"...{MANIFEST}..."},
+    ),
+}
+
+ALONE = "size 1; save revision=100"
+ITS_DATABASE = "lost, all damaged: rebuild cp1"
+LAST_ONE = "save; wipe cp1 cp2"
+
+SOURCES = {
+    **{
+        f"the database of a member that cannot start goes before an older snapshot: {line}": Row(
+            f"{ALONE}; stop cp1; log {line} cp1", ITS_DATABASE, {"loss.revisions": None}
+        )
+        for line in ("crc", "tocommit", "no-snapshot-file", "removed")
+    },
+    "it needs no store": Row(
+        "size 1; with_store=False; stop cp1; log 'failed to read WAL, cannot be repaired: wal: crc mismatch' cp1",
+        ITS_DATABASE,
+    ),
+    "one that etcd itself finds damaged is no source": Row(
+        f"{ALONE}; stop cp1; log freepages cp1", "lost, all damaged: restore S1"
+    ),
+    "a member that starts again and again is stopped first: it may have more than the snapshot": Row(
+        f"{ALONE}; silence cp1; log crc cp1; node cp1 is_written_to=True",
+        "lost, all damaged: no advice",
+        {"refusal.next_step": STOP_BY_HAND},
+    ),
+    "a survivor that writes and says nothing is stopped first": Row(
+        f"{LAST_ONE}; silence cp3; node cp3 is_written_to=True",
+        "lost, cp1 cp2 wiped, cp3 down: no advice",
+        {
+            "restore.reasons": "...cp3...",
+            "rebuild.manual_steps.0": STOP_BY_HAND,
+            "refusal.next_step": "...\nBy hand: stop etcd on cp3 (...",
+        },
+    ),
+    "a person may insist on the snapshot": Row(
+        f"{LAST_ONE}; silence cp3; node cp3 is_written_to=True; ask restore", more={"chosen": "restore S1"}
+    ),
+    "a survivor that waits for a quorum can be read, and is copied whatever is restored": Row(
+        f"{LAST_ONE}; silence cp3; ask restore", "lost, cp1 cp2 wiped, cp3 down: rebuild cp3", {"copy-data.node": "cp3"}
+    ),
+    "one without its WAL is a source": Row(
+        f"{LAST_ONE}; stop cp3; data cp3 has_wal=False", "lost, cp1 cp2 wiped, cp3 damaged: rebuild cp3"
+    ),
+    "the survivor that applied most is taken, not the one with the higher revision": Row(
+        "size 5; wipe cp3 cp4 cp5; stop cp1 cp2; data cp1 entries=900 revision=905; data cp2 entries=901 revision=901",
+        "lost, cp1 cp2 down, cp3 cp4 cp5 wiped: rebuild cp2",
+        {"rebuild.reasons": "...the highest applied index counts..."},
+    ),
+    "a higher term does not make a survivor the best": Row(
+        "size 5; wipe cp1 cp2 cp3; member cp4 raft_applied_index=1500 revision=600 raft_term=90",
+        "lost, cp1 cp2 cp3 wiped: rebuild cp5",
+    ),
+    "a snapshot that has more than the survivor stands first, with both losses": Row(
+        "save revision=5000; wipe cp1 cp2",
+        "lost, cp1 cp2 wiped: restore S1",
+        {"possible": "restore rebuild", "ways.0.is_recommended": True, "rebuild.loss.revisions": 4000},
+    ),
+}
+
+DOWN_IN_DOUBT = "may-return, dispute, all down: no advice"
+FIRST_START = "begin_anew cp3 is_unused=True cluster_id=None member_id=None"
+LESS_THAN_STORED = "save revision=5000; begin_anew all revision=400"
+EMPTY = "save revision=5000 entries=6000 keys=800"
+OF_ANOTHER_ID = "save revision=9000 cluster_id=0xABC"
+SAVED_EMPTY = "save hours_ago=0.5 revision=900 entries=950 keys=3"
+
+EMPTY_DISKS = {
+    "the files of a first start are no data": Row(
+        FIRST_START, "held, cp3 wiped: replace cp3", {"cp3.evidence.-1": "...findmnt..."}
+    ),
+    "a first start in another cluster is no history": Row(
+        f"{FIRST_START}; data cp3 cluster_id=0xDD member_id=0x99", "held, cp3 foreign: replace cp3", {"histories": []}
+    ),
+    **{
+        f"empty disks are no majority with data: {begun} begun, running {runs}": Row(
+            f"save; wipe all; begin_anew {begun}; node {begun} is_running={runs}", "lost, all wiped: restore S1"
+        )
+        for begun in ("cp1", "cp1 cp2", "all")
+        for runs in (True, False)
+    },
+    "a member that forgot its data does not vote for one that lags": Row(
+        "stop cp1 cp2; data cp1 revision=600; begin_anew cp3; node cp3 is_running=True",
+        "may-return, cp1 cp2 down, cp3 wiped: start cp1,cp2",
+        {"steps": "preflight, stop-etcd cp3, start-etcd cp1 cp2, await-cluster...", "start-etcd.node": "cp1 cp2"},
+    ),
+    "one that began anew never votes under its old id": Row("begin_anew cp3", "held, cp3 wiped: replace cp3"),
+    "a log that etcd has not applied yet counts as data": Row(
+        "save; begin_anew all; launch all peer_urls=()", DOWN_IN_DOUBT
+    ),
+    "a new cluster that waits for its members is no lost one": Row("begin_anew all", "may-return, all down: start all"),
+    "a majority that has less than the store is not simply started": Row(
+        LESS_THAN_STORED,
+        DOWN_IN_DOUBT,
+        {
+            "commands": "--way start --snapshot S1 --roll-back",
+            "ways.0.loss.revisions": 4600,
+            "ways.0.loss.text": "...S1...",
+            "seen.setback.revisions": 4600,
+        },
+    ),
+    "it is rolled back on a word": Row(
+        f"{LESS_THAN_STORED}; ask restore roll_back=True", more={"chosen": "restore S1"}
+    ),
+    "a member that kept its data is not started with two that did not": Row(
+        "begin_anew cp1 cp2 revision=400; stop cp3",
+        DOWN_IN_DOUBT,
+        {"refusal": "...cp1, cp2...", "offered": "--way start"},
+    ),
+    "one that merely lags is no sign of that": Row(
+        "save revision=1000; stop all; data cp3 revision=90", "may-return, all down: start all"
+    ),
+    "a quorum that was made anew under its id sets no survivor aside": Row(
+        "save revision=5000; stop cp3; ask roll_back=True",
+        "held, dispute, cp3 down: no advice",
+        {"seen.dispute": "...S1...5000...", "replace.is_possible": False, "restore.is_possible": True},
+    ),
+    **{
+        f"an empty cluster is never called fine: {when}, id {cluster_id:x}": Row(
+            f"{EMPTY} cluster_id={cluster_id}; {then}", seen, {"restore.target": "S1"}
+        )
+        for when, then, seen in (
+            ("at once", "ask roll_back=True", DISPUTE),
+            ("once it was saved", f"{SAVED_EMPTY}; ask roll_back=True", DISPUTE),
+            ("and lost as well", f"{SAVED_EMPTY}; wipe cp1 cp2", "lost, dispute, cp1 cp2 wiped: no advice"),
+        )
+        for cluster_id in (CLUSTER_ID, 0xABC)
+    },
+    "a snapshot of seconds ago says so too": Row(
+        "save revision=5000 hours_ago=0.001", DISPUTE, {"seen.setback.revisions": 4000}
+    ),
+    "a snapshot of meanwhile, or of another id, is no sign of loss": Row(
+        f"save revision=5000 hours_ago=0; {OF_ANOTHER_ID}; write_meanwhile up_to=5001", "held: nothing"
+    ),
+}
+
+BESIDE_ONE = "size 1; nodes cp1 cp2 cp3; node cp2 cp3 is_running=False; data cp2 cp3 member_id=0x99"
+RESTORED_ON_ONE = f"{BESIDE_ONE} cluster_id=0xDD revision=5000"
+TWO_CLUSTERS = "held, cp2 cp3 foreign: no advice"
+ONE_HAS_MORE = "held, cp3 damaged: no advice"
+PLAN = "etcd-dr recover plan"
+
+TWO_HISTORIES = {
+    "a snapshot restored on one node: both histories are shown": Row(
+        RESTORED_ON_ONE,
+        TWO_CLUSTERS,
+        {
+            "histories": [(("cp1",), 1000, True), (("cp2", "cp3"), 5000, False)],
+            "history_text": f"...{CLUSTER_ID:x}...dd...revision 5000...",
+            "offered": "--way replace --member cp2 ...--way rebuild --member cp2",
+        },
+    ),
+    "the one that serves goes on by a word": Row(
+        f"{RESTORED_ON_ONE}; ask replace member=cp2", more={"loss.revisions": 4000}
+    ),
+    "the stopped history goes on by a word, and all data is kept": Row(
+        f"{RESTORED_ON_ONE}; ask rebuild member=cp2",
+        more={"copy-data.node": "cp1 cp2 cp3", "fetch-survivor.node": "cp2", "loss.text": "...cp1...1000..."},
+    ),
+    "a rebuild never means another history by itself": Row(
+        f"{RESTORED_ON_ONE}; ask rebuild", more={"offered": "--way rebuild --member cp2"}
+    ),
+    "a snapshot with still more leaves the word as it is": Row(
+        f"{RESTORED_ON_ONE}; save revision=9000",
+        "held, dispute, cp2 cp3 foreign: no advice",
+        {"replace.command": f"{PLAN} --way replace --member cp2"},
+    ),
+    "what that snapshot has is part of the loss": Row(
+        f"{RESTORED_ON_ONE}; save revision=9000; ask replace member=cp2",
+        more={"loss.revisions": 8000, "loss.text": "...cp2...S1..."},
+    ),
+    "kubeadm's first node begins anew under its old id, and replaces nobody": Row(
+        f"{BESIDE_ONE} revision=5000", TWO_CLUSTERS, {"cp2.evidence.-1": "...began anew..."}
+    ),
+    "a history in which nothing was written keeps nobody waiting": Row(
+        "member cp1 cluster_id=0xDD revision=1", "held, cp1 foreign: replace cp1", {"loss.revisions": 0}
+    ),
+    "data of before an earlier recovery is no rival": Row(
+        f"{BESIDE_ONE} cluster_id=0xDD revision=900; marker_knows 0xDD {CLUSTER_ID}",
+        "held, cp2 cp3 foreign: replace cp2",
+        {"histories": []},
+    ),
+    "a member that alone has more is not replaced without a word": Row(
+        "diverge cp3 revision=1040",
+        ONE_HAS_MORE,
+        {
+            "histories": [(("cp1", "cp2"), 1000, True), (("cp3",), 1040, True)],
+            "offered": "--way replace --member cp3 --way rebuild --member cp3",
+        },
+    ),
+    "the majority goes on without it": Row(
+        "diverge cp3 revision=1040; ask replace member=cp3", more={"loss.revisions": 40}
+    ),
+    "all go on with the member that has more": Row(
+        "diverge cp3 revision=1040; ask rebuild member=cp3",
+        more={"loss.text": "...cp1, cp2...1000...", "copy-data.node": "cp1 cp2 cp3"},
+    ),
+    "equal hashes do not hide that it has more": Row(
+        "member cp3 revision=1200", ONE_HAS_MORE, {"histories": [(("cp1", "cp2"), 1000, True), (("cp3",), 1200, True)]}
+    ),
+    "a member that has less joins anew": Row(
+        "member cp3 revision=800", "held, cp3 damaged: replace cp3", {"loss.revisions": 0}
+    ),
+    "a leader that has less is a dispute": Row(
+        "member cp1 revision=800", DISPUTE, {"seen.dispute": "...cp1: revision 800...cp2: revision 1000..."}
+    ),
+    "what was written between two questions is not its own": Row(
+        "diverge cp3 revision=1040 raft_applied_index=2041", "held, cp3 damaged: replace cp3", {"loss.revisions": 0}
+    ),
+    "the survivor that is called corrupt may be the better one": Row(
+        "size 5; wipe cp1 cp2 cp4; diverge cp3 revision=1040; alarm cp3 CORRUPT",
+        "lost, dispute, cp1 cp2 cp4 wiped, cp3 damaged: no advice",
+    ),
+}
+
+ALL_IN_DOUBT = "lost, dispute, all wiped: no advice"
+LAST_COPY = "save revision=101; wipe cp1 cp2; delete_files cp3"
+FILES_GONE = "lost, cp1 cp2 wiped, cp3 damaged (files-gone)"
+MOVED = "/var/lib/etcd/member.old"
+PUT_BACK = f"...mv -- {MOVED} /var/lib/etcd/member..."
+SET_ASIDE = "save hours_ago=2; move_data all to=/var/lib/etcd.etcd-dr"
+CUT_OFF = f"{MORNING:%Y%m%dT%H%M%SZ}-0123456789ab"
+
+HIDDEN_DATA = {
+    "the last copy is held open: it is saved first, and not asked for, which may end etcd": Row(
+        "wipe cp1 cp2; delete_files cp3",
+        "lost, cp1 cp2 wiped, cp3 answers (files-gone): rebuild cp3",
+        {
+            "seen.urgent.0": "...cp3: for f in /proc/...\n...snapshot save --endpoint https://cp3.example:2379...",
+            "steps": "preflight, fetch-survivor cp3, ...",
+            "fetch-survivor.endpoint": [""],
+            "copy-data": [],
+        },
+    ),
+    "one that does not answer is read before its process is stopped": Row(
+        f"{LAST_COPY}; silence cp3",
+        f"{FILES_GONE}: rebuild cp3",
+        {
+            "seen.urgent.0": "...cp3: for f in /proc/...",
+            "seen.urgent": Lacks("snapshot save"),
+            "steps": "preflight, fetch-survivor cp3, ...",
+        },
+    ),
+    "one that cannot be read yet is no reason to stop etcd": Row(
+        f"data cp3 revision=None; {LAST_COPY}; silence cp3",
+        f"{FILES_GONE}: no advice",
+        {"rebuild.obstacle": "...do not stop etcd on cp3...", "rebuild.manual_steps": ()},
+    ),
+    "all that serve from deleted files are replaced in turn, the leader last, after a snapshot": Row(
+        "delete_files all",
+        "held, all healthy (files-gone): replace cp2,cp3,cp1",
+        {
+            "steps": "preflight, take-snapshot, " + "fence-writers...lift-fence..." * 3,
+            **{f"{kind}.node": "cp2 cp3 cp1" for kind in ("fence-writers", "start-etcd", "lift-fence")},
+        },
+    ),
+    "a learner before them, since nobody can join beside it": Row(
+        "add_learner cp4; delete_files all",
+        "held, cp1 cp2 cp3 healthy (files-gone), cp4 learner (files-gone): replace cp4,cp2,cp3,cp1",
+    ),
+    "a member whose log was deleted could not start again": Row(
+        "delete_wal cp3", "held, cp3 healthy (files-gone): replace cp3", {"cp3.evidence.-1": "...WAL..."}
+    ),
+    "data that was moved is not given up for an older snapshot": Row(
+        "save; move_data all", ALL_IN_DOUBT, {"refusal": PUT_BACK}
+    ),
+    "moved data is given up on a word": Row("save; move_data all; ask restore", more={"chosen": "restore S1"}),
+    "it holds up nothing while the others serve": Row(
+        "move_data cp3", "held, cp3 wiped: replace cp3", {"cp3.evidence.-1": f"...{MOVED}..."}
+    ),
+    "an empty cluster that began beside it is not called healthy": Row(
+        f"member all revision=1; directory_shows all has_wal=True cluster_id={CLUSTER_ID} member_id=1 "
+        f"""database_bytes=20480 set_aside='("{MOVED}",)'""",
+        DISPUTE,
+        {"refusal": PUT_BACK},
+    ),
+    "a recovery that was cut off is resumed and not begun anew": Row(
+        f"{SET_ASIDE}-{CUT_OFF}", ALL_IN_DOUBT, {"refusal": f"...etcd-dr recover resume {CUT_OFF}..."}
+    ),
+    "one that snapshots followed has ended": Row(
+        f"{SET_ASIDE}-20200101T000000Z-0123456789ab", "lost, all wiped: restore S1"
+    ),
+    "a recovery that was aborted is no reason to wait": Row(
+        f"{SET_ASIDE}-20990101T000000Z-0123456789ab-abandoned", "lost, all wiped: restore S1"
+    ),
+    "members without their databases are started on their logs": Row(
+        "save; delete_database all", "may-return, all down: start all", {"loss.revisions": 0}
+    ),
+    "a log that etcd could not use is lost": Row(
+        "save; delete_database all; log no-backend all", "lost, all damaged: restore S1"
+    ),
+    "the last log is tried before a snapshot takes its place": Row(
+        f"{LAST_ONE}; delete_database cp3",
+        "lost, dispute, cp1 cp2 wiped, cp3 down: no advice",
+        {"refusal": "...start etcd on cp3..."},
+    ),
+}
+
+SURVIVOR = "record; stop cp1; wipe cp2 cp3; data cp1"
+LOST_TWICE = "record minutes_ago=40; wipe all; record minutes_ago=5 hours_ago=0.5"
+
+LOG_OF_CHANGES = {
+    "a survivor that lags is of the log's history": Row(
+        f"{SURVIVOR} revision=1400 entries=1550", "lost, cp1 down, cp2 cp3 wiped: rebuild cp1"
+    ),
+    "one of a restore by hand has fewer revisions and is newer": Row(
+        f"{SURVIVOR} revision=1200 entries=205",
+        "lost, dispute, cp1 down, cp2 cp3 wiped: no advice",
+        {"commands": "--way rebuild --member cp1 --snapshot S1", "refusal": "...restored by other means..."},
+    ),
+    "a cluster that serves with less than the log is in question": Row(
+        "record", DISPUTE, {"seen.setback.revisions": 500, "seen.dispute": "...--roll-back --at..."}
+    ),
+    "what was logged while members were asked raises no question": Row(
+        "record last=1001 minutes_ago=0; write_meanwhile up_to=1001", "held: nothing"
+    ),
+    "of a log with two histories a person says which": Row(
+        f"{LOST_TWICE} revision=1010 entries=15 last=1100",
+        ALL_IN_DOUBT,
+        {
+            "seen.dispute": f"...--at {MORNING - timedelta(minutes=40):%Y-%m-%dT%H:%M:%SZ}...",
+            "commands": "--snapshot S2",
+        },
+    ),
+    "revisions that a recovery raised tell which is newer": Row(
+        f"{LOST_TWICE} revision=1001600 entries=30 last=1001700", "lost, all wiped: restore S2"
+    ),
+}
+
+WORDS = {
+    "a silent member is looked after before a served cluster is rolled back": Row(
+        "save; lose_node cp3",
+        "held, cp3 unknown: no advice",
+        {"commands": "--way start --intact cp3 --snapshot S1 --roll-back"},
+    ),
+    "said to be intact, it is started by hand and awaited": Row(
+        "save; lose_node cp3; say intact cp3",
+        "held, cp3 said-intact: start",
+        {
+            "by-hand.node": "cp3",
+            "by-hand.title": "by hand on cp3: start etcd",
+            "by-hand.instruction": "...systemctl restart --no-block kubelet...",
+            "await-cluster.member_ids.cp3": "<cp3>",
+        },
+    ),
+    "each way that only needs a word says it, and what cannot be taken comes last": Row(
+        "save; lose_node cp1 cp2",
+        "cannot-tell, cp1 cp2 unknown: no advice",
+        {
+            "start.command": f"{PLAN} --way start --intact cp1 --intact cp2",
+            "rebuild.command": f"{PLAN} --way rebuild --member cp3 --lost cp1 --lost cp2",
+            "restore.command": f"{PLAN} --snapshot S1 --lost cp1 --lost cp2",
+            "seen.would_tell": "cp1...--lost cp1...cp2...--lost cp2...",
+            "ways.is_possible": [True] * 3 + [False] * 3,
+            "refusal.message": Lacks(f"{CLUSTER_ID:x}"),
+        },
+    ),
+    "a missing manifest is put back: a word about the data would start nothing": Row(
+        "stop cp2 cp3; node cp2 cp3 launch=None",
+        "cannot-tell, cp2 cp3 unknown: no advice",
+        {"start.is_possible": False, "seen.would_tell": Lacks("--intact")},
+    ),
+    "no removal is named without the quorum that it needs": Row(
+        "save; lose_node cp1 cp2; say lost cp1 cp2",
+        "lost, cp1 cp2 said-lost: rebuild cp3",
+        {"ways": Lacks("member remove")},
+    ),
+}
 
 
-def force_new_cluster(world: AssessmentWorld, name: str) -> None:
-    node = world.plane.node(name)
-    assert node.launch is not None
-    node.launch = replace(node.launch, forces_new_cluster=MANIFEST)
-
-
-def restored_on_one_node(*, revision: int = 5000) -> AssessmentWorld:
-    """cp1 serves alone, restored from something old; cp2 and cp3 are stopped, with the data of the cluster before."""
-    world = AssessmentWorld("cp1", nodes=("cp1", "cp2", "cp3"))
-    for name in ("cp2", "cp3"):
-        world.plane.node(name).is_running = False
-        world.plane.node(name).learn(cluster_id=OTHER_ID, revision=revision, member_id=0x99)
-    return world
-
-
-# Start flags that change the membership
-
-
-def test_forced_new_cluster_is_taken_out_by_hand_before_a_member_is_started() -> None:
-    """Its start would end the two that serve. The step names the file and the line."""
-    world = AssessmentWorld()
-    world.stop("cp3")
-    force_new_cluster(world, "cp3")
-
-    plan = world.plan()
-
-    assert (plan.way, plan.chosen.target) == (Way.REPAIR, Cause.FORCES_NEW_CLUSTER.value)
-    assert MANIFEST in plan.chosen.manual_steps[0]
-    order = [kind for _, kind, _ in kinds(plan)]
-    assert order.index("by-hand") < order.index("start-etcd")
-
-
-def test_forced_new_cluster_is_a_finding_while_all_is_well() -> None:
-    """The next reboot of that node would be the disaster."""
-    world = AssessmentWorld()
-    force_new_cluster(world, "cp2")
-
-    found = world.recommended()
-
-    assert found is not None
-    assert (found.way, found.target) == (Way.REPAIR, Cause.FORCES_NEW_CLUSTER.value)
-    assert "cp2" in world.propose()[Way.NOTHING].obstacle
-
-
-@pytest.mark.parametrize("way", [Way.REPLACE, Way.REBUILD])
-def test_nothing_is_built_or_joined_where_a_new_cluster_is_forced(way: Way) -> None:
-    """Also a member with new data, or none, would throw the others out."""
-    world = AssessmentWorld()
-    world.take_snapshot()
-    world.wipe("cp3", *(["cp2"] if way is Way.REBUILD else []))
-    force_new_cluster(world, "cp3")
-
-    assert MANIFEST in world.propose()[way].obstacle
-
-
-# A readable database is a source
-
-
-@pytest.mark.parametrize(
-    "line",
-    [
-        "walpb: crc mismatch",
-        "panic: tocommit(12) is out of range [lastIndex(3)]",
-        "failed to recover v3 backend from snapshot: failed to find database snapshot file",
-        "the member has been permanently removed from the cluster",
-    ],
-)
-def test_member_that_cannot_start_goes_before_an_older_snapshot(line: str) -> None:
-    """Its database holds all that was applied; only the end of its log may be missing, and that is told."""
-    world = AssessmentWorld("cp1")
-    world.take_snapshot(revision=100)
-    world.stop("cp1")
-    world.plane.node("cp1").log_tail = (line,)
-
-    plan = world.plan()
-
-    assert (plan.way, plan.chosen.target) == (Way.REBUILD, "cp1")
-    assert plan.chosen.loss.revisions is None
-
-
-def test_readable_database_is_all_that_is_needed() -> None:
-    """Without any snapshot, or a store."""
-    world = AssessmentWorld("cp1")
-    world.with_store = False
-    world.stop("cp1")
-    world.plane.node("cp1").log_tail = ("failed to read WAL, cannot be repaired: wal: crc mismatch",)
-
-    assert world.plan().way is Way.REBUILD
-
-
-def test_survivor_that_applied_most_is_taken_and_the_plan_says_why() -> None:
-    """Somebody who compares terms or revisions by hand would take the other one."""
-    world = AssessmentWorld("cp1", "cp2", "cp3", "cp4", "cp5")
-    world.wipe("cp3", "cp4", "cp5")
-    world.stop("cp1", "cp2")
-    world.plane.node("cp1").learn(entries=900, revision=905)
-    world.plane.node("cp2").learn(entries=901, revision=901)
-
-    chosen = world.plan().chosen
-
-    assert (chosen.way, chosen.target) == (Way.REBUILD, "cp2")
-    assert any("the highest applied index counts" in reason for reason in chosen.reasons)
-
-
-def test_database_that_etcd_itself_finds_damaged_is_no_source() -> None:
-    world = AssessmentWorld("cp1")
-    world.take_snapshot(revision=100)
-    world.stop("cp1")
-    world.plane.node("cp1").log_tail = ("panic: freepages: failed to get all reachable pages",)
-
-    assert world.plan().way is Way.RESTORE
-
-
-def test_member_that_starts_again_and_again_is_stopped_before_a_snapshot_is_restored() -> None:
-    """Nobody can look into its database while it is started anew; it may have more than the snapshot."""
-    world = AssessmentWorld("cp1")
-    world.take_snapshot(revision=100)
-    world.cluster["cp1"].stop()
-    world.plane.node("cp1").log_tail = ("walpb: crc mismatch",)
-    world.plane.node("cp1").is_written_to = True
-
-    assert world.recommended() is None
-    with pytest.raises(NothingPossible) as raised:
-        world.plan()
-    assert "mv /etc/kubernetes/manifests/etcd.yaml" in raised.value.next_step
-
-
-# A first start that was cut off
-
-
-def begin(world: AssessmentWorld, name: str, **ids: int | None) -> None:
-    """Start etcd on a disk that was wiped; it ends before it has written anything."""
-    world.plane.node(name).data = FakeData(**{"cluster_id": None, "member_id": None, **ids}, revision=1, is_unused=True)
-
-
-def test_files_of_a_first_start_are_no_data() -> None:
-    """The kubelet starts etcd on an empty disk, and etcd makes its files before it finds nobody to join."""
-    world = AssessmentWorld()
-    world.wipe("cp3")
-    begin(world, "cp3")
-
-    found = world.assess().assessment.member("cp3")
-
-    assert found.verdict is MemberVerdict.WIPED
-    assert "findmnt" in found.evidence[-1]
-    assert world.plan().chosen.target == "cp3"
+@rows("row", FORCED_NEW_CLUSTER | SOURCES | EMPTY_DISKS | TWO_HISTORIES | HIDDEN_DATA | LOG_OF_CHANGES | WORDS)
+def test_advice_costs_no_data(row: Row) -> None:
+    row.check()
 
 
 def test_plan_outlives_a_start_on_an_empty_disk() -> None:
-    """Whether etcd has made its files again says nothing about the member."""
-    world = AssessmentWorld()
-    world.wipe("cp3")
-    before = facts_of(world.assess().assessment, snapshot_id="")
+    wiped, begun = (bend(AssessmentWorld(), orders).assess().assessment for orders in ("wipe cp3", FIRST_START))
 
-    begin(world, "cp3")
+    assert facts_of(begun, snapshot_id="") == facts_of(wiped, snapshot_id="")
 
-    assert facts_of(world.assess().assessment, snapshot_id="") == before
 
+def test_refusal_has_a_line_for_each_way_that_is_open() -> None:
+    refusal = Look(bend(AssessmentWorld(), "save; lose_node cp1 cp2")).refusal
 
-def test_first_start_in_another_cluster_is_told_as_that() -> None:
-    """Started again, it would go on in the other one. There is nothing in it to choose between."""
-    world = AssessmentWorld()
-    world.wipe("cp3")
-    begin(world, "cp3", cluster_id=OTHER_ID, member_id=0x99)
-
-    found = world.assess().assessment
-
-    assert found.member("cp3").verdict is MemberVerdict.FOREIGN
-    assert histories(found) == ()
-
-
-# Members that were started without their data
-
-
-def begin_anew(world: AssessmentWorld, *names: str, revision: int = 1) -> None:
-    """Lose disks, and start etcd on them with its usual flags: the old ids, and none of the keys."""
-    for name in names:
-        world.wipe(name)
-        ids = {"cluster_id": CLUSTER_ID, "member_id": world.cluster[name].id}
-        world.plane.node(name).data = FakeData(database=b"new", revision=revision, **ids)
-
-
-@pytest.mark.parametrize("is_running", [True, False])
-@pytest.mark.parametrize("names", [("cp1",), ("cp1", "cp2"), ("cp1", "cp2", "cp3")], ids=len)
-def test_empty_disks_on_which_etcd_waits_are_no_majority_with_data(names: tuple[str, ...], *, is_running: bool) -> None:
-    """All machines came back without their data, and some of them have begun already."""
-    world = AssessmentWorld()
-    taken = world.take_snapshot()
-    world.wipe(*{"cp1", "cp2", "cp3"} - set(names))
-    begin_anew(world, *names)
-    for name in names:
-        world.plane.node(name).is_running = is_running
-
-    found, plan = world.assess().assessment, world.plan()
-
-    assert found.quorum is QuorumStatus.LOST_FOR_GOOD
-    assert {member.verdict for member in found.members} == {MemberVerdict.WIPED}
-    assert (plan.way, plan.chosen.target) == (Way.RESTORE, taken)
-
-
-def test_member_that_forgot_its_data_does_not_vote_for_one_that_lags() -> None:
-    """cp1 was away for a while; what came since is on cp2 alone, and cp3 waits with an empty disk."""
-    world = AssessmentWorld()
-    world.stop("cp1", "cp2")
-    world.plane.node("cp1").learn(revision=600)
-    begin_anew(world, "cp3")
-    world.plane.node("cp3").is_running = True
-
-    plan = world.plan()
-
-    assert plan.way is Way.START
-    assert [step for step in kinds(plan) if step[1] in ("stop-etcd", "start-etcd")] == [
-        (1, "stop-etcd", "cp3"),
-        (2, "start-etcd", "cp1"),
-        (2, "start-etcd", "cp2"),
-    ]
-
-
-def test_member_that_began_anew_is_replaced_while_the_others_serve() -> None:
-    """Started as it is, it would vote under the id of one that had confirmed writes."""
-    world = AssessmentWorld()
-    begin_anew(world, "cp3")
-
-    assert (world.plan().way, world.plan().chosen.target) == (Way.REPLACE, "cp3")
-
-
-def test_members_are_awaited_without_one_that_only_they_know_of() -> None:
-    """No live list and no snapshot names the third one, which is wiped; the databases of the others do."""
-    world = AssessmentWorld()
-    world.stop("cp1", "cp2")
-    gone = world.cluster["cp3"]
-    world.wipe("cp3")
-    for name in ("cp1", "cp2"):
-        node, listed = world.plane.node(name), {m.id: m.row.peer_urls for m in world.cluster.members}
-        node.listed = listed
-
-    [awaited] = [step for step in world.plan().steps if isinstance(step, AwaitCluster)]
-
-    assert awaited.may_be_absent == (id_text(gone.id),)
-
-
-def test_log_that_etcd_has_not_applied_yet_counts_as_data() -> None:
-    """Without its database etcd makes a new one, and may have everything in its log."""
-    world = AssessmentWorld()
-    world.take_snapshot()
-    begin_anew(world, "cp1", "cp2", "cp3")
-    for node in world.plane.nodes:
-        assert node.launch is not None
-        node.launch = replace(node.launch, peer_urls=())  # as the new database has no member list either
-
-    assert {member.verdict for member in world.assess().assessment.members} == {MemberVerdict.DOWN}
-    assert world.recommended() is None
-
-
-def test_new_cluster_that_waits_for_its_members_is_no_lost_one() -> None:
-    """Nothing says that there ever was more."""
-    world = AssessmentWorld()
-    world.cluster["cp3"].stop()
-    begin_anew(world, "cp1", "cp2", "cp3")
-
-    found = world.assess().assessment
-
-    assert {member.verdict for member in found.members} == {MemberVerdict.DOWN}
-    assert world.plan().way is Way.START
-
-
-def test_majority_that_has_less_than_the_store_is_not_simply_started() -> None:
-    """An API server may have written to the new cluster, or somebody restored an old snapshot on purpose."""
-    world = AssessmentWorld()
-    taken = world.take_snapshot(revision=5000)
-    begin_anew(world, "cp1", "cp2", "cp3", revision=400)
-
-    found, offered = world.assess().assessment, propose_recovery(world.assess())
-
-    assert (found.quorum, world.recommended()) == (QuorumStatus.MAY_RETURN, None)
-    assert [(c.way, c.command) for c in offered if c.command] == [
-        (Way.START, "etcd-dr recover plan --way start"),
-        (Way.RESTORE, f"etcd-dr recover plan --snapshot {taken} --roll-back"),
-    ]
-    assert offered[0].loss.revisions == 4600
-    assert taken in offered[0].loss.text
-    assert found.setback is not None
-    with pytest.raises(NothingPossible):
-        world.plan()
-    assert world.plan(PlanOptions(way=Way.RESTORE, roll_back=True)).chosen.target == taken
-
-
-def test_member_that_kept_its_data_is_not_started_with_two_that_did_not() -> None:
-    """They would be the majority, and go on without what it has."""
-    world = AssessmentWorld()
-    begin_anew(world, "cp1", "cp2", revision=400)
-    world.stop("cp3")
-
-    with pytest.raises(NothingPossible, match="cp1, cp2") as raised:
-        world.plan()
-    assert [way["way"] for way in raised.value.ways if way["command"]] == ["start"]
-
-    world.plane.node("cp1").data = world.plane.node("cp2").data = None
-    assert (world.plan().way, world.plan().chosen.target) == (Way.REBUILD, "cp3")
-
-
-def test_member_that_lags_is_no_sign_of_that() -> None:
-    """One of three may have been away for long; the other two have everything."""
-    world = AssessmentWorld()
-    world.take_snapshot(revision=1000)
-    world.stop("cp1", "cp2", "cp3")
-    world.plane.node("cp3").learn(revision=90)
-
-    assert world.plan().way is Way.START
-
-
-# Two histories
-
-
-def test_two_histories_are_both_shown_and_nothing_is_recommended() -> None:
-    """The cluster that serves has less than what lies on the stopped nodes: only a person knows which one is wanted."""
-    world = restored_on_one_node()
-    found = world.assess().assessment
-
-    assert found.quorum is QuorumStatus.HELD
-    assert [(h.cluster_id, h.members, h.is_serving) for h in histories(found)] == [
-        (CLUSTER_ID, ("cp1",), True),
-        (OTHER_ID, ("cp2", "cp3"), False),
-    ]
-    assert "revision 5000" in history_text(found)
-    assert world.recommended() is None
-    with pytest.raises(NothingPossible) as raised:
-        world.plan()
-    assert {way["command"] for way in raised.value.ways if way["target"] == "cp2"} == {
-        "etcd-dr recover plan --way replace --member cp2",
-        "etcd-dr recover plan --way rebuild --member cp2",
-    }
-
-
-def test_either_history_can_be_gone_on_with_by_a_word() -> None:
-    """Each plan tells what the other one holds, and keeps it."""
-    world = restored_on_one_node()
-
-    joined = world.plan(PlanOptions(way=Way.REPLACE, member="cp2"))
-    back = world.plan(PlanOptions(way=Way.REBUILD, member="cp2"))
-
-    assert joined.chosen.loss.revisions == 4000
-    assert [s.node for s in back.steps if s.kind == "copy-data"] == ["cp1", "cp2", "cp3"]
-    assert [s.node for s in back.steps if s.kind == "fetch-survivor"] == ["cp2"]
-    assert all(value in back.chosen.loss.text for value in ("cp1", "1000"))
-
-
-def test_history_that_serves_can_be_gone_on_with_though_a_snapshot_has_more() -> None:
-    """Nothing is done by itself. Whoever names the member is told what both of the others hold."""
-    world = restored_on_one_node()
-    taken = world.take_snapshot(revision=9000)
-
-    assert world.recommended() is None
-    assert world.propose()[Way.REPLACE].command == "etcd-dr recover plan --way replace --member cp2"
-    loss = world.plan(PlanOptions(way=Way.REPLACE, member="cp2")).chosen.loss
-    assert loss.revisions == 8000
-    assert "cp2" in loss.text
-    assert taken in loss.text
-
-
-def test_wish_for_a_rebuild_never_means_another_history_by_itself() -> None:
-    """The member must be named."""
-    with pytest.raises(NothingPossible) as raised:
-        restored_on_one_node().plan(PlanOptions(way=Way.REBUILD))
-
-    commands = {way["command"] for way in raised.value.ways}
-    assert commands == {"", "etcd-dr recover plan --way rebuild --member cp2"}
-
-
-def test_cluster_that_began_anew_under_its_old_id_replaces_nobody() -> None:
-    """kubeadm's first node names only itself: without its data it begins again with the ids that it had."""
-    world = AssessmentWorld("cp1", nodes=("cp1", "cp2", "cp3"))
-    for name in ("cp2", "cp3"):
-        world.plane.node(name).is_running = False
-        world.plane.node(name).learn(revision=5000, member_id=0x99)
-
-    found = world.assess().assessment
-
-    assert found.member("cp2").verdict is MemberVerdict.FOREIGN
-    assert "began anew" in found.member("cp2").evidence[-1]
-    assert world.recommended() is None
-
-
-def test_history_in_which_nothing_was_written_keeps_nobody_waiting() -> None:
-    """A node that came up empty as a cluster of its own has nothing to lose."""
-    world = AssessmentWorld()
-    world.cluster["cp1"].cluster_id, world.cluster["cp1"].revision = OTHER_ID, 1
-
-    found = world.recommended()
-
-    assert found is not None
-    assert (found.way, found.target, found.loss.revisions) == (Way.REPLACE, "cp1", 0)
-
-
-def test_data_of_before_an_earlier_recovery_is_no_rival() -> None:
-    """That recovery raised the revisions above everything that was there, and told its loss."""
-    world = restored_on_one_node(revision=900)
-    world._remember_cluster(OTHER_ID, CLUSTER_ID)
-
-    found = world.assess().assessment
-
-    assert found.member("cp2").verdict is MemberVerdict.FOREIGN
-    assert histories(found) == ()
-
-
-def two_snapshots_restored() -> AssessmentWorld:
-    """Each node was given a snapshot by hand, and cp3 a newer one: the same cluster, and 40 revisions that only it has."""
-    world = AssessmentWorld()
-    world.cluster["cp3"].revision += 40
-    world.cluster["cp3"].diverge()
-    return world
-
-
-def test_member_that_alone_has_more_is_not_replaced_without_a_word() -> None:
-    """The majority would serve on without it; whether that is right only a person knows."""
-    world = two_snapshots_restored()
-
-    found = world.assess().assessment
-
-    assert world.recommended() is None
-    assert [(h.members, h.revision) for h in histories(found)] == [(("cp1", "cp2"), 1000), (("cp3",), 1040)]
-    with pytest.raises(NothingPossible) as raised:
-        world.plan()
-    assert {way["command"] for way in raised.value.ways if way["target"] == "cp3"} == {
-        "etcd-dr recover plan --way replace --member cp3",
-        "etcd-dr recover plan --way rebuild --member cp3",
-    }
-
-
-def test_either_of_two_restored_snapshots_can_be_gone_on_with() -> None:
-    """Each plan says what the other one has."""
-    world = two_snapshots_restored()
-
-    joined = world.plan(PlanOptions(way=Way.REPLACE, member="cp3"))
-    back = world.plan(PlanOptions(way=Way.REBUILD, member="cp3"))
-
-    assert joined.chosen.loss.revisions == 40
-    assert all(value in back.chosen.loss.text for value in ("cp1, cp2", "1000"))
-    assert [s.node for s in back.steps if s.kind == "copy-data"] == ["cp1", "cp2", "cp3"]
-
-
-def test_member_that_differs_and_was_asked_last_has_nothing_of_its_own() -> None:
-    """What was written between two questions took an entry of the log for each revision."""
-    world = AssessmentWorld()
-    world.cluster["cp3"].diverge()
-    world.cluster["cp3"].revision += 40
-    world.cluster["cp3"].raft_applied_index += 41
-
-    found = world.recommended()
-
-    assert found is not None
-    assert (found.way, found.target, found.loss.revisions) == (Way.REPLACE, "cp3", 0)
-
-
-def test_survivor_is_not_rebuilt_from_while_one_that_differs_has_more() -> None:
-    """The quorum is gone, and the alarm CORRUPT says of one of two that its data is wrong: it may be the better one."""
-    world = AssessmentWorld("cp1", "cp2", "cp3", "cp4", "cp5")
-    world.wipe("cp1", "cp2", "cp4")
-    world.cluster["cp3"].revision += 40
-    world.cluster["cp3"].diverge()
-    world.cluster.raise_alarm("cp3", "CORRUPT")
-
-    assert world.recommended() is None
-
-
-# What stands first
-
-
-def test_silent_member_is_looked_after_before_a_served_cluster_is_rolled_back() -> None:
-    """A machine that cannot be reached is all that is wrong; a restore would give up what the others have."""
-    world = AssessmentWorld()
-    taken = world.take_snapshot()
-    world.lose_node("cp3")
-
-    first, second, *_ = propose_recovery(world.assess())
-
-    assert (first.way, first.command) == (Way.START, "etcd-dr recover plan --way start --intact cp3")
-    assert (second.way, second.command) == (Way.RESTORE, f"etcd-dr recover plan --snapshot {taken} --roll-back")
-    world.say(Statement.INTACT, "cp3")
-    plan = world.plan()
-    [hand] = [step for step in plan.steps if step.kind == "by-hand"]
-    [awaited] = [step for step in plan.steps if step.kind == "await-cluster"]
-    assert (hand.node, hand.title) == ("cp3", "by hand on cp3: start etcd")
-    assert "systemctl restart --no-block kubelet" in hand.instruction
-    assert "cp3" in awaited.member_ids
-
-
-def test_recommended_option_stands_first() -> None:
-    """Here a snapshot that has more than the survivor, whose data is the less destructive source otherwise."""
-    world = AssessmentWorld()
-    world.take_snapshot(revision=5000)
-    world.wipe("cp1", "cp2")
-
-    first, second, *_ = propose_recovery(world.assess())
-
-    assert (first.way, first.is_recommended, second.way) == (Way.RESTORE, True, Way.REBUILD)
-
-
-# Files that were deleted under etcd
-
-
-def test_last_copy_is_saved_first_and_then_rebuilt_from() -> None:
-    """The others are gone; this one serves from what it holds open, until something ends it."""
-    world = AssessmentWorld()
-    world.wipe("cp1", "cp2")
-    world.plane.node("cp3").delete_files()
-
-    survey = world.assess()
-    plan = world.plan()
-
-    copied, _, asked = survey.assessment.urgent[0].partition("\n")
-    assert "cp3: for f in /proc/" in copied
-    assert "etcd-dr snapshot save --endpoint https://cp3.example:2379" in asked
-    assert [step.endpoint for step in plan.steps if isinstance(step, FetchSurvivor)] == [""], (
-        "asked for it, etcd may end"
-    )
-    assert (plan.way, plan.chosen.target) == (Way.REBUILD, "cp3")
-    order = kinds(plan)
-    assert order[1] == (1, "fetch-survivor", "cp3")
-    assert "copy-data" not in [kind for _, kind, _ in order]
-
-
-def test_last_copy_that_does_not_answer_is_read_before_its_process_is_stopped() -> None:
-    """Without a quorum nobody can log in; what is stopped first would be gone, and the snapshot has less."""
-    world = AssessmentWorld()
-    world.take_snapshot(revision=101)
-    world.wipe("cp1", "cp2")
-    world.plane.node("cp3").delete_files()
-    world.cluster["cp3"].stop()  # for us; its process runs
-
-    found = world.assess().assessment
-    plan = world.plan()
-
-    assert (found.member("cp3").verdict, found.member("cp3").cause) == (MemberVerdict.DAMAGED, Cause.FILES_GONE)
-    assert "cp3: for f in /proc/" in found.urgent[0]
-    assert "snapshot save" not in found.urgent[0]
-    assert (plan.way, plan.chosen.target) == (Way.REBUILD, "cp3")
-    assert kinds(plan)[1] == (1, "fetch-survivor", "cp3")
-
-
-def test_deleted_database_that_cannot_be_read_yet_is_no_reason_to_stop_etcd() -> None:
-    """It is in motion: the plan is made again, and no snapshot takes its place meanwhile."""
-    world = AssessmentWorld()
-    world.take_snapshot(revision=101)
-    world.wipe("cp1", "cp2")
-    node = world.plane.node("cp3")
-    node.delete_files()
-    assert node.held_open is not None
-    node.held_open = replace(node.held_open, revision=None)
-    world.cluster["cp3"].stop()  # for us; its process runs
-
-    ways = world.propose()
-
-    assert world.recommended() is None
-    assert "do not stop etcd on cp3" in ways[Way.REBUILD].obstacle
-    assert not ways[Way.REBUILD].manual_steps
-
-
-def test_members_that_serve_from_deleted_files_are_replaced_together() -> None:
-    """All still answer, so nothing is lost: one after the other, the leader last, after a snapshot."""
-    world = AssessmentWorld()
-    for node in world.plane.nodes:
-        node.delete_files()
-
-    plan = world.plan()
-
-    assert (plan.way, plan.chosen.target) == (Way.REPLACE, "cp2,cp3,cp1")
-    assert [s.node for s in plan.steps if isinstance(s, StartEtcd)] == ["cp2", "cp3", "cp1"]
-    assert next(kind for _, kind, _ in kinds(plan) if kind != "preflight") == "take-snapshot"
-    fences = [(kind, node) for _, kind, node in kinds(plan) if kind in ("fence-writers", "lift-fence")]
-    assert fences == [(kind, node) for node in ("cp2", "cp3", "cp1") for kind in ("fence-writers", "lift-fence")]
-
-
-def test_member_whose_log_was_deleted_is_replaced_while_it_runs() -> None:
-    """It answers like the others, and could not start again."""
-    world = AssessmentWorld()
-    world.plane.node("cp3").delete_wal()
-
-    found = world.assess().assessment
-
-    assert found.member("cp3").cause is Cause.FILES_GONE
-    assert "WAL" in found.member("cp3").evidence[-1]
-    assert (world.plan().way, world.plan().chosen.target) == (Way.REPLACE, "cp3")
-
-
-# What decides whether a member can join is known before one is removed
-
-
-def test_members_of_one_name_join_under_names_of_their_own() -> None:
-    """etcd takes two entries of one name for one member, and then refuses to start."""
-    world = AssessmentWorld()
-    world.cluster["cp2"].name = "cp1"
-    world.wipe("cp3")
-
-    plan = world.plan()
-
-    start = next(s for s in plan.steps if isinstance(s, StartEtcd))
-    assert start.joins is not None
-    assert len(start.joins) == 3
-    assert start.joins["cp3"] == ("https://cp3.example:2380",)
-
-
-def test_new_cluster_of_nodes_with_one_name_gives_each_its_own() -> None:
-    world = AssessmentWorld()
-    world.take_snapshot()
-    world.wipe("cp1", "cp2", "cp3")
-    for node in world.plane.nodes:
-        assert node.launch is not None
-        node.launch = replace(node.launch, member_name="etcd")
-
-    builds = [s for s in world.plan().steps if isinstance(s, BuildData)]
-
-    assert [b.member for b in builds] == ["etcd-cp1", "etcd-cp2", "etcd-cp3"]
-    assert {len(b.initial_cluster) for b in builds} == {3}
-
-
-def test_new_machine_takes_the_place_of_a_dead_one_by_a_word() -> None:
-    """etcd adds nobody while the dead one counts: it is removed first, and only a person knows that it is dead."""
-    world = AssessmentWorld(nodes=("cp1", "cp2", "cp4"))
-    world.cluster["cp3"].stop()
-    world.plane.node("cp4").wipe()
-
-    candidate = world.propose()[Way.REPLACE]
-
-    assert world.recommended() is None
-    assert (candidate.target, candidate.needs) == ("cp4", ("--lost cp3",))
-    assert "member remove" in candidate.because[0]
-
-    world.say(Statement.LOST, "cp3")
-    plan = world.plan()
-
-    removed = [s.member for s in plan.steps if isinstance(s, RemoveMember)]
-    start = next(s for s in plan.steps if isinstance(s, StartEtcd))
-    assert (plan.chosen.target, removed) == ("cp4", ["cp3"])
-    assert sorted(start.joins or {}) == ["cp1", "cp2", "cp4"]
-
-
-def test_lost_voters_leave_together_before_one_joins() -> None:
-    """Two of five are wiped: with the second still on the list, the first could not come back."""
-    world = AssessmentWorld("cp1", "cp2", "cp3", "cp4", "cp5")
-    world.wipe("cp4", "cp5")
-
-    plan = world.plan()
-
-    assert [s.member for s in plan.steps if isinstance(s, RemoveMember)] == ["cp5", "cp4"]
-    start = next(s for s in plan.steps if isinstance(s, StartEtcd))
-    assert sorted(start.joins or {}) == ["cp1", "cp2", "cp3", "cp4"]
-
-
-def test_etcd_that_is_older_than_the_cluster_is_not_asked_to_join() -> None:
-    world = AssessmentWorld()
-    world.wipe("cp3")
-    world.plane.node("cp3").etcd_version = "3.4.23"
-
-    assert all(version in world.propose()[Way.REPLACE].obstacle for version in ("3.4.23", "3.5"))
-
-
-def test_no_member_is_removed_while_a_learner_keeps_the_next_one_out() -> None:
-    """etcd adds one learner at a time. Whether this one is to vote or to go, a person decides; then the plan is made."""
-    world = AssessmentWorld()
-    world.add_learner("cp4")
-    world.wipe("cp3")
-    learner = world.cluster["cp4"]
-
-    candidate = world.propose()[Way.REPLACE]
-
-    assert not candidate.is_possible
-    for command in ("promote", "remove"):
-        assert f"member {command} {id_text(learner.id)}" in candidate.manual_steps[0]
-    with pytest.raises(NothingPossible) as raised:
-        world.plan()
-    assert raised.value.next_step.splitlines()[-1].startswith("By hand: promote cp4")
-
-    learner.is_learner = False
-
-    assert (world.plan().way, world.plan().chosen.target) == (Way.REPLACE, "cp3")
-
-
-def test_learner_that_does_not_answer_is_started_before_it_gets_a_vote() -> None:
-    """The leader would promote it all the same, and its vote would be missing."""
-    world = AssessmentWorld()
-    world.add_learner("cp4")
-    world.wipe("cp3")
-    world.lose_node("cp4")
-
-    assert world.propose()[Way.REPLACE].manual_steps[0].startswith("start cp4, and then promote cp4")
-
-
-def test_learner_that_lost_its_data_is_replaced_before_a_voter_joins() -> None:
-    """The lost voter leaves the list along with it: etcd adds nobody while that one counts."""
-    world = AssessmentWorld()
-    world.add_learner("cp4")
-    world.wipe("cp3", "cp4")
-
-    plan = world.plan()
-
-    assert (plan.way, plan.chosen.target) == (Way.REPLACE, "cp4")
-    assert [s.member for s in plan.steps if isinstance(s, RemoveMember)] == ["cp3", "cp4"]
-    [voter] = [c for c in propose_recovery(world.assess()) if c.target == "cp3"]
-    assert voter.manual_steps[0].startswith("remove cp4: ")
-
-
-def test_learner_that_can_never_vote_is_replaced_before_a_voter_joins() -> None:
-    """The member list calls it a voter, so etcd refuses to promote it."""
-    world = AssessmentWorld()
-    world.add_learner("cp4")
-    world.cluster["cp4"].is_called_voter = True
-    world.wipe("cp3")
-
-    plan = world.plan()
-
-    assert (plan.way, plan.chosen.target) == (Way.REPLACE, "cp4")
-    [voter] = [c for c in propose_recovery(world.assess()) if c.target == "cp3"]
-    assert voter.manual_steps[0].startswith("remove cp4: ")
-
-
-def test_learner_whose_files_were_deleted_is_replaced_before_the_voters() -> None:
-    """While it is a learner no other member can join."""
-    world = AssessmentWorld()
-    world.add_learner("cp4")
-    for node in world.plane.nodes:
-        node.delete_files()
-
-    assert world.plan().chosen.target == "cp4,cp2,cp3,cp1"
-
-
-# Members that were added, and words
-
-
-def test_added_member_that_never_started_is_started_to_join() -> None:
-    """Its vote counts already, so one of two has no quorum; nothing is lost, and no new cluster is made."""
-    world = AssessmentWorld("cp1", "cp2")
-    world.wipe("cp2")
-    world.cluster["cp2"].name = ""
-
-    found = world.assess().assessment
-    plan = world.plan()
-
-    assert found.quorum is QuorumStatus.MAY_RETURN
-    start = next(s for s in plan.steps if isinstance(s, StartEtcd))
-    assert (plan.way, start.node) == (Way.START, "cp2")
-    assert sorted(url for urls in (start.joins or {}).values() for url in urls) == [
-        "https://cp1.example:2380",
-        "https://cp2.example:2380",
-    ]
-
-
-def test_second_added_member_is_started_only_once_the_first_has_joined(tmp_path: Path) -> None:
-    """Each asks the other for its version, and answers that question only afterwards."""
-    world = RecoveryWorld(tmp_path)
-    plan = world.join_plan("cp2", "cp3")
-    first, second = world.plane.node("cp2"), world.plane.node("cp3")
-
-    with pytest.raises(StepFailed) as raised:
-        world.run(plan)
-    assert "await-joined-cp2" in str(raised.value.context["step"])
-    assert (first.is_running, second.is_running) == (True, False)
-
-    first.learn(member_id=world.cluster.members[1].id)
-    world.resume(plan)
-
-    assert second.is_running
-
-
-def add_elsewhere(world: AssessmentWorld, name: str) -> str:
-    """Add a voter at a URL that no configured node has, and return its name in the list of members: its id."""
-    added = world.cluster.add_learner(name)
-    added.name, added.is_learner, added.peer_urls = "", False, (f"https://{name}.exmaple:2380",)
-    added.stop()
-    return id_text(added.id)
-
-
-def test_added_member_at_a_mistyped_url_is_given_up_for_a_new_cluster() -> None:
-    """One of two has no quorum, and nothing can be started at that URL: the data goes on in a new cluster."""
-    world = AssessmentWorld("cp1")
-    added = add_elsewhere(world, "cp2")
-
-    assert f"a new cluster keeps the data: etcd-dr recover plan --lost {added}" in world.plan().chosen.manual_steps[0]
-
-    world.say(Statement.LOST, added)
-
-    assert (world.plan().way, world.plan().chosen.target) == (Way.REBUILD, "cp1")
-
-
-def test_added_member_at_a_mistyped_url_is_removed_while_the_quorum_is_held() -> None:
-    """No new cluster is spoken of: the old one serves."""
-    world = AssessmentWorld()
-    added = add_elsewhere(world, "cp4")
-
-    told = world.plan().chosen.manual_steps[0]
-
-    assert f"member remove {added}" in told
-    assert "--lost" not in told
-
-
-def test_added_member_at_a_mistyped_url_costs_no_new_cluster_where_others_can_be_started() -> None:
-    world = AssessmentWorld()
-    added = add_elsewhere(world, "cp4")
-    world.stop("cp3")
-
-    told = world.plan().chosen.manual_steps[0]
-
-    assert "new cluster" not in told
-    assert f"--lost {added}" in told
-
-    world.say(Statement.LOST, added)
-
-    assert world.plan().way is Way.START
-
-
-def test_way_that_only_needs_a_word_is_possible_and_says_the_word() -> None:
-    """Two machines are silent. Which of the two words is true costs data if it is guessed."""
-    world = AssessmentWorld()
-    taken = world.take_snapshot()
-    world.lose_node("cp1", "cp2")
-
-    ways = world.propose()
-
-    assert ways[Way.START].command == "etcd-dr recover plan --way start --intact cp1 --intact cp2"
-    assert ways[Way.REBUILD].command == "etcd-dr recover plan --way rebuild --member cp3 --lost cp1 --lost cp2"
-    assert ways[Way.RESTORE].command == f"etcd-dr recover plan --snapshot {taken} --lost cp1 --lost cp2"
-    assert world.recommended() is None
+    assert [way["way"] for way in refusal.ways if way["command"]] == ["start", "rebuild", "restore"]
+    assert len(refusal.next_step.splitlines()) == 3 + 1
 
 
 def test_word_that_also_names_the_way_is_said_once() -> None:
@@ -858,103 +432,4 @@ def test_word_that_also_names_the_way_is_said_once() -> None:
     named = "--snapshot 20260820T030000Z-9f2c"
     way = Candidate(way=Way.RESTORE, summary="", loss=NO_LOSS, named=named, needs=("--lost cp1", named))
 
-    assert way.command == f"etcd-dr recover plan {named} --lost cp1"
-
-
-def test_what_cannot_be_taken_comes_last() -> None:
-    world = AssessmentWorld()
-    world.take_snapshot()
-    world.lose_node("cp1", "cp2")
-
-    told = [candidate.is_possible for candidate in propose_recovery(world.assess())]
-
-    assert told == sorted(told, reverse=True)
-    assert {True, False} == set(told)
-
-
-def test_refusal_lists_every_way_that_is_open() -> None:
-    """For people a line each, for programs a list of all."""
-    world = AssessmentWorld()
-    world.take_snapshot()
-    world.lose_node("cp1", "cp2")
-
-    with pytest.raises(NothingPossible) as raised:
-        world.plan()
-
-    error = raised.value
-    assert [way["way"] for way in error.ways if way["command"]] == ["start", "rebuild", "restore"]
-    assert len(error.next_step.splitlines()) == 3 + 1
-    assert id_text(CLUSTER_ID) not in error.message
-
-
-def test_missing_manifest_is_put_back_before_a_member_is_said_to_be_intact() -> None:
-    """Its node can be reached, so a word about its data would start nothing."""
-    world = AssessmentWorld()
-    world.stop("cp2", "cp3")
-    for name in ("cp2", "cp3"):
-        world.plane.node(name).launch = None
-
-    start = world.propose()[Way.START]
-
-    assert not start.is_possible
-    assert not any("--intact" in told for told in world.assess().assessment.would_tell)
-
-
-def test_member_that_was_down_gets_room_too() -> None:
-    """Its own file is as full as the others' were: it would raise the alarm again at the next write."""
-    world = AssessmentWorld()
-    world.stop("cp3")
-    world.cluster.raise_alarm("cp1", "NOSPACE")
-
-    plan = world.plan()
-
-    after_start = [step for step in kinds(plan) if step[0] > next(s[0] for s in kinds(plan) if s[1] == "start-etcd")]
-    assert (plan.way, plan.chosen.target) == (Way.REPAIR, "no-space")
-    assert [(kind, name) for _, kind, name in after_start][:4] == [
-        ("await-cluster", ""),
-        ("defragment-member", "cp3"),
-        ("disarm-alarms", ""),
-        ("verify-cluster", ""),
-    ]
-
-
-def test_full_cluster_that_is_started_again_gets_room() -> None:
-    """The alarm is in its data, and every write would be refused."""
-    world = AssessmentWorld()
-    world.stop("cp1", "cp2", "cp3")
-    for node in world.plane.nodes:
-        node.log_tail = ('{"level":"warn","msg":"alarm raised","alarm":"NOSPACE","from":"1"}',)
-
-    plan = world.plan()
-
-    made = [name for _, kind, name in kinds(plan) if kind == "defragment-member"]
-    assert (plan.way, made) == (Way.START, ["cp1", "cp2", "cp3"])
-    assert "history" in plan.chosen.loss.text
-
-
-STARTED = '{"level":"info","caller":"embed/etcd.go:323","msg":"starting an etcd server"}'
-SERVED = '{"level":"info","caller":"embed/serve.go:103","msg":"ready to serve client requests"}'
-ENDED = '{"level":"fatal","caller":"etcdmain/etcd.go:204","msg":"discovery failed","error":"something new"}'
-
-
-def test_start_that_failed_is_not_simply_tried_again() -> None:
-    """Its reason is unknown here. A person reads it, and the member is started after that."""
-    world = AssessmentWorld()
-    world.stop("cp2", "cp3")
-    for name in ("cp2", "cp3"):
-        world.plane.node(name).log_tail = (STARTED, SERVED, STARTED, ENDED)
-
-    plan = world.plan()
-
-    assert (plan.way, plan.chosen.target) == (Way.REPAIR, "manifest-wrong")
-    assert "something new" in world.assess().assessment.member("cp2").evidence[-1]
-
-
-def test_member_that_served_before_it_ended_is_started() -> None:
-    """Whatever ended it then, it may serve again."""
-    world = AssessmentWorld()
-    world.stop("cp2", "cp3")
-    for name in ("cp2", "cp3"):
-        world.plane.node(name).log_tail = (STARTED, SERVED, ENDED)
-
-    assert world.plan().way is Way.START
+    assert way.command == f"{PLAN} {named} --lost cp1"

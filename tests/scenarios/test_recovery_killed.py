@@ -1,42 +1,31 @@
 """The process is killed after any entry of its journal; somebody else goes on, or goes back, with the store alone.
 
-A few entries by chance, the same each time; `make test-all` has every one. The same with real members and a real SIGKILL:
+A few entries by chance, the same each time; `make test-all` has every one. With real members and a real SIGKILL:
 tests/real/test_recovery_crashes.py.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, RecoveryState
-from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
-from fakes.control_plane import FakeData
-from scenarios.recovery_world import BOB, NODES, RecoveryWorld, entry_count
-
-
-class Entries:
-    """Which entries are the last ones that a killed process writes."""
-
-    def __init__(self, most: int | None) -> None:
-        self._most = most
-
-    def of(self, numbers: range) -> Iterable[int]:
-        if self._most is None or len(numbers) <= self._most:
-            return numbers
-        return sorted(random.Random(len(numbers)).sample(numbers, self._most))
+from scenarios.recovery_world import BOB, RecoveryWorld, entry_count
 
 
 @pytest.fixture(params=[pytest.param(3, id="some"), pytest.param(None, id="every", marks=pytest.mark.matrix)])
-def entries(request: pytest.FixtureRequest) -> Entries:
-    return Entries(request.param)
+def most(request: pytest.FixtureRequest) -> int | None:
+    """After how many entries a process is killed."""
+    return request.param  # type: ignore[no-any-return]
+
+
+def chosen(numbers: range, most: int | None) -> list[int]:
+    return sorted(random.Random(len(numbers)).sample(numbers, min(most or len(numbers), len(numbers))))
 
 
 class Killed(BaseException):
@@ -63,96 +52,64 @@ def dying_ports(world: RecoveryWorld, place: str, *, dies_after: int) -> Recover
     One step at a time: those beside it would still act for a moment, and not the same ones each time.
     """
     journal = DyingJournal(world.directory / place / "recoveries", dies_after=dies_after)
-    return replace(world.ports(state=place, journal=journal), limits=RecoveryLimits(parallel_steps=1))
+    return replace(world.recovery_ports(state=place, journal=journal), limits=RecoveryLimits(parallel_steps=1))
 
 
-def all_gone(world: RecoveryWorld) -> Plan:
-    return world.restore_plan()
-
-
-def old_data(world: RecoveryWorld) -> Plan:
-    """Let every node have its data, and two of them their etcd."""
-    for number, name in enumerate(NODES, start=1):
-        node = world.plane.node(name)
-        node.data = FakeData(database=b"old", cluster_id=0xCDF818194E3A8C32, member_id=number, revision=100)
-        node.is_running = name != "cp3"
-    return world.restore_plan()
-
-
-def world_at(directory: Path) -> RecoveryWorld:
+def world_at(directory: Path, *, has_data: bool = True) -> RecoveryWorld:
     directory.mkdir()
-    return RecoveryWorld(directory)
+    world = RecoveryWorld(directory)
+    if has_data:
+        world.keep_old_data()
+    return world
 
 
-def nodes_of(world: RecoveryWorld) -> dict[str, Any]:
-    return {node.name: (node.data, node.is_running, dict(node.writers)) for node in world.plane.nodes}
-
-
-def state_of(world: RecoveryWorld, plan: Plan) -> RecoveryState:
-    return JournalProgress.of(tuple(world.stored_journal(plan))).state
-
-
-@pytest.mark.parametrize("disaster", [pytest.param(all_gone, marks=pytest.mark.slow), old_data])
-def test_a_recovery_killed_after_any_entry_is_gone_on_with(
-    tmp_path: Path, disaster: Callable[[RecoveryWorld], Plan], entries: Entries
-) -> None:
-    """The same end state each time, from a machine that has only the store."""
-    last = entry_count(disaster(world_at(tmp_path / "counted")))
-    for number in entries.of(range(1, last + 1)):
-        world = world_at(tmp_path / f"{number}")
-        plan = disaster(world)
-        with pytest.raises(Killed):
-            world.run(plan, ports=dying_ports(world, "first", dies_after=number))
-
-        world.resume(plan, ports=world.ports(state="second"), by=BOB, take_over=True)
-
-        assert world.is_recovered(plan), f"after entry {number}"
-        assert state_of(world, plan) is RecoveryState.FINISHED, f"after entry {number}"
-
-
-def test_a_recovery_killed_after_any_entry_is_taken_back(tmp_path: Path, entries: Entries) -> None:
-    """Old data, processes and writers are back each time; what is finished is not taken back."""
-    last = entry_count(old_data(world_at(tmp_path / "counted")))
-    for number in entries.of(range(1, last)):
-        world = world_at(tmp_path / f"{number}")
-        plan = old_data(world)
-        before = nodes_of(world)
-        with pytest.raises(Killed):
-            world.run(plan, ports=dying_ports(world, "first", dies_after=number))
-
-        world.abort(plan, ports=world.ports(state="second"), by=BOB, take_over=True)
-
-        assert nodes_of(world) == before, f"after entry {number}"
-        assert state_of(world, plan) is RecoveryState.ABORTED, f"after entry {number}"
-        assert not world.is_locked, f"after entry {number}"
-
-
-def test_taking_back_that_is_killed_after_any_entry_is_finished_by_the_next_try(
-    tmp_path: Path, entries: Entries
-) -> None:
-    """An abort has its journal too, and another one carries it on."""
-    begun = entry_count(old_data(world_at(tmp_path / "counted"))) * 3 // 4
-    ended = aborted(world_at(tmp_path / "aborted"), begun=begun)
-    assert ended > begun + begun // 2, "an abort has hardly any entry"
-    for number in entries.of(range(begun + 1, ended + 1)):
-        world = world_at(tmp_path / f"{number}")
-        plan = old_data(world)
-        before = nodes_of(world)
-        with pytest.raises(Killed):
-            world.run(plan, ports=dying_ports(world, "first", dies_after=begun))
-        with pytest.raises(Killed):
-            world.abort(plan, ports=dying_ports(world, "second", dies_after=number), by=BOB, take_over=True)
-
-        world.abort(plan, ports=world.ports(state="third"), take_over=True)
-
-        assert nodes_of(world) == before, f"after entry {number}"
-        assert state_of(world, plan) is RecoveryState.ABORTED, f"after entry {number}"
-
-
-def aborted(world: RecoveryWorld, *, begun: int) -> int:
-    """Take back what was killed after entry `begun`, and return the number of the last entry."""
-    plan = old_data(world)
+def kill(world: RecoveryWorld, number: int) -> None:
     with pytest.raises(Killed):
-        world.run(plan, ports=dying_ports(world, "first", dies_after=begun))
-    world.abort(plan, ports=world.ports(state="second"), by=BOB, take_over=True)
-    return world.stored_journal(plan)[-1].number
+        world.run(ports=dying_ports(world, "first", dies_after=number))
+
+
+def abort_elsewhere(world: RecoveryWorld, before: list[object]) -> None:
+    world.abort(ports=world.recovery_ports(state="office"), by=BOB, take_over=True)
+
+    assert world.node_states == before, world.directory.name
+    assert JournalProgress.of(world.journal).state is RecoveryState.ABORTED, world.directory.name
+    assert not world.is_locked, world.directory.name
+
+
+@pytest.mark.parametrize("has_data", [pytest.param(False, marks=pytest.mark.slow), True])
+def test_recovery_killed_after_any_entry_is_resumed(tmp_path: Path, has_data: bool, most: int | None) -> None:
+    last = entry_count(world_at(tmp_path / "counted", has_data=has_data).plan)
+    for number in chosen(range(1, last + 1), most):
+        world = world_at(tmp_path / f"after entry {number}", has_data=has_data)
+        kill(world, number)
+
+        world.take_over()
+
+        assert world.is_recovered(), f"after entry {number}"
+        assert JournalProgress.of(world.journal).state is RecoveryState.FINISHED, f"after entry {number}"
+
+
+def test_recovery_killed_after_any_entry_but_the_last_is_aborted(tmp_path: Path, most: int | None) -> None:
+    for number in chosen(range(1, entry_count(world_at(tmp_path / "counted").plan)), most):
+        world = world_at(tmp_path / f"after entry {number}")
+        before = world.node_states
+        kill(world, number)
+
+        abort_elsewhere(world, before)
+
+
+def test_abort_killed_after_any_entry_is_finished_by_the_next_one(tmp_path: Path, most: int | None) -> None:
+    whole = world_at(tmp_path / "counted")
+    before, begun = whole.node_states, entry_count(whole.plan) * 3 // 4
+    kill(whole, begun)
+    abort_elsewhere(whole, before)
+    ended = whole.journal[-1].number
+    assert ended > begun + begun // 2, "an abort has hardly any entry"
+
+    for number in chosen(range(begun + 1, ended + 1), most):
+        world = world_at(tmp_path / f"after entry {number}")
+        kill(world, begun)
+        with pytest.raises(Killed):
+            world.abort(ports=dying_ports(world, "second", dies_after=number), take_over=True)
+
+        abort_elsewhere(world, before)

@@ -1,4 +1,4 @@
-"""What was written after the last snapshot survives the loss of all members, and a whole cluster goes back to any moment."""
+"""What was written after the last snapshot survives the loss of all members; a cluster goes back to any moment."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from etcd_dr.domain.recovery.journal import JournalProgress, RecoveryState, pars
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, TakeSnapshot
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
-from etcd_dr.errors import Cancelled, IdentityMissing, StepFailed, UsageError
+from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
 from etcd_dr.ports.object_store import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.plan import LogReader, PlanAuthor, Survey, plan_recovery, propose_recovery, read_log
@@ -34,21 +34,19 @@ from fakes.change_feed import FakeChangeFeeds
 from fakes.change_log import compared
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder
-from scenarios.recovery_world import BOB, NODES, RecoveryWorld
-from scenarios.world import ALICE
+from scenarios.recovery_world import NODES, RecoveryWorld
 
 SECOND = timedelta(seconds=1)
 SETTINGS = b"/registry/configmaps/shop/settings"
 
 
 class RecordedDisaster(RecoveryWorld):
-    """All data is gone, 48 s after the last snapshot. The log ends 8 s before that, with a key that the snapshot has not."""
+    """All data is gone, 48 s after the last snapshot. The log ends 8 s before that, with keys of its own."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
-        self.database, self.began = self.snapshots.database, self.snapshot.taken_at
-        encoder = FakeEncoder(recipients=(ALICE,))
-        self.log = RecordedLog(self.archive, self.snapshot, self.database, encoder=encoder)
+        self.began = self.snapshot.taken_at
+        self.log = RecordedLog(self.archive, self.snapshot, self.database, encoder=self.encoder)
         self.written = self.write(SETTINGS, at=15)
         self.as_written = replace(self.database, records={**self.database.records})
         self.write(b"/registry/leases/kube-system/scheduler", at=25)
@@ -57,7 +55,7 @@ class RecordedDisaster(RecoveryWorld):
         self.clock.advance(48 - (self.clock.now() - self.began).total_seconds())
         self.quorum = QuorumStatus.LOST_FOR_GOOD
         self.survivors: dict[str, int] = {}
-        self.decoder: Callable[[], Decoder] = lambda: self.snapshots.decoder
+        self.find_key: Callable[[], Decoder] = lambda: self.decoder
         self.feeds = FakeChangeFeeds()
 
     def write(self, key: bytes, *, at: float) -> int:
@@ -76,25 +74,22 @@ class RecordedDisaster(RecoveryWorld):
         return replace(found, quorum=self.quorum, members=members, highest_revision_seen=last)
 
     def propose(self, options: PlanOptions = DEFAULT_OPTIONS) -> tuple[Survey, tuple[Candidate, ...]]:
-        gathered = Gathered(
-            cluster="prod",
-            platform="static-pod",
-            at=self.clock.now(),
-            observation=Observation(self.clock.now(), ()),
-            catalogue=Answer(self.snapshots.catalogue),
-            log=Answer(read_change_log(self.archive)),
+        now, stored, log = self.clock.now(), Answer(self.catalogue), Answer(read_change_log(self.archive))
+        survey = Survey(
+            self.assessment(), Gathered("prod", "static-pod", now, Observation(now, ()), (), stored, log=log)
         )
-        survey = Survey(self.assessment(), gathered)
-        reader = LogReader(self.archive, self.decoder, self.feeds)
-        logged = read_log(survey, reader, options=options)
+        logged = read_log(survey, LogReader(self.archive, self.find_key, self.feeds), options=options)
         return survey, propose_recovery(survey, options=options, logged=logged)
+
+    def back_to(self, second: int) -> PlanOptions:
+        return PlanOptions(way=Way.RESTORE, selector=AtTime(self.began + second * SECOND))
 
     def restore(self, options: PlanOptions = DEFAULT_OPTIONS) -> Candidate:
         return next(each for each in self.propose(options)[1] if each.way is Way.RESTORE)
 
     def made_plan(self, options: PlanOptions = DEFAULT_OPTIONS) -> Plan:
         survey, candidates = self.propose(options)
-        author = PlanAuthor("me@here", "0", self.snapshots.context)
+        author = PlanAuthor("me@here", "0", self.context)
         return plan_recovery(survey, candidates, author=author, options=options)
 
     @property
@@ -104,7 +99,7 @@ class RecordedDisaster(RecoveryWorld):
 
     def fetched_hash(self, plan: Plan) -> object:
         """Return the HashKV of the database that the members were built from, as the journal has it."""
-        progress = JournalProgress.of(self.stored_journal(plan))
+        progress = JournalProgress.of(self.journal)
         return progress.facts[fetched(plan).id]["hash"]
 
 
@@ -124,8 +119,8 @@ def test_end_of_the_log_is_restored_when_all_members_are_lost(world: RecordedDis
     outcome = world.run(plan)
 
     assert "everything until 2026" in plan.chosen.loss.text
-    assert plan.source is not None
-    assert plan.source.revision == world.last
+    assert parse_plan_file(json.dumps(plan_document(plan)).encode(), subject="plan.json") == plan
+    assert (plan.source and plan.source.revision) == world.last
     assert outcome.state is RecoveryState.FINISHED
     assert outcome.report.verification["is_as_predicted"] is True
     assert outcome.report.real_loss_revisions == 0
@@ -144,18 +139,10 @@ def test_raised_revisions_exceed_the_last_one_of_the_log(world: RecordedDisaster
     assert world.snapshot.manifest.database.revision + build.bump_revision > world.last
 
 
-def test_plan_with_a_moment_goes_through_its_file(world: RecordedDisaster) -> None:
-    plan = world.made_plan()
-
-    assert parse_plan_file(json.dumps(plan_document(plan)).encode(), subject="plan.json") == plan
-
-
 def test_recovery_resumed_on_another_machine_builds_the_same_database(world: RecordedDisaster) -> None:
     """Segments may have grown together meanwhile, and the log has gone on."""
-    plan = world.made_plan()
-    world.plane.node("cp2").vanish("place_data")
-    with pytest.raises(StepFailed):
-        world.run(plan)
+    world.plan = plan = world.made_plan()
+    world.stop_at("place_data")
     first = world.fetched_hash(plan)
     for key in world.segments:
         world.store.delete(key)
@@ -163,20 +150,10 @@ def test_recovery_resumed_on_another_machine_builds_the_same_database(world: Rec
     again.follow(at=world.began + 35 * SECOND)
     again.store(until=world.began + 40 * SECOND)
 
-    world.resume(plan, ports=world.ports(state="office"), by=BOB, take_over=True)
+    world.take_over()
 
-    assert world.is_recovered(plan)
+    assert world.is_recovered()
     assert world.fetched_hash(plan) == first
-
-
-def test_log_that_was_changed_since_the_plan_stops_the_run_before_anything_is_touched(world: RecordedDisaster) -> None:
-    plan = world.made_plan()
-    world.store.delete(world.segments[-1])
-
-    with pytest.raises(StepFailed, match="does not reach revision"):
-        world.run(plan)
-
-    assert not any("stop_etcd" in node.calls for node in world.plane.nodes)
 
 
 def test_damaged_log_is_used_up_to_the_damage_and_said_so(world: RecordedDisaster) -> None:
@@ -185,8 +162,7 @@ def test_damaged_log_is_used_up_to_the_damage_and_said_so(world: RecordedDisaste
 
     restore = world.restore()
 
-    assert restore.moment is not None
-    assert restore.moment.revision == world.last - 1
+    assert (restore.moment and restore.moment.revision) == world.last - 1
     assert any("can be read until" in reason for reason in restore.reasons)
     assert restore.loss.revisions == 1
 
@@ -197,12 +173,11 @@ def test_log_that_no_key_opens_leaves_the_snapshot_alone_and_says_so(world: Reco
     def no_key() -> Decoder:
         raise IdentityMissing("no key is at hand", subject="age")
 
-    world.decoder = no_key
+    world.find_key = no_key
 
     restore = world.restore()
 
-    assert restore.is_possible
-    assert restore.moment is None
+    assert (restore.is_possible, restore.moment) == (True, None)
     assert any("no key is at hand" in reason for reason in restore.reasons)
     assert restore.loss.revisions == world.last - world.snapshot.manifest.database.revision
 
@@ -214,8 +189,7 @@ def test_survivor_with_less_than_the_log_is_not_recommended(world: RecordedDisas
 
     _, candidates = world.propose()
 
-    assert candidates[0].way is Way.RESTORE
-    assert candidates[0].is_recommended
+    assert (candidates[0].way, candidates[0].is_recommended) == (Way.RESTORE, True)
     rebuild = next(each for each in candidates if each.way is Way.REBUILD)
     assert rebuild.loss.revisions == 2
 
@@ -235,16 +209,15 @@ def test_quiet_time_behind_the_snapshot_is_no_loss(world: RecordedDisaster) -> N
 def test_living_cluster_goes_back_to_the_second_before_a_mistake(world: RecordedDisaster) -> None:
     """Only when it is said; a snapshot of what is there now is taken first, and what came later is listed."""
     world.quorum = QuorumStatus.HELD
-    asked = PlanOptions(way=Way.RESTORE, selector=AtTime(world.began + 20 * SECOND))
+    asked = world.back_to(20)
 
     refused = world.restore(asked)
     plan = world.made_plan(replace(asked, roll_back=True))
 
     at = f"{world.began + 20 * SECOND:%Y-%m-%dT%H:%M:%SZ}"
     assert refused.command == f"etcd-dr recover plan --at {at} --roll-back"
-    moment = fetched(plan).moment
-    assert moment is not None
-    assert moment.revision == world.written
+    assert (plan.chosen.moment and plan.chosen.moment.revision) == world.written
+    assert fetched(plan).moment == plan.chosen.moment
     order = [step.kind for step in plan.steps]
     assert order.index("take-snapshot") < order.index("fence-writers")
     assert next(step for step in plan.steps if isinstance(step, TakeSnapshot)).cluster_id == "cdf818194e3a8c32"
@@ -260,7 +233,7 @@ def test_cluster_that_was_stopped_after_a_mistake_goes_back_as_well(world: Recor
     world.quorum = QuorumStatus.MAY_RETURN
     for node in world.plane.nodes:
         world.keep_data_of(node.name)
-    asked = PlanOptions(way=Way.RESTORE, selector=AtTime(world.began + 20 * SECOND))
+    asked = world.back_to(20)
 
     refused, plan = world.restore(asked), world.made_plan(replace(asked, roll_back=True))
     world.restorer.restores = world.as_written
@@ -270,28 +243,26 @@ def test_cluster_that_was_stopped_after_a_mistake_goes_back_as_well(world: Recor
     assert world.run(plan).report.verification["is_as_predicted"] is True
 
 
-def test_time_to_come_is_refused(world: RecordedDisaster) -> None:
-    with pytest.raises(UsageError, match="still to come"):
-        world.restore(PlanOptions(way=Way.RESTORE, selector=AtTime(world.clock.now() + timedelta(hours=1))))
+def test_moment_behind_the_log_takes_the_last_one_before_it_and_a_time_to_come_is_refused(
+    world: RecordedDisaster,
+) -> None:
+    restore = world.restore(world.back_to(45))
 
-
-def test_moment_that_the_log_does_not_cover_takes_the_last_one_before_it(world: RecordedDisaster) -> None:
-    restore = world.restore(PlanOptions(way=Way.RESTORE, selector=AtTime(world.began + 45 * SECOND)))
-
-    assert restore.moment is not None
-    assert restore.moment.revision == world.last
+    assert (restore.moment and restore.moment.revision) == world.last
     assert any("is taken, 5" in reason for reason in restore.reasons)
+    with pytest.raises(UsageError, match="still to come"):
+        world.restore(world.back_to(3600))
 
 
 def test_what_members_wrote_after_the_end_of_the_log_is_in_the_list(world: RecordedDisaster) -> None:
-    """They are asked for the last seconds; of what they have compacted it is said that nothing is known."""
+    """Of what they have compacted nothing is known. For a deletion in one namespace a smaller way is offered."""
     world.quorum = QuorumStatus.HELD
     for _ in range(world.last - 1):
         world.feeds.write((SETTINGS, b"as before"))
     world.feeds.write((SETTINGS, None))
-    asked = PlanOptions(way=Way.RESTORE, selector=AtTime(world.began + 20 * SECOND), roll_back=True)
+    asked = replace(world.back_to(20), roll_back=True)
 
-    listed = world.restore(asked).given_up
+    offered, listed = world.restore(world.back_to(20)).reasons, world.restore(asked).given_up
     world.feeds.compact(world.feeds.write((b"/registry/pods/shop/newest", b"new")))
     cut_short = world.restore(asked).given_up
 
@@ -300,18 +271,7 @@ def test_what_members_wrote_after_the_end_of_the_log_is_in_the_list(world: Recor
     assert [row.comes_back_names for row in listed.kinds if row.comes_back] == [("settings",)]
     assert cut_short is not None
     assert "nothing is known" in cut_short.notes[0]
-
-
-def test_deletion_in_one_namespace_is_offered_a_smaller_way(world: RecordedDisaster) -> None:
-    """Whoever gives up a cluster that serves for it reads before that the others could go on."""
-    world.quorum = QuorumStatus.HELD
-    for _ in range(world.last - 1):
-        world.feeds.write((SETTINGS, b"as before"))
-    world.feeds.write((SETTINGS, None))
-
-    restore = world.restore(PlanOptions(way=Way.RESTORE, selector=AtTime(world.began + 20 * SECOND)))
-
-    assert any("etcd-dr objects restore -n shop --before-deletion" in reason for reason in restore.reasons)
+    assert any("etcd-dr objects restore -n shop --before-deletion" in reason for reason in offered)
 
 
 def test_history_that_was_restored_by_hand_since_is_named_beside_the_list(world: RecordedDisaster) -> None:
@@ -321,28 +281,32 @@ def test_history_that_was_restored_by_hand_since_is_named_beside_the_list(world:
     name = SegmentName(world.written, world.written, began.taken_at, began.taken_at + 5 * SECOND)
     world.store.put(f"{world.layout.stretch(began)}{name}", b"changes", if_absent=True)
 
-    listed = world.restore(PlanOptions(way=Way.RESTORE, selector=AtTime(world.began + 20 * SECOND))).given_up
+    listed = world.restore(world.back_to(20)).given_up
 
     assert listed is not None
     assert [row.gone_again_names for row in listed.kinds] == [("prices",)]
     assert "restored then by other means" in listed.notes[0]
 
 
-def test_log_that_a_snapshot_refuted_since_the_plan_is_not_used(world: RecordedDisaster) -> None:
-    """It agreed when the plan was made."""
+def test_log_that_was_cut_since_the_plan_stops_the_run_before_anything_is_touched(world: RecordedDisaster) -> None:
     plan = world.made_plan()
-    base = world.snapshot
-    world.save(world.database)
-    key = world.layout.manifest(world.snapshot.id)
-    refuted = compared(world.snapshot, base, agrees=False).manifest
-    world.store.put(key, canonical_json(refuted), if_absent=False)
+    world.store.delete(world.segments[-1])
 
-    with pytest.raises(StepFailed, match="disagrees with it"):
-        world.run(plan)
+    assert "does not reach revision" in str(world.fail(plan))
+    assert "stop_etcd" not in world.node_calls
+
+
+def test_log_that_a_snapshot_refuted_since_the_plan_is_not_used(world: RecordedDisaster) -> None:
+    plan, base = world.made_plan(), world.snapshot
+    world.save(world.database)
+    refuted = compared(world.snapshot, base, agrees=False).manifest
+    world.store.put(world.layout.manifest(world.snapshot.id), canonical_json(refuted), if_absent=False)
+
+    assert "disagrees with it" in str(world.fail(plan))
 
 
 def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: RecordedDisaster) -> None:
-    """An answer that names no time is asked for again; the plan then needs the same word as every restore over a living cluster."""
+    """An answer that names no time is asked for again; the plan then needs the word for a living cluster."""
     world.quorum = QuorumStatus.HELD
     said = io.StringIO(f"2\nnever\n{world.began + 20 * SECOND:%Y-%m-%dT%H:%M:%SZ}\nyes\nwrong\n")
     asked: list[PlanOptions] = []

@@ -1,26 +1,144 @@
-"""A snapshot is compared with the nodes of today: their keys for tokens, their authorities, their API servers' flags."""
+"""A snapshot is compared with the nodes of today: their keys for tokens, their authorities, their API servers' flags.
+
+A row has orders for `KubernetesNodes` (see `rows.bend`), and the codes of the differences that are then found.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from etcd_dr.adapters.companions import NodeFiles
+from etcd_dr.adapters.kubernetes.encryption import parse_encryption_config, read_keys
+from etcd_dr.config import Target
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.candidate import LostFiles, Way
+from etcd_dr.domain.recovery.candidate import LostFiles
 from etcd_dr.domain.recovery.new_cluster_options import Situation
 from etcd_dr.domain.recovery.planner import make_plan
 from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.workflows.nodes.compare import Surroundings, compare_surroundings
 from etcd_dr.workflows.recovery.plan import PlanAuthor
-from etcd_dr.workflows.snapshots.companions import choose_files, read_companions
-from fakes.context import fake_context
+from etcd_dr.workflows.snapshots.companions import CompanionOrder, choose_files, read_companions
+from etcd_dr.workflows.snapshots.expectations import KeyFiles
+from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
+from fakes.codec import FakeDecoder
+from fakes.control_plane import FakeControlPlane
 from fakes.node_keys import NodeAuthority, NodeKey
 from fakes.sealed_values import encryption_config
+from rows import bend, rows
 from scenarios.assessment_world import AssessmentWorld
-from scenarios.kubernetes_nodes import CA, ENC, MANIFEST, NODES, SA_KEY, SA_PUB, SECRET, KubernetesNodes, api_server
+from scenarios.world import World
 
-NEW_SECRET = bytes(32)
+SA_KEY, SA_PUB, CA = (f"/etc/kubernetes/pki/{name}" for name in ("sa.key", "sa.pub", "ca.crt"))
+ENC, MANIFEST = "/etc/kubernetes/enc/enc.yaml", "/etc/kubernetes/manifests/kube-apiserver.yaml"
+NODES = ("cp1", "cp2", "cp3")
+SECRET = bytes(range(32))
+
+
+SECRETS = {"old": SECRET, "new": bytes(32)}
+
+
+def api_server(*more: str, issuer: str = "https://kubernetes.default.svc") -> bytes:
+    """Return a manifest as kubeadm writes it, with flags of one's own."""
+    flags = [
+        f"service-account-issuer={issuer}",
+        f"service-account-key-file={SA_PUB}",
+        f"encryption-provider-config={ENC}",
+    ]
+    lines = [f"    - --{flag}" for flag in (*flags, f"service-account-signing-key-file={SA_KEY}", *more)]
+    return "\n".join(["spec:", "  containers:", "  - command:", "    - kube-apiserver", *lines, ""]).encode()
+
+
+class KubernetesNodes(World):
+    """Three nodes with the files that kubeadm gives them: one key for service accounts, and one authority."""
+
+    def __init__(self, directory: Path) -> None:
+        super().__init__(directory, keys=10)
+        self.plane = FakeControlPlane.of(*NODES)
+        self.key, self.authority = NodeKey(), NodeAuthority()
+        self.put_back: dict[str, tuple[str, ...]] = {}
+        self.give({SA_KEY: self.key.traditional, SA_PUB: self.key.public, CA: self.authority.certificate})
+        self.flags("service-cluster-ip-range=10.96.0.0/16")
+        self.encryption(key1="old")
+
+    def give(self, files: Mapping[str, bytes], *names: str) -> None:
+        """Put files on these nodes, or on all."""
+        for name in names or NODES:
+            self.plane.node(name).files |= files
+
+    def new_key(self, *names: str) -> None:
+        key = NodeKey()
+        self.give({SA_KEY: key.traditional, SA_PUB: key.public}, *names)
+
+    def new_private_key(self, *names: str) -> None:
+        self.give({SA_KEY: NodeKey().pkcs8}, *names)
+
+    def new_authority(self, name: str) -> None:
+        self.give({CA: NodeAuthority().certificate}, name)
+
+    def rotate(self) -> None:
+        """Another form, an old key beside the new one, a renewed authority, and one more in the same file."""
+        new, authorities = NodeKey(), NodeAuthority().certificate + self.authority.renewed
+        self.give({SA_KEY: new.pkcs8, SA_PUB: new.public + self.key.public, CA: authorities})
+
+    def keep_old_key(self, path: str) -> None:
+        self.give({path: self.key.public, MANIFEST: api_server(f"service-account-key-file={path}")})
+
+    def flags(self, *more: str, **issuer: str) -> None:
+        self.give({MANIFEST: api_server(*more, **issuer)})
+
+    def drop_flag(self, flag: str) -> None:
+        self.give({MANIFEST: api_server().replace(f"--{flag}=".encode(), b"--v=")})
+
+    def encryption(self, *names: str, **keys: str) -> None:
+        self.give({ENC: encryption_config(*(("aescbc", name, SECRETS[age]) for name, age in keys.items()))}, *names)
+
+    def lose(self, *paths: str) -> None:
+        for node in self.plane.nodes:
+            node.files = {path: body for path, body in node.files.items() if paths and path not in paths}
+
+    def ask_for_old_key(self) -> None:
+        self.put_back = dict.fromkeys(NODES, (SA_KEY, SA_PUB))
+
+    def lose_identity(self) -> None:
+        self.decoder = FakeDecoder(identities=())
+
+    def save(self, *paths: str) -> None:
+        """Take a snapshot with these files of each node, or with all."""
+        order = CompanionOrder([NodeFiles(lambda: self.plane, paths=paths or (SA_KEY, SA_PUB, CA, ENC, MANIFEST))])
+        ports = replace(self.ports, companions=order, key_files=KeyFiles(read_keys))
+        self.snapshot = take_snapshot(SnapshotOrder(reason="on-demand", taken_by="test"), ports=ports).snapshot
+
+    def save_bare(self) -> None:
+        self.snapshot = self.take().snapshot
+
+    def save_as_an_older_release(self) -> None:
+        self.save()
+        self.snapshot = Snapshot(self.snapshot.manifest.but(expects=None), self.snapshot.proofs)
+
+    def compare(self) -> tuple[Difference, ...]:
+        """Return what plans, drills, readiness and kits say of the snapshot."""
+        surroundings = Surroundings(
+            target=Target(),
+            archive=self.archive,
+            decoder=lambda: self.decoder,
+            control_plane=self.plane,
+            restores=True,
+            put_back=self.put_back,
+            list_keys=parse_encryption_config,
+        )
+        return compare_surroundings(self.snapshot, surroundings)
+
+    def choose(self, *asked: str) -> Mapping[str, Mapping[str, str]]:
+        """Return which companions would take the place of which files."""
+        facts = self.snapshot.manifest.companions
+        assert facts is not None
+        files = read_companions(self.archive, self.snapshot.id, facts, decoder=self.decoder)
+        return choose_files(self.plane, files, asked, deadline=1.0)
 
 
 @pytest.fixture
@@ -28,256 +146,93 @@ def world(tmp_path: Path) -> KubernetesNodes:
     return KubernetesNodes(tmp_path)
 
 
-def codes(found: tuple[Difference, ...]) -> list[str]:
-    return [each.code for each in found]
+FITTING = "service-account-issuer=https://kubernetes.default.svc service-cluster-ip-range=10.96.0.0/12,fd00::/108"
+DIFFERENCES = {
+    "nodes as they were": ("save", ""),
+    "an older snapshot is compared by its companions": ("save_as_an_older_release; new_key", "tokens.refused"),
+    "of what cannot be opened nothing is claimed": ("save_as_an_older_release; new_key; lose_identity", ""),
+    "two new keys differ from each other too": ("save; new_key cp2; new_key cp3", "tokens.refused tokens.nodes_differ"),
+    "nodes are compared without companions": ("new_key cp3; save_bare", "tokens.nodes_differ"),
+    "private keys are left alone where snapshots keep none": ("new_private_key cp3; save_bare", ""),
+    "what is still accepted is no difference": ("save; rotate", ""),
+    "a second flag accepts the old key": ("save; new_key; keep_old_key /etc/kubernetes/pki/old.pub", ""),
+    "a public key without its private one refuses new tokens": ("save; new_private_key", "tokens.nodes_differ"),
+    "a lost file counts as the snapshot's own": ("save; lose", ""),
+    "so does one that is put back": ("save; lose; new_key cp1; new_key cp2 cp3; ask_for_old_key", ""),
+    "another issuer": ("save; flags issuer=https://other.example", "apiserver.service_account_issuer"),
+    "other audiences": ("save; flags api-audiences=other", "apiserver.api_audiences"),
+    "another prefix": ("save; flags etcd-prefix=/other", "apiserver.etcd_prefix"),
+    "another range": ("save; flags service-cluster-ip-range=10.97.0.0/16", "apiserver.service_cluster_ip_range"),
+    "no encryption": ("save; drop_flag encryption-provider-config", "apiserver.encryption_provider_config"),
+    "more issuers, a wider range, a default": (f"save; flags {FITTING} etcd-prefix=registry issuer=https://new", ""),
+    "one more encryption key does no harm": ("save; encryption key2=new key1=old", ""),
+    "a missing one is known only with a key at hand": ("save; encryption cp3 key1=new; lose_identity", ""),
+    "without a manifest the companion says where keys lie": (f"lose {MANIFEST}; save {ENC}", ""),
+    "and they are missed there": (f"lose {MANIFEST}; save {ENC}; encryption cp2 key2=new", "encryption.keys_missing"),
+}
 
 
-def as_before_this_was_kept(snapshot: Snapshot) -> Snapshot:
-    return Snapshot(snapshot.manifest.but(expects=None), snapshot.proofs)
+@rows("orders, codes", DIFFERENCES)
+def test_differences_are_found(world: KubernetesNodes, orders: str, codes: str) -> None:
+    assert [each.code for each in bend(world, orders).compare()] == codes.split()
 
 
-def test_nodes_as_they_were_are_no_difference(world: KubernetesNodes) -> None:
-    assert world.compare(world.take()) == ()
+@pytest.mark.parametrize("orders", ["save; new_key", "save; new_key; lose_identity"])
+def test_new_key_for_tokens_is_told_with_both_readings(world: KubernetesNodes, orders: str) -> None:
+    [found] = bend(world, orders).compare()
 
-
-@pytest.mark.parametrize("can_open", [True, False])
-def test_new_key_for_tokens_is_told_with_both_readings(world: KubernetesNodes, *, can_open: bool) -> None:
-    """Nobody needs the private key of the snapshots to be told."""
-    snapshot, key = world.take(), NodeKey()
-    for name in NODES:
-        world.give(name, key)
-
-    [found] = world.compare(snapshot, can_open=can_open)
-
-    assert found.code == "tokens.refused"
-    assert found.hinders
+    assert (found.code, found.hinders) == ("tokens.refused", True)
     assert f"etcd-dr recover plan --put-back {SA_KEY} --put-back {SA_PUB}" in found.before
     assert "--service-account-key-file" in found.after
 
 
-def test_older_snapshot_is_compared_by_its_companions_where_a_key_is_at_hand(world: KubernetesNodes) -> None:
-    """Else nothing is claimed."""
-    snapshot = as_before_this_was_kept(world.take())
-    key = NodeKey()
-    for name in NODES:
-        world.give(name, key)
-
-    assert codes(world.compare(snapshot)) == ["tokens.refused"]
-    assert world.compare(snapshot, can_open=False) == ()
-
-
 def test_one_rebuilt_node_is_told_from_the_others(world: KubernetesNodes) -> None:
-    """A third of all requests is refused then."""
-    snapshot = world.take()
-    world.give("cp2", NodeKey(), NodeAuthority())
-
-    tokens, authority = world.compare(snapshot)
+    tokens, authority = bend(world, "save; new_key cp2; new_authority cp2").compare()
 
     assert tokens.summary.startswith("cp2 has another key for service accounts than the snapshot")
     assert "cp1 and cp3 have the same" in tokens.summary
-    assert authority.code == "authority.changed"
-    assert authority.summary.startswith("cp2 has")
-
-
-def test_nodes_with_two_new_keys_differ_from_each_other_too(world: KubernetesNodes) -> None:
-    """Whatever is done about the snapshot's, these two would refuse each other's tokens."""
-    snapshot = world.take()
-    world.give("cp2", NodeKey())
-    world.give("cp3", NodeKey())
-
-    assert codes(world.compare(snapshot)) == ["tokens.refused", "tokens.nodes_differ"]
-
-
-def test_nodes_are_compared_with_each_other_without_companions(world: KubernetesNodes) -> None:
-    world.give("cp3", NodeKey())
-
-    [found] = world.compare(world.snapshots.take().snapshot)
-
-    assert found.code == "tokens.nodes_differ"
-
-
-def test_private_keys_are_left_alone_where_snapshots_keep_none(world: KubernetesNodes) -> None:
-    """This one would be told otherwise: it signs what nobody accepts."""
-    world.plane.node("cp3").files[SA_KEY] = NodeKey().pkcs8
-
-    assert world.compare(world.snapshots.take().snapshot) == ()
-
-
-def test_what_is_the_same_key_or_still_accepted_is_no_difference(world: KubernetesNodes) -> None:
-    """Another form, an old key beside the new one, a renewed authority, and one more in the same file."""
-    snapshot, new = world.take(), NodeKey()
-    for node in world.plane.nodes:
-        node.files |= {SA_KEY: new.pkcs8, SA_PUB: new.public + world.key.public}
-        node.files[CA] = NodeAuthority().certificate + world.authority.renewed
-
-    assert world.compare(snapshot) == ()
-
-
-def test_old_key_in_a_file_of_its_own_is_accepted_by_a_second_flag(world: KubernetesNodes) -> None:
-    snapshot, new, old = world.take(), NodeKey(), "/etc/kubernetes/pki/old.pub"
-    for node in world.plane.nodes:
-        world.give(node.name, new)
-        node.files |= {old: world.key.public, MANIFEST: api_server(f"service-account-key-file={old}")}
-
-    assert world.compare(snapshot) == ()
-
-
-def test_public_key_put_back_without_its_private_one_is_told(world: KubernetesNodes) -> None:
-    """The old tokens are accepted, and every new one is refused."""
-    snapshot = world.take()
-    for node in world.plane.nodes:
-        node.files[SA_KEY] = NodeKey().pkcs8
-
-    assert codes(world.compare(snapshot)) == ["tokens.nodes_differ"]
-
-
-def test_lost_file_counts_as_the_snapshots_own(world: KubernetesNodes) -> None:
-    """A recovery puts it back, and so it does with those that it is told to."""
-    snapshot = world.take()
-    for node in world.plane.nodes:
-        node.files.clear()
-    assert world.compare(snapshot) == ()
-    for node in world.plane.nodes:
-        world.give(node.name, NodeKey())
-
-    assert world.compare(snapshot, put_back=dict.fromkeys(NODES, (SA_KEY, SA_PUB))) == ()
+    assert (authority.code, authority.summary[:7]) == ("authority.changed", "cp2 has")
 
 
 def test_what_cannot_be_read_is_not_claimed(world: KubernetesNodes) -> None:
-    """Neither for want of rights, nor for want of a way to the node."""
-    snapshot = world.take()
-    for name in NODES:
-        world.give(name, NodeKey())
+    bend(world, "save; new_key; new_key cp3")
     world.plane.node("cp1").deny("read_file")
     world.plane.node("cp2").vanish("read_file", times=1000)
 
-    [found] = world.compare(snapshot)
+    [found] = world.compare()
 
     assert found.summary.startswith("cp3 has another key")
 
 
-@pytest.mark.parametrize(
-    ("flags", "code"),
-    [
-        (api_server(issuer="https://other.example"), "apiserver.service_account_issuer"),
-        (api_server("api-audiences=other"), "apiserver.api_audiences"),
-        (api_server("etcd-prefix=/other"), "apiserver.etcd_prefix"),
-        (api_server("service-cluster-ip-range=10.97.0.0/16"), "apiserver.service_cluster_ip_range"),
-        (api_server().replace(b"--encryption-provider-config=", b"--v="), "apiserver.encryption_provider_config"),
-    ],
-)
-def test_flag_that_does_not_fit_the_database_is_told_once(world: KubernetesNodes, flags: bytes, code: str) -> None:
-    for node in world.plane.nodes:
-        node.files[MANIFEST] = api_server("service-cluster-ip-range=10.96.0.0/16")
-    snapshot = world.take()
-    for node in world.plane.nodes:
-        node.files[MANIFEST] = flags
+def test_encryption_key_is_missed_where_another_one_has_its_name_and_is_not_in_the_manifest(
+    world: KubernetesNodes,
+) -> None:
+    [found] = bend(world, "save; encryption cp3 key1=new").compare()
 
-    assert codes(world.compare(snapshot)) == [code]
-
-
-def test_flags_that_fit_are_no_difference(world: KubernetesNodes) -> None:
-    """A wider range, one more issuer, a default that is said."""
-    for node in world.plane.nodes:
-        node.files[MANIFEST] = api_server("service-cluster-ip-range=10.96.0.0/16")
-    snapshot = world.take()
-    new = api_server(
-        "service-account-issuer=https://kubernetes.default.svc",
-        "service-cluster-ip-range=10.96.0.0/12,fd00::/108",
-        "etcd-prefix=registry",
-        issuer="https://new.example",
-    )
-    for node in world.plane.nodes:
-        node.files[MANIFEST] = new
-
-    assert world.compare(snapshot) == ()
-
-
-def test_encryption_key_that_is_gone_is_told(world: KubernetesNodes) -> None:
-    """Also where another one has its name; one more key does no harm."""
-    snapshot = world.take()
-    more = encryption_config(("aescbc", "key2", NEW_SECRET), ("aescbc", "key1", SECRET))
-    for node in world.plane.nodes:
-        node.files[ENC] = more
-    assert world.compare(snapshot) == ()
-    world.plane.node("cp3").files[ENC] = encryption_config(("aescbc", "key1", NEW_SECRET))
-
-    [found] = world.compare(snapshot)
-
-    assert found.code == "encryption.keys_missing"
-    assert "cp3" in found.summary
-    assert found.hinders
-    assert world.compare(snapshot, can_open=False) == ()
-
-
-def test_encryption_key_is_missed_where_no_manifest_names_its_file(world: KubernetesNodes) -> None:
-    """As with k3s, or where people keep the key file alone: the companion says where it lies."""
-    for node in world.plane.nodes:
-        del node.files[MANIFEST]
-    snapshot = world.take(ENC)
-    assert world.compare(snapshot) == ()
-    world.plane.node("cp2").files[ENC] = encryption_config(("aescbc", "key2", NEW_SECRET))
-
-    assert [found.code for found in world.compare(snapshot)] == ["encryption.keys_missing"]
-
-
-def test_nothing_secret_is_in_the_manifest(world: KubernetesNodes) -> None:
-    """It lies in the store in clear."""
-    kept = canonical_json(world.take().manifest).decode()
-
-    assert "PRIVATE" not in kept
-    assert encryption_config(("aescbc", "key1", SECRET)).decode()[-80:] not in kept
-
-
-def chosen(world: KubernetesNodes, snapshot: Snapshot, *asked: str) -> dict[str, dict[str, str]]:
-    """Return which companions would take the place of which files."""
-    facts = snapshot.manifest.companions
-    assert facts is not None
-    snapshots = world.snapshots
-    files = read_companions(snapshots.archive, snapshot.id, facts, decoder=snapshots.decoder)
-    return {node: dict(found) for node, found in choose_files(world.plane, files, asked, deadline=1.0).items()}
+    assert (found.code, found.hinders, "cp3" in found.summary) == ("encryption.keys_missing", True, True)
+    in_clear = canonical_json(world.snapshot.manifest)
+    assert b"PRIVATE" not in in_clear
+    assert world.plane.node("cp1").files[ENC][-80:] not in in_clear
 
 
 def test_all_is_what_was_said_to_differ(world: KubernetesNodes) -> None:
     """Another encryption key of today stays; with an authority goes all that it signed."""
-    snapshot = world.take()
-    world.give("cp1", NodeKey())
-    world.give("cp2", NodeKey(), NodeAuthority())
-    for name in NODES:
-        world.plane.node(name).files[ENC] = encryption_config(
-            ("aescbc", "key2", NEW_SECRET), ("aescbc", "key1", SECRET)
-        )
+    found = bend(world, "save; new_key cp1; new_key cp2; new_authority cp2; encryption key2=new key1=old").choose("all")
 
-    found = chosen(world, snapshot, "all")
-
-    assert {node: sorted(files) for node, files in found.items()} == {
-        "cp1": [SA_KEY, SA_PUB],
-        "cp2": [ENC, CA, SA_KEY, SA_PUB],
-    }
+    assert {node: sorted(found[node]) for node in found} == {"cp1": [SA_KEY, SA_PUB], "cp2": [ENC, CA, SA_KEY, SA_PUB]}
 
 
-def test_key_for_tokens_is_that_of_the_other_nodes(world: KubernetesNodes) -> None:
-    """The newest snapshot has the wrong one of a node that was built anew before it was taken."""
-    world.give("cp1", NodeKey())
-
-    found = chosen(world, world.take(), SA_KEY, SA_PUB)
-
-    assert found == {"cp1": {SA_KEY: f"cp2{SA_KEY}", SA_PUB: f"cp2{SA_PUB}"}}
-
-
-def test_member_that_is_replaced_gets_the_others_key_before_its_api_server_starts() -> None:
-    """A node that was built anew joins, and would answer 401 to a third of all requests."""
-    cluster = AssessmentWorld(*NODES)
-    cluster.wipe("cp2")
-    survey, author = cluster.assess(), PlanAuthor("test", "0", fake_context(clock=cluster.clock))
-    key = LostFiles(replaced={"cp2": {SA_KEY: f"cp1{SA_KEY}"}}, snapshot_id="20260820T030000Z-000000000001")
+def test_node_that_was_built_anew_gets_the_others_key_before_its_api_server_starts(world: KubernetesNodes) -> None:
+    """The newest snapshot has its wrong one already; it would answer 401 to a third of all requests."""
+    found = bend(world, "new_key cp1; save").choose(SA_KEY, SA_PUB)
+    cluster = bend(AssessmentWorld(), "wipe cp1; cluster.leader=cp2")
+    survey, key = cluster.assess(), LostFiles(replaced=found, snapshot_id=str(world.snapshot.id))
+    origin = PlanAuthor("test", "0", cluster.context).stamp()
 
     plan = make_plan(
-        Situation(survey.assessment, survey.catalogue),
-        cluster.propose()[Way.REPLACE],
-        origin=author.stamp(),
-        lost_files=key,
+        Situation(survey.assessment, survey.catalogue), cluster.plan().chosen, origin=origin, lost_files=key
     )
 
+    assert found == {"cp1": {SA_KEY: f"cp2{SA_KEY}", SA_PUB: f"cp2{SA_PUB}"}}
     wanted = ["fence-writers", "stop-etcd", "set-data-aside", "replace-files", "start-etcd", "lift-fence"]
-    assert [step.kind for step in plan.steps if step.node == "cp2" and step.kind in wanted] == wanted
+    assert [step.kind for step in plan.steps if step.node == "cp1" and step.kind in wanted] == wanted

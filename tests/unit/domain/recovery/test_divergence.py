@@ -8,66 +8,50 @@ from etcd_dr.domain.health.observation import Observation
 from etcd_dr.domain.recovery.assessment import MemberHash
 from etcd_dr.domain.recovery.histories import hash_question, judge_divergence
 from fakes.observations import all_bent, bent, healthy, member_id, silent, without_quorum
+from rows import rows
 
 
-def view(seen: Observation) -> ClusterView:
-    return ClusterView.of(seen)
+def hashes(*values: int, compacted: int = -1) -> tuple[MemberHash, ...]:
+    """Return the hashes of m1, m2, ...; the last one was `compacted` elsewhere."""
+    found = [HashKv(value, 1000, -1) for value in values[:-1]] + [HashKv(values[-1], 1000, compacted)]
+    return tuple(MemberHash(member_id(f"m{number}"), each) for number, each in enumerate(found, start=1))
 
 
-def hashes(*values: int, revision: int = 1000, compacted: int = -1) -> tuple[MemberHash, ...]:
-    return tuple(
-        MemberHash(member_id(f"m{number}"), HashKv(value, revision, compacted))
-        for number, value in enumerate(values, start=1)
-    )
+DIVERGENCES = {
+    "equal hashes are alike": (healthy(3), hashes(7, 7, 7), "", False),
+    "the majority wins against a follower": (healthy(3), hashes(7, 7, 8), "m3", False),
+    "an odd leader is a dispute": (healthy(3), hashes(8, 7, 7), "", True),
+    "even halves are a dispute": (healthy(2), hashes(7, 8), "", True),
+    "hashes of other compactions are not compared": (healthy(3), hashes(7, 7, 9, compacted=500), "", False),
+    "revisions tell it without hashes": (bent(healthy(3), "m3", status={"revision": 990}), (), "m3", False),
+    "to lag is not to differ": (
+        bent(healthy(3), "m3", status={"revision": 990, "raft_applied_index": 1990}),
+        (),
+        "",
+        False,
+    ),
+}
 
 
-def test_equal_hashes_are_alike() -> None:
-    found = judge_divergence(view(healthy(3)), hashes(7, 7, 7))
+@rows("seen, asked, odd, is_dispute", DIVERGENCES)
+def test_who_differs(seen: Observation, asked: tuple[MemberHash, ...], odd: str, is_dispute: bool) -> None:
+    found = judge_divergence(ClusterView.of(seen), asked)
 
-    assert (found.odd, found.dispute, len(found.alike)) == ({}, "", 3)
-
-
-def test_majority_wins_against_a_follower() -> None:
-    found = judge_divergence(view(healthy(3)), hashes(7, 7, 8))
-
-    assert set(found.odd) == {member_id("m3")}
-
-
-def test_odd_leader_and_even_halves_are_disputes() -> None:
-    assert judge_divergence(view(healthy(3)), hashes(8, 7, 7)).dispute
-    assert judge_divergence(view(healthy(2)), hashes(7, 8)).dispute
-
-
-def test_hashes_of_other_compactions_are_not_compared() -> None:
-    """Equal data has other hashes where it was compacted elsewhere."""
-    mixed = (*hashes(7, 7), MemberHash(member_id("m3"), HashKv(9, 1000, 500)))
-
-    found = judge_divergence(view(healthy(3)), mixed)
-
-    assert (found.odd, found.dispute) == ({}, "")
-
-
-def test_unequal_revisions_at_one_applied_index_differ() -> None:
-    """Without hashes the revisions tell it, where both readings held still."""
-    found = judge_divergence(view(bent(healthy(3), "m3", status={"revision": 990})), ())
-
-    assert set(found.odd) == {member_id("m3")}
-
-
-def test_lagging_member_does_not_differ() -> None:
-    seen = bent(healthy(3), "m3", status={"revision": 990, "raft_applied_index": 1990})
-
-    assert judge_divergence(view(seen), ()).odd == {}
+    assert (set(found.odd), bool(found.dispute)) == (set(map(member_id, odd.split())), is_dispute)
+    assert asked != hashes(7, 7, 7) or len(found.alike) == 3
 
 
 def test_hashes_of_large_served_databases_are_not_asked_without_a_hint() -> None:
     """Asking holds a member up for seconds."""
     large = all_bent(healthy(3), status={"db_size_bytes": 1 << 30})
 
-    assert hash_question(view(large), None) is None
-    assert hash_question(view(healthy(3)), None) is not None
-    assert hash_question(view(bent(large, "m3", status={"revision": 990})), None) is not None
-    assert hash_question(view(bent(large, "m3", status={"errors": ("memberID:259 alarm:CORRUPT ",)})), None) is not None
+    assert hash_question(ClusterView.of(large), None) is None
+    assert hash_question(ClusterView.of(healthy(3)), None) is not None
+    assert hash_question(ClusterView.of(bent(large, "m3", status={"revision": 990})), None) is not None
+    assert (
+        hash_question(ClusterView.of(bent(large, "m3", status={"errors": ("memberID:259 alarm:CORRUPT ",)})), None)
+        is not None
+    )
 
 
 def test_survivors_without_quorum_are_asked_at_the_revision_that_all_have() -> None:
@@ -75,7 +59,7 @@ def test_survivors_without_quorum_are_asked_at_the_revision_that_all_have() -> N
     large = all_bent(healthy(5), status={"db_size_bytes": 1 << 30})
     seen = without_quorum(silent(bent(large, "m2", status={"revision": 800}), "m3", "m4", "m5"))
 
-    question = hash_question(view(seen), None)
+    question = hash_question(ClusterView.of(seen), None)
 
     assert question is not None
     assert (set(question.endpoints), question.revision) == ({member_id("m1"), member_id("m2")}, 800)

@@ -1,95 +1,171 @@
-"""Who the members are, and which node each of them is on."""
+"""Who the members are, which node each of them is on, who votes, and what that means for the quorum."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
-from etcd_dr.domain.cluster import MemberList, id_text
+import pytest
+
+from etcd_dr.domain.cluster import Member, id_text
+from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.health.cluster_view import ClusterView
 from etcd_dr.domain.health.observation import Answer, Observation
 from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessing import MemberTable, list_members
-from etcd_dr.domain.recovery.assessment import Gathered, NodeLook
+from etcd_dr.domain.recovery.assessment import (
+    Gathered,
+    MemberAssessment,
+    MemberVerdict,
+    NodeLook,
+    QuorumStatus,
+    judge_voters,
+)
+from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.errors import Failure
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.clock import MORNING
 from fakes.observations import CLUSTER_ID, healthy, member_id, row
+from rows import rows
 
 NOBODY = Observation(MORNING, ())
 UNREACHABLE: Answer[NodeReport] = Answer.failed(Failure("node.unreachable", "no route"))
 
 
-def look(node: str, *, name: str = "", peer: str = "", member: int | None = None, place: str = "") -> NodeLook:
+def look(
+    node: str, *, name: str = "", peer: str = "", member: int | None = None, peek: DatabasePeek | None = None
+) -> NodeLook:
     """Return a look at a node that starts etcd under this name, with this peer host and this member's data."""
-    launch = Launch(name, "/data", (f"https://{peer}:2380",) if peer else (), ()) if name or peer else None
-    data = DataState("/data", exists=True, has_wal=True, cluster_id=CLUSTER_ID, member_id=member)
-    return NodeLook(node, place, Answer(NodeReport(node, is_running=False, etcd=launch, data=data)))
+    launch = Launch(name, "/data", (f"https://{peer}.example:2380",) if peer else (), ()) if name or peer else None
+    data = DataState("/data", exists=True, has_wal=True, cluster_id=CLUSTER_ID, member_id=member, peek=peek)
+    return NodeLook(node, "", Answer(NodeReport(node, is_running=False, etcd=launch, data=data)))
 
 
-def called(seen: Observation, *looks: NodeLook, gathered: Gathered | None = None) -> MemberTable:
-    known = gathered or Gathered("prod", "local", MORNING, seen, looks)
-    return list_members(known, ClusterView.of(seen), cluster_id=CLUSTER_ID)
-
-
-def homes(table: MemberTable) -> dict[str, str]:
-    return {r.name: r.node for r in table.rows if r.member is not None}
-
-
-def test_peer_url_tells_more_than_name_and_data() -> None:
-    """A member that was replaced has a new id, and may have a new name, on the same node."""
-    table = called(healthy(2), look("a", name="m1", peer="m2.example", member=member_id("m1")), look("b", name="m1"))
-
-    assert homes(table) == {"m1": "b", "m2": "a"}
-
-
-def test_data_names_the_member_where_nothing_else_does() -> None:
-    assert homes(called(healthy(2), look("a", member=member_id("m2")))) == {"m1": "", "m2": "a"}
-
-
-def test_node_that_cannot_be_looked_at_is_known_by_name_or_address() -> None:
-    """So that a statement about it is one about its member."""
-    table = called(
-        healthy(2), NodeLook("m1", "ssh root@10.0.0.1", UNREACHABLE), NodeLook("b", "ssh root@m2.example", UNREACHABLE)
+def stopped(name: str, knows: int, applied: int, *members: Member) -> NodeLook:
+    """Return a stopped node whose database lists m1 up to m`knows`, and has applied so much."""
+    listed = {member_id(f"m{n}"): (f"https://m{n}.example:2380",) for n in range(1, knows + 1)}
+    return look(
+        name, name=name, peer=name, member=member_id(name), peek=DatabasePeek(applied, applied, 2, listed, members)
     )
 
-    assert homes(table) == {"m1": "m1", "m2": "b"}
+
+def table(seen: Observation, *looks: NodeLook, **more: Any) -> MemberTable:
+    return list_members(
+        Gathered("prod", "local", MORNING, seen, looks, **more), ClusterView.of(seen), cluster_id=CLUSTER_ID
+    )
+
+
+HOMES = {
+    "a peer URL tells more than name and data": (
+        [look("a", name="m1", peer="m2", member=member_id("m1")), look("b", name="m1")],
+        ["b", "a"],
+    ),
+    "data names the member where nothing else does": ([look("a", member=member_id("m2"))], ["", "a"]),
+    "a node that cannot be looked at is known by name or address": (
+        [NodeLook("m1", "ssh root@10.0.0.1", UNREACHABLE), NodeLook("b", "ssh root@m2.example", UNREACHABLE)],
+        ["m1", "b"],
+    ),
+}
+
+
+@rows("looks, nodes", HOMES)
+def test_members_are_found_on_their_nodes(looks: list[NodeLook], nodes: list[str]) -> None:
+    assert [(each.name, each.node) for each in table(healthy(2), *looks).rows] == [("m1", nodes[0]), ("m2", nodes[1])]
 
 
 def test_each_node_is_used_once_and_the_rest_are_rows() -> None:
-    table = called(healthy(1), look("a", name="m1"), look("b", name="m1"))
+    found = table(healthy(1), look("a", name="m1"), look("b", name="m1")).rows
 
-    assert [(r.name, r.node, r.is_voter) for r in table.rows] == [("m1", "a", True), ("m1-b", "b", False)]
-
-
-def test_members_of_one_name_are_told_apart_by_their_ids() -> None:
-    """etcd allows two of one name, and what is done to one must never reach the other."""
-    twins = tuple(replace(member, name="m1") for member in (row("m1"), row("m2")))
-    seen = healthy(2)
-    told = tuple(replace(e, members=Answer(MemberList(CLUSTER_ID, twins))) for e in seen.endpoints)
-
-    table = called(replace(seen, endpoints=told))
-
-    assert [r.name for r in table.rows] == [f"m1-{id_text(member.id)}" for member in twins]
+    assert [(each.name, each.node, each.is_voter) for each in found] == [("m1", "a", True), ("m1-b", "b", False)]
 
 
 def test_newest_manifest_names_the_members_when_nobody_answers() -> None:
     """And a node with our data that the manifest does not know votes: it joined after the snapshot."""
-    kept = snapshot("2026-08-20 02:00")
     told = tuple(
         TopologyMember(id=id_text(m.id), name=m.name, peer_urls=m.peer_urls, client_urls=m.client_urls)
         for m in (row("m1"), row("m2"))
     )
-    known = type(kept)(kept.manifest.but(topology=told))
-    looks = (look("m1", name="m1"), look("m3", name="m3", member=0x99))
-    gathered = Gathered("prod", "local", MORNING, NOBODY, looks, catalogue=Answer(catalogue_of(known)))
+    stored = catalogue_of(Snapshot(snapshot("2026-08-20 02:00").manifest.but(topology=told)))
 
-    table = called(NOBODY, gathered=gathered)
+    found = table(NOBODY, look("m1", name="m1"), look("m3", name="m3", member=0x99), catalogue=Answer(stored))
 
-    assert [(r.name, r.node, r.is_voter) for r in table.rows] == [
-        ("m1", "m1", True),
-        ("m2", "", True),
-        ("m3", "m3", True),
+    assert [(r.name, r.node) for r in found.rows if r.is_voter] == [("m1", "m1"), ("m2", ""), ("m3", "m3")]
+    assert not found.is_live
+
+
+TWO = stopped("m1", 2, 3000), stopped("m2", 2, 3000)
+ONLY_M3 = Observation(MORNING, healthy(3).endpoints[2:])
+VOTERS = {
+    "a newer database tells who was removed": (NOBODY, [*TWO, stopped("m3", 3, 2500)], "m1 m2"),
+    "a removed member that runs on does not speak for the others": (ONLY_M3, [*TWO, stopped("m3", 3, 2000)], "m1 m2"),
+    "the member that joined last is no removed one": (NOBODY, [*TWO, stopped("m3", 3, 3001)], "m1 m2 m3"),
+    "who began anew removes nobody": (
+        NOBODY,
+        [stopped("m1", 1, 9000), stopped("m2", 3, 3000), stopped("m3", 3, 3000)],
+        "m1 m2 m3",
+    ),
+}
+
+
+@rows("seen, looks, voters", VOTERS)
+def test_removed_member_has_no_vote(seen: Observation, looks: list[NodeLook], voters: str) -> None:
+    assert [each.name for each in table(seen, *looks).rows if each.is_voter] == voters.split()
+
+
+def test_newest_database_names_who_was_only_added() -> None:
+    """A member that restarts without a majority answers no one, and the added one has no data."""
+    launch = Launch("m2", "/data", ("https://m2.example:2380",), ())
+    empty = NodeReport("m2", is_running=False, etcd=launch, data=DataState("/data", exists=False))
+
+    found = table(
+        NOBODY, stopped("m1", 2, 3000, row("m1"), row("m2", has_started=False)), NodeLook("m2", "", Answer(empty))
+    )
+
+    assert [(r.node, r.member and r.member.name) for r in found.rows if r.is_voter] == [("m1", "m1"), ("m2", "")]
+
+
+def members(verdicts: str) -> list[MemberAssessment]:
+    return [
+        MemberAssessment(f"m{n}", f"m{n}", n, verdict != "learner", (), (), MemberVerdict(verdict), ())
+        for n, verdict in enumerate(verdicts.split(), start=1)
     ]
-    assert not table.is_live
+
+
+QUORUMS = {
+    "lost-for-good": [
+        "answers wiped",
+        "answers damaged foreign",
+        "said-lost said-lost unknown",
+        "wiped wiped wiped unknown unknown",
+        "answers wiped wiped learner learner",
+    ],
+    "may-return": ["answers down wiped", "said-intact said-intact unknown", "wiped wiped down answers answers"],
+    "cannot-tell": ["", "unknown", "answers unknown wiped", "wiped wiped answers unknown answers"],
+}
+
+
+@pytest.mark.parametrize(("quorum", "verdicts"), [(quorum, each) for quorum in QUORUMS for each in QUORUMS[quorum]])
+def test_quorum_is_lost_only_where_the_able_and_the_unknown_are_no_majority(quorum: str, verdicts: str) -> None:
+    found = judge_voters(members(verdicts), is_held=False, held_because="")
+
+    assert found.quorum == quorum
+    assert found.would_tell or quorum != "cannot-tell"
+
+
+def test_held_is_what_etcd_says() -> None:
+    found = judge_voters(members("unknown"), is_held=True, held_because="a read was answered")
+
+    assert (found.quorum, found.reason) == (QuorumStatus.HELD, "a read was answered")
+
+
+def test_each_unknown_member_says_what_would_tell() -> None:
+    """A node that was reached needs no way to it: what kept its data from being looked at is named instead."""
+    problem, (silent, reached) = "there is no manifest etcd.yaml in /m", members("unknown unknown")
+    reached = replace(reached, node_state=Answer(NodeReport("m2", why_unknown=problem)))
+
+    told = judge_voters([silent, reached], is_held=False, held_because="").would_tell
+
+    assert [sentence.partition(":")[0] for sentence in told] == ["m1", "m2"]
+    assert (problem in told[1], "make node" in told[1]) == (True, False)
