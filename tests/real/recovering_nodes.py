@@ -8,7 +8,7 @@ import os
 import shlex
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -46,6 +46,23 @@ class Conversation(pexpect.spawn):  # type: ignore[type-arg]  # a class is no ge
             how = f"status {self.exitstatus}, signal {self.signalstatus}"
             raise AssertionError(f"it ended ({how}) before it said {pattern!r}; its last words: {said!r}") from ended
 
+    def answer(self, question: str, said: str) -> None:
+        """Wait for a question, with the choices behind it, and answer it."""
+        self.expect(rf"{question}[^)]*\): ")
+        self.sendline(said)
+
+    def confirmation(self) -> str:
+        """Skip the details of the plan, and return what is to be typed to begin."""
+        self.answer("the undo of each step", "")
+        self.expect(r"to begin \(([^)]*)\): ")
+        return str(self.match.group(1))
+
+    def status_after(self, last_words: str) -> int | None:
+        self.expect(last_words)
+        self.expect(pexpect.EOF)
+        self.close()
+        return self.exitstatus  # type: ignore[no-any-return]
+
 
 class Nodes:
     """A cluster on local nodes with a configuration file, and what happens to it."""
@@ -55,29 +72,16 @@ class Nodes:
         self.directory = directory
         self.cli: CommandLine = command_line(cluster, directory)
         tls = cluster.client_tls
-        document = {
-            "clusters": [
-                {
-                    "name": "prod",
-                    "store": "here",
-                    "etcd": {
-                        "endpoints": list(cluster.endpoints),
-                        "cacert": str(tls.ca),
-                        "cert": str(tls.certificate),
-                        "key": str(tls.key),
-                    },
-                    "control_plane": {
-                        "platform": "local",
-                        "local": {"root": str(cluster.describe_nodes(directory / "nodes"))},
-                    },
-                }
-            ],
+        login = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
+        etcd = {"endpoints": list(cluster.endpoints), **login}
+        nodes = {"platform": "local", "local": {"root": str(cluster.describe_nodes(directory / "nodes"))}}
+        self.document: dict[str, Any] = {
+            "clusters": [{"name": "prod", "store": "here", "etcd": etcd, "control_plane": nodes}],
             "stores": [{"name": "here", "directory": {"path": str(directory / "store")}}],
             "encryption": encryption or {"enabled": False},
             "tools": {"directories": [str(cluster.binaries.etcd.parent)]},
             "state_dir": str(directory / "state"),
         }
-        self.document: dict[str, Any] = document
         self.write()
         self.cli.environment.clear()
         self.cli.environment["PATH"] = os.environ["PATH"]
@@ -94,6 +98,14 @@ class Nodes:
         path.write_text(done.out)
         return path
 
+    def recover(self, *words: str) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Make a plan and carry it out; return the plan, and what the run has answered."""
+        path = self.plan(*words)
+        done = self.cli("recover", "run", "--plan", path, "--yes", "-o", "json")
+        assert done.status == 0, done.err
+        assert done.document["state"] == "finished"
+        return json.loads(path.read_text()), done.document
+
     def fill_and_save(self) -> None:
         with self.cluster.gateway() as gateway:
             for number in range(50):
@@ -104,16 +116,25 @@ class Nodes:
         for name in names:
             self.cluster.member(name).wipe()
 
+    def stop(self, *names: str) -> None:
+        for name in names:
+            self.cluster.member(name).stop()
+
+    def change_command(self, name: str, change: Callable[[list[str]], list[str]]) -> None:
+        """Change the words that a node starts etcd with."""
+        described = self.directory / "nodes" / name / "node.json"
+        node = json.loads(described.read_text())
+        described.write_text(json.dumps({**node, "etcd": change(node["etcd"])}))
+
     @contextlib.contextmanager
     def held_at_start(self, name: str) -> Iterator[None]:
         """Hold a run where it starts this member's etcd; what was held there has become etcd afterwards."""
-        described, gate = self.directory / "nodes" / name / "node.json", self.directory / f"{name}-waits"
-        node, program = json.loads(described.read_text()), self.directory / f"{name}-etcd"
+        gate, program = self.directory / f"{name}-waits", self.directory / f"{name}-etcd"
         etcd = str(self.cluster.binaries.etcd)
         program.write_text(_WAITING_ETCD.format(gate=shlex.quote(str(gate)), etcd=shlex.quote(etcd)))
         program.chmod(0o755)
         gate.touch()
-        described.write_text(json.dumps({**node, "etcd": [str(program), *node["etcd"][1:]]}))
+        self.change_command(name, lambda words: [str(program), *words[1:]])
         try:
             yield
         finally:
@@ -122,17 +143,10 @@ class Nodes:
                 held.close()
                 time.sleep(0.02)
 
-    def spawn(self, *words: str, term: str = "dumb") -> pexpect.spawn[str]:
+    def spawn(self, *words: str, term: str = "dumb") -> Conversation:
         environment = {**os.environ, "TERM": term}
-        return Conversation(
-            _PROGRAM[0],
-            [*_PROGRAM[1:], *words],
-            cwd=str(self.directory),
-            env=environment,
-            encoding="utf-8",
-            timeout=120,
-            dimensions=(40, 80),
-        )
+        terminal = {"encoding": "utf-8", "timeout": 120, "dimensions": (40, 80)}
+        return Conversation(_PROGRAM[0], [*_PROGRAM[1:], *words], cwd=str(self.directory), env=environment, **terminal)
 
     def is_running(self, name: str) -> bool:
         found = find_process(runs_etcd_on(self.cluster.member(name).data_dir))

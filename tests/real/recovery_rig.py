@@ -1,63 +1,65 @@
-"""A real cluster on local nodes, its snapshots in a directory, disasters, and plans to come back from them.
+"""A real cluster on local nodes, its snapshots, disasters, and the workflows that recover from them.
 
-rig = RecoveryRig(cluster, tmp_path)
-rig.fill(20); rig.take_snapshot()
-rig.wipe("m1", "m2", "m3")
-plan = rig.restore_plan()
-outcome = rig.run(plan)
+with RecoveryRig(cluster, tmp_path) as rig:
+    bend(rig, "fill 20; take_snapshot; wipe m1 m2 m3")
+    outcome = rig.run(rig.advised_plan())
 """
 
 from __future__ import annotations
 
-import hashlib
 import http.client
 import json
-import os
 import shutil
 import ssl
-import subprocess
-import sys
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
-from etcd_dr import __version__
-from etcd_dr.adapters.context import CancellationSwitch, SystemTokens
+from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, SystemClock, SystemTokens
+from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.platforms.local import open_local
 from etcd_dr.adapters.programs import find_process, runs_etcd_on
-from etcd_dr.domain.cluster import MemberList, MemberStatus, id_text
-from etcd_dr.domain.database import HashKv
-from etcd_dr.domain.health.observation import Answer
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, Way
-from etcd_dr.domain.recovery.journal import Facts, JournalEntry, JournalProgress
+from etcd_dr.adapters.stores.directory import DirectoryObjectStore
+from etcd_dr.config.stores import DirectorySection
+from etcd_dr.domain.cluster import EtcdVersion, MemberStatus, id_text
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, Statement
+from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, Way
+from etcd_dr.domain.recovery.journal import Facts, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.losses import Loss
-from etcd_dr.domain.recovery.new_cluster_options import Situation
-from etcd_dr.domain.recovery.plan import Plan, PlanOrigin
-from etcd_dr.domain.recovery.planner import make_plan
+from etcd_dr.domain.recovery.plan import Plan, PlanFacts
+from etcd_dr.domain.recovery.steps import AwaitCluster
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.journal import StoreJournal
+from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
+from etcd_dr.workflows.recovery.journal import OnEntry, StoreJournal
+from etcd_dr.workflows.recovery.plan import (
+    AssessPorts,
+    PlanAuthor,
+    Survey,
+    assess_cluster,
+    facts_for,
+    plan_recovery,
+    propose_recovery,
+)
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from etcd_dr.workflows.recovery.work import RecoveryPorts
-from fakes.context import fake_context
+from fakes.etcd_section import etcd_section
 from real.once_led import once_led
-from real.peers.local_cluster import LocalCluster
-from real.recovery_parts import LAYOUT, RecoveryParts, facts_now, look_around, recovery_ports_of
+from real.peers.local_cluster import LocalCluster, encoded
+from real.recovering_nodes import Nodes
+from real.recovery_parts import CALL_SECONDS, LAYOUT, recovery_ports
 from real.snapshot_rig import SnapshotRig, wait_until_applied
 
 BY = "test@here"
-_TESTS = Path(__file__).parents[1]
 
 
-class RecoveryRig:
-    """`with RecoveryRig(...) as rig`: every etcd that was started on its nodes is ended at the end."""
+class RecoveryRig(Nodes):
+    """The command sees the same cluster and store. Every etcd that was started on its nodes is ended at the end."""
 
     def __init__(
         self,
@@ -67,40 +69,31 @@ class RecoveryRig:
         store: ObjectStore | None = None,
         control: ControlPlane | None = None,
     ) -> None:
-        self.cluster = cluster
-        self.directory = directory
+        (directory / "store" / LAYOUT.prefix).mkdir(parents=True, exist_ok=True)
+        section = DirectorySection(path=directory / "store")
+        store = store or DirectoryObjectStore(section, clock=SystemClock(), tokens=SystemTokens())
+        self.snapshots = SnapshotRig(cluster, store, directory)
+        keys = {"recipients": [self.snapshots.recipient], "identity_files": [str(self.snapshots.identity_file)]}
+        super().__init__(cluster, directory, encryption=keys)
+        self.document["stores"][0]["directory"]["path"] += f"/{LAYOUT.prefix}"
+        self.write()
         self.control = control
-        self.nodes_dir = directory / "nodes"
-        tls = cluster.client_tls
-        self.parts = RecoveryParts(
-            nodes_dir=str(self.nodes_dir),
-            store_dir=str(directory / "store"),
-            state_dir=str(directory / "state"),
-            scratch_dir=str(directory / "scratch"),
-            identity_file=str(directory / "identity.txt"),
-            recipient="",
-            endpoints=list(cluster.endpoints),
-            ca=str(tls.ca),
-            certificate=str(tls.certificate),
-            key=str(tls.key),
-            programs=str(cluster.binaries.etcd.parent),
-        )
-        (directory / "store").mkdir(exist_ok=True)
-        self.snapshots = SnapshotRig(cluster, store or self.parts.store(), directory)
-        self.parts = replace(self.parts, recipient=self.snapshots.recipient)
-        self._write_nodes()
+        self.statements: dict[str, Statement] = {}
+        self.options = DEFAULT_OPTIONS
+        self.written: set[str] = set()
+        self._opened = ExitStack()
 
-    def __enter__(self) -> RecoveryRig:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self._opened.close()
         if self.control is None:
             self.end_all()
-        for state in self.directory.glob("state*"):  # pytest keeps directories of three runs, and these are large
-            shutil.rmtree(state)
+        self.forget_state()
 
-    def fill(self, keys: int, *, prefix: str = "/registry/pods/") -> int:
-        """Write keys and return the revision of the last one, which every member that runs then has.
+    def fill(self, keys: int) -> int:
+        """Write new keys and return the revision of the last one, which every member that runs then has.
 
         An election that a member's end began is waited for, and so is a member that lags: a write is acknowledged when
         a majority has it, which need not be the one that a test leaves alive.
@@ -108,9 +101,9 @@ class RecoveryRig:
         running = [member for member in self.cluster.members if member.is_running]
         running[0].wait_until_healthy()
         with running[0].gateway() as gateway:
-            revision = 0
-            for number in range(keys):
-                revision = gateway.put_through(f"{prefix}{number:05d}".encode(), b"value-%d" % number)
+            for number in range(len(self.written), len(self.written) + keys):
+                revision = gateway.put_through(key := b"/registry/pods/%05d" % number, b"value-%d" % number)
+                self.written.add(encoded(key))
         for member in running:
             wait_until_applied(member, revision)
         return revision
@@ -118,130 +111,120 @@ class RecoveryRig:
     def take_snapshot(self) -> Snapshot:
         return self.snapshots.take().snapshot
 
-    def wipe(self, *names: str) -> None:
-        """End these members and lose their data."""
-        for name in names:
-            self.cluster.member(name).wipe()
+    def start_with_config_file(self, name: str, config: Path, **changes: str | None) -> None:
+        """Start a member anew with all its settings in a file; None takes one out."""
+        member = self.cluster.member(name)
+        etcd, *flags = member.settings.command_line(self.cluster.binaries.etcd)
+        settings: dict[str, Any] = {}
+        for flag, _, value in (flag.removeprefix("--").partition("=") for flag in flags):
+            is_peers = flag.startswith("peer-")
+            is_tls = flag.endswith(("cert-file", "key-file", "ca-file", "cert-auth"))
+            section = f"{'peer' if is_peers else 'client'}-transport-security"
+            into = settings.setdefault(section, {}) if is_tls else settings
+            into[flag.removeprefix("peer-") if is_tls else flag] = (int(value) if value.isdigit() else value) or True
+        settings |= {flag.replace("_", "-"): value for flag, value in changes.items()}
+        config.write_text(json.dumps({flag: value for flag, value in settings.items() if value is not None}))
+        member.stop()
+        # etcd ignores the flag beside the file; by it the process is found.
+        self.change_command(name, lambda _: [etcd, f"--config-file={config}", f"--data-dir={member.data_dir}"])
+        [node] = [node for node in self._plane().nodes if node.name == name]
+        node.start_etcd(recovery_id="by-hand", deadline=20.0)
+        member.wait_until_healthy()
 
-    def stop(self, *names: str) -> None:
-        for name in names:
-            self.cluster.member(name).stop()
+    def end_all(self) -> None:
+        """End every etcd on these nodes, whoever started it."""
+        self.cluster.kill()
+        for member in self.cluster.members:
+            while (found := find_process(runs_etcd_on(member.data_dir))) is not None:
+                with found:
+                    found.end(until=time.monotonic() + 20, check=lambda: None)
 
-    def restore_plan(self, wishes: PlanOptions = DEFAULT_OPTIONS) -> Plan:
-        """Return the plan that restores the newest snapshot."""
-        catalogue = self.snapshots.catalogue
-        newest = catalogue.newest_proven or catalogue.newest
-        assert newest is not None
-        return self._plan(Way.RESTORE, str(newest.id), wishes)
+    def forget_state(self) -> None:
+        """Be another machine, which has only the store. That also frees 64 MB for each WAL that etcdutl allocated."""
+        shutil.rmtree(self.directory / "state", ignore_errors=True)
 
-    def rebuild_plan(self, survivor: str) -> Plan:
-        return self._plan(Way.REBUILD, survivor)
+    # Recovering
 
-    def replace_plan(self, member: str) -> Plan:
-        return self._plan(Way.REPLACE, member)
-
-    def _plan(self, way: Way, target: str, wishes: PlanOptions = DEFAULT_OPTIONS) -> Plan:
-        candidate = Candidate(way=way, target=target, summary=f"{way} {target}", loss=Loss(revisions=0, text="as told"))
-        tokens, now = SystemTokens(), datetime.now(UTC)
-        stamp = PlanOrigin(
-            recovery_id=f"{now:%Y%m%dT%H%M%SZ}-{tokens.token()}",
-            token=tokens.token(),
-            made_at=now,
-            made_by=BY,
-            tool_version=__version__,
+    def survey(self) -> Survey:
+        connector, patient = self._connector(), ObserveOptions(deadline_seconds=CALL_SECONDS)
+        ports = AssessPorts(
+            context=self.snapshots.context,
+            observer=ClusterObserver(connector, None, clock=SystemClock(), options=patient),
+            connector=connector,
+            control_plane=self._plane(),
+            store=self.snapshots.store,
+            pause=CancellablePause(CancellationSwitch()),
         )
-        return make_plan(
-            Situation(look_around(self.parts, self.control), Answer(self.snapshots.catalogue), wishes),
-            candidate,
-            origin=stamp,
-        )
+        return assess_cluster(ports, LAYOUT, statements=self.statements)
 
-    def ports(
-        self, *, parts: RecoveryParts | None = None, cancellation: CancellationSwitch | None = None
-    ) -> RecoveryPorts:
-        return recovery_ports_of(
-            parts or self.parts, store=self.snapshots.store, cancellation=cancellation, control=self.control
-        )
+    def advised_plan(self, chosen: Candidate | None = None) -> Plan:
+        """Return the plan of what is recommended, or of what `options` ask for; revisions go up where etcd can."""
+        version, survey = EtcdVersion.parse(self.cluster.binaries.version), self.survey()
+        options = self.options if version and version.can_bump else replace(self.options, no_bump=True)
+        ways, author = propose_recovery(survey, options=options), PlanAuthor(BY, "0", self.snapshots.context)
+        return plan_recovery(survey, ways, author=author, options=options, chosen=chosen)
 
-    def run(
-        self, plan: Plan, *, ports: RecoveryPorts | None = None, on_entry: OnEntry | None = None
-    ) -> RecoveryOutcome:
-        return run_plan(
-            plan,
-            ports or self.ports(),
-            by=BY,
-            facts_now=lambda: facts_now(self.parts, plan, self.control),
-            on_entry=on_entry or (lambda entry: None),
-        )
+    def restore_plan(self) -> Plan:
+        """Return the plan that restores the newest snapshot, whatever would be advised."""
+        newest, loss = self.snapshots.catalogue.snapshots[-1], Loss(revisions=0, text="as told")
+        return self.advised_plan(Candidate(way=Way.RESTORE, target=str(newest.id), summary="restore it", loss=loss))
 
-    def resume(
-        self,
-        plan: Plan,
-        *,
-        parts: RecoveryParts | None = None,
-        take_over: bool = False,
-        ports: RecoveryPorts | None = None,
-    ) -> RecoveryOutcome:
-        return resume_recovery(
-            plan.recovery_id,
-            ports or self.ports(parts=parts),
-            by=BY,
-            take_over=take_over,
-            facts_now=lambda: facts_now(self.parts, plan, self.control),
-        )
+    def run(self, plan: Plan, *, on_entry: OnEntry = lambda entry: None) -> RecoveryOutcome:
+        return run_plan(plan, self._ports(), by=BY, facts_now=lambda: self._facts(plan), on_entry=on_entry)
 
-    def abort(self, plan: Plan, *, parts: RecoveryParts | None = None, take_over: bool = False) -> RecoveryOutcome:
-        return abort_recovery(plan.recovery_id, self.ports(parts=parts), by=BY, take_over=take_over)
+    def resume(self, plan: Plan) -> RecoveryOutcome:
+        return resume_recovery(plan.recovery_id, self._ports(), by=BY, facts_now=lambda: self._facts(plan))
 
-    def child(self, **spec: Any) -> subprocess.CompletedProcess[str]:
-        """Run a child (recovery_child) to its end, or to its death."""
-        whole = {"parts": self.parts.to_json(), **spec}
-        environ = {**os.environ, "PYTHONPATH": f"{_TESTS}:{_TESTS.parent / 'operator'}"}
-        return subprocess.run(
-            [sys.executable, str(_TESTS / "real" / "recovery_child.py"), json.dumps(whole)],
-            capture_output=True,
-            text=True,
-            env=environ,
-            timeout=240,
-            check=False,
-        )
+    def abort(self, plan: Plan) -> RecoveryOutcome:
+        return abort_recovery(plan.recovery_id, self._ports(), by=BY)
 
-    def data_dir(self, name: str) -> Path:
-        return self.cluster.member(name).data_dir
+    # What has become of it
+
+    def progress(self, plan: Plan) -> JournalProgress:
+        return JournalProgress.of(StoreJournal(self.snapshots.archive).entries(plan.recovery_id))
+
+    def facts_of(self, plan: Plan, kind: str) -> list[Facts]:
+        """Return what the steps of a kind found out."""
+        return [self.progress(plan).facts[step.id] for step in plan.steps if step.kind == kind]
+
+    def lost_keys(self) -> int:
+        """Return how many of the keys that were written are gone; all members that run have the same ones."""
+        asked = {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0"), "keys_only": True}
+        found = set()
+        for member in (member for member in self.cluster.members if member.is_running):
+            with member.gateway() as gateway:
+                found.add(frozenset(each["key"] for each in gateway.call_through("/v3/kv/range", asked).get("kvs", ())))
+        [kept] = found
+        return len(self.written - kept)
+
+    def settled(self) -> Assessment:
+        """Return an assessment in which all are healthy, which an election may put off."""
+        ends = time.monotonic() + 60
+        while True:
+            seen = self.survey().assessment
+            if {member.verdict for member in seen.members} == {MemberVerdict.HEALTHY}:
+                return seen
+            assert time.monotonic() < ends, seen
 
     def statuses(self) -> dict[str, MemberStatus]:
-        """Return the status of every member."""
-        return {m.name: self._ask(m.endpoint, lambda c: c.status(deadline=20.0)) for m in self.cluster.members}
-
-    def leader(self) -> str:
-        """Return who leads, as it says itself; an election is waited for."""
-        ends = time.monotonic() + 60
-        while time.monotonic() < ends:
-            for name, status in self.statuses().items():
-                if status.is_leader:
-                    return name
-        raise AssertionError("nobody leads")
-
-    def member_list(self) -> MemberList:
-        endpoint = self.cluster.members[0].endpoint
-        return self._ask(endpoint, lambda c: c.member_list(linearizable=True, deadline=20.0))
-
-    def hashes(self) -> dict[str, HashKv]:
-        """Return the hash of every member at one revision; none is asked before it has come that far."""
-
-        def hash_there(member: EtcdMember) -> HashKv:
-            member.read(linearizable=True, deadline=20.0)
-            return member.hash_kv(revision=revision, deadline=20.0)
-
-        revision = self._ask(self.cluster.members[0].endpoint, lambda c: c.read(linearizable=True, deadline=20.0))
-        return {m.name: self._ask(m.endpoint, hash_there) for m in self.cluster.members}
+        return {m.name: self.question(m.endpoint, lambda c: c.status(deadline=20.0)) for m in self.cluster.members}
 
     def ids(self) -> dict[str, tuple[str, str]]:
         return {name: (id_text(s.cluster_id), id_text(s.member_id)) for name, s in self.statuses().items()}
 
-    def value_of(self, key: str) -> bytes | None:
-        with closing(self.parts.connector().administer(self.cluster.members[-1].endpoint)) as admin:
-            return once_led(lambda: admin.get(key.encode(), deadline=20.0))
+    def is_as_planned(self, plan: Plan) -> bool:
+        """Whether the members have the ids that were computed beforehand, equal data, and the predicted hash."""
+
+        def hash_there(member: EtcdMember) -> int:
+            member.read(linearizable=True, deadline=20.0)  # so that it has come that far
+            return member.hash_kv(revision=revision, deadline=20.0).hash
+
+        revision = self.question(self.cluster.endpoints[0], lambda c: c.read(linearizable=True, deadline=20.0))
+        assert plan.expected is not None
+        assert self.ids() == {m.name: (plan.expected.cluster_id, m.id) for m in plan.expected.members}
+        assert len({self.question(endpoint, hash_there) for endpoint in self.cluster.endpoints}) == 1
+        assert self.progress(plan).state is RecoveryState.FINISHED
+        return self.facts_of(plan, "verify-cluster")[0]["is_as_predicted"] is True
 
     def watch(self, *, start_revision: int) -> dict[str, Any]:
         """Watch everything from a revision and return the first answer that is no plain "created"."""
@@ -260,79 +243,35 @@ class RecoveryRig:
         finally:
             connection.close()
 
-    def fingerprint(self, name: str) -> dict[str, str]:
-        """Return the digest of every file of a member's data directory."""
-        return fingerprint(self.cluster.member(name).data_dir)
+    def data_dir(self, name: str) -> Path:
+        return self.cluster.member(name).data_dir
 
     def aside(self, name: str) -> list[Path]:
-        data_dir = self.cluster.member(name).data_dir
+        data_dir = self.data_dir(name)
         return sorted(path for path in data_dir.parent.glob(f"{data_dir.name}.etcd-dr-*") if path.is_dir())
 
-    def is_running(self, name: str) -> bool:
-        found = find_process(runs_etcd_on(self.cluster.member(name).data_dir))
-        if found is None:
-            return False
-        found.close()
-        return True
+    def _connector(self) -> GrpcEtcdConnector:
+        return GrpcEtcdConnector(etcd_section(self.cluster.endpoints, self.cluster.client_tls), clock=SystemClock())
 
-    def end_all(self) -> None:
-        """End every etcd on these nodes, whoever started it."""
-        self.cluster.kill()
-        for member in self.cluster.members:
-            while (found := find_process(runs_etcd_on(member.data_dir))) is not None:
-                with found:
-                    found.end(until=_soon(), check=lambda: None)
+    def _plane(self) -> ControlPlane:
+        if self.control is not None:
+            return self.control
+        return self._opened.enter_context(
+            closing(open_local(self.directory / "nodes", cancellation=CancellationSwitch()))
+        )
 
-    def facts_of(self, plan: Plan, kind: str) -> list[Facts]:
-        """Return what the steps of a kind found out, from the journal in the store."""
-        entries = StoreJournal(Archive(self.snapshots.store, LAYOUT, fake_context())).entries(plan.recovery_id)
-        progress = JournalProgress.of(entries)
-        return [progress.facts[step.id] for step in plan.steps if step.kind == kind]
+    def _ports(self) -> RecoveryPorts:
+        return recovery_ports(self.snapshots, self._connector(), self._plane(), self.directory / "state")
 
-    def _ask(self, endpoint: str, question: Callable[[Any], Any]) -> Any:
-        with closing(self.parts.connector().connect(endpoint)) as member:
-            return once_led(lambda: question(member))
+    def _facts(self, plan: Plan) -> PlanFacts:
+        return facts_for(plan, self.survey())
 
-    def start_with_config_file(self, name: str, config: Path, **changes: str | None) -> None:
-        """Start a member anew with all its settings in a file; None takes one out."""
-        member = self.cluster.member(name)
-        etcd, *flags = member.settings.command_line(self.cluster.binaries.etcd)
-        settings: dict[str, Any] = {}
-        for flag, _, value in (flag.removeprefix("--").partition("=") for flag in flags):
-            is_peers = flag.startswith("peer-")
-            is_tls = flag.endswith(("cert-file", "key-file", "ca-file", "cert-auth"))
-            section = f"{'peer' if is_peers else 'client'}-transport-security"
-            into = settings.setdefault(section, {}) if is_tls else settings
-            into[flag.removeprefix("peer-") if is_tls else flag] = (int(value) if value.isdigit() else value) or True
-        settings |= {flag.replace("_", "-"): value for flag, value in changes.items()}
-        config.write_text(json.dumps({flag: value for flag, value in settings.items() if value is not None}))
-        member.stop()
-        # etcd ignores the flag beside the file; by it the process is found.
-        said = {"etcd": [etcd, f"--config-file={config}", f"--data-dir={member.data_dir}"], "log": str(member.log)}
-        (self.nodes_dir / name / "node.json").write_text(json.dumps(said))
-        [node] = open_local(self.nodes_dir, names=[name], cancellation=CancellationSwitch()).nodes
-        node.start_etcd(recovery_id="by-hand", deadline=20.0)
-        member.wait_until_healthy()
-
-    def _write_nodes(self) -> None:
-        for member in self.cluster.members:
-            directory = self.nodes_dir / member.name
-            directory.mkdir(parents=True, exist_ok=True)
-            command = member.settings.command_line(self.cluster.binaries.etcd)
-            said = {"etcd": command, "environment": {}, "log": str(member.log)}
-            (directory / "node.json").write_text(json.dumps(said))
+    def question(self, endpoint: str, ask: Callable[[EtcdMember], Any]) -> Any:
+        with closing(self._connector().connect(endpoint)) as member:
+            return once_led(lambda: ask(member))
 
 
-OnEntry = Callable[[JournalEntry], object]
-
-
-def fingerprint(directory: Path) -> dict[str, str]:
-    return {
-        str(path.relative_to(directory)): hashlib.sha256(path.read_bytes()).hexdigest()
-        for path in sorted(directory.rglob("*"))
-        if path.is_file()
-    }
-
-
-def _soon() -> float:
-    return time.monotonic() + 20
+def expecting_another_cluster(plan: Plan) -> Plan:
+    """Return a plan that fails once its members have started: "expected beef"."""
+    steps = [s.model_copy(update={"cluster_id": "beef"}) if isinstance(s, AwaitCluster) else s for s in plan.steps]
+    return plan.model_copy(update={"steps": tuple(steps)})

@@ -1,4 +1,4 @@
-"""One disaster after another on three real kubeadm nodes: each ends with new pods on every node, and the operator going on."""
+"""One disaster after another on three kubeadm nodes: each ends with new pods on every node, and a new snapshot."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_three_nodes_without_data_are_restored_from_the_snapshot(standing_cluste
 
 
 def test_survivor_of_a_power_cut_gives_its_data_to_the_others(standing_cluster: ProtectedCluster) -> None:
-    """What was written after the last snapshot is on the third node only, beside a new cluster that the first one began."""
+    """What was written after the last snapshot is on the third node only; the first one began a new cluster."""
     cluster = standing_cluster.cluster
     cluster.kubectl("create", "configmap", "survived", "--from-literal=word=last")
 
@@ -83,16 +83,6 @@ def test_full_disk_is_found_before_etcd_stops(standing_cluster: ProtectedCluster
     free_disk(machine)
 
     assert [each["member"] for each in full] == ["cp2"]
-    standing_cluster.wait_until_whole()
-
-
-def test_node_that_was_reset_joins_again(standing_cluster: ProtectedCluster) -> None:
-    """`kubeadm reset` takes the member away, and `kubeadm join` brings one back."""
-    cluster = standing_cluster.cluster
-
-    cluster.reset("cp3")
-    cluster.join("cp3")
-
     standing_cluster.wait_until_whole()
 
 

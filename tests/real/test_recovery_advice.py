@@ -1,420 +1,269 @@
-"""Where the recommended way ends on real members, and whether it lost what it said: keys are counted before and after.
+"""Where the advice ends on real members, and whether it lost what it said: keys are counted before and after.
 
-The clusters are those of tests/scenarios/test_recovery_advice.py.
+A row has the size of a cluster, orders for `Disasters` (see `rows.bend`), and the ways that are then carried out, one
+after the other. The situations are those of tests/scenarios/test_recovery_advice.py.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from etcd_dr.adapters.programs import free_ports
-from etcd_dr.domain.cluster import EtcdVersion
-from etcd_dr.domain.recovery.assessment import MemberVerdict, Statement
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, PlanOptions, Way
-from etcd_dr.domain.recovery.histories import histories
+from etcd_dr.domain.recovery.assessment import Statement
+from etcd_dr.domain.recovery.candidate import PlanOptions, Way
 from etcd_dr.domain.recovery.journal import RecoveryState
-from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import HandsNeeded, NothingPossible
+from real.full_database import has_room
 from real.member_log import change_member, wait_until_ended
 from real.peers.etcd_tools import StockTools
-from real.peers.local_cluster import EtcdProcess, LocalCluster, encoded
-from real.recovery_decider import Decider
+from real.peers.local_cluster import LocalCluster
 from real.recovery_rig import RecoveryRig
+from rows import bend, rows
 
-MakeRig = Callable[..., RecoveryRig]
-FORCED = "--force-new-cluster"
-
-
-@pytest.fixture
-def make_rig(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[MakeRig]:
-    made: list[RecoveryRig] = []
-
-    def make(size: int = 3) -> RecoveryRig:
-        made.append(RecoveryRig(fresh_cluster(size=size), tmp_path))
-        return made[-1]
-
-    yield make
-    for rig in made:
-        rig.__exit__()
+FreshCluster = Callable[..., LocalCluster]
 
 
-def keys_of(member: EtcdProcess) -> frozenset[str]:
-    """Return the keys of the cluster that this member is of."""
-    with member.gateway() as gateway:
-        answer = gateway.call_through(
-            "/v3/kv/range", {"key": encoded(b"/registry/"), "range_end": encoded(b"/registry0"), "keys_only": True}
-        )
-    return frozenset(each["key"] for each in answer.get("kvs", ()))
+class Disasters(RecoveryRig):
+    def follow_advice(self) -> str:
+        """Carry a plan out and return its way. Each key was one revision; what is told of a loss is a lower bound."""
+        plan = self.advised_plan()
+        assert self.run(plan).state is RecoveryState.FINISHED
+        self.statements.clear()
+        promised, lost = plan.chosen.loss, self.lost_keys()
+        if plan.way is Way.REPAIR or promised.text.startswith("nothing"):
+            assert (lost, promised.revisions or 0) == (0, 0)
+        else:
+            assert 0 < (promised.revisions or 1) <= lost, promised.text
+        return f"{plan.way} {plan.chosen.target}" if plan.way in (Way.REPLACE, Way.REBUILD) else plan.way
 
+    def is_advised(self, way: str) -> None:
+        assert self.advised_plan().way == way
 
-def carry_out(
-    rig: RecoveryRig, wishes: PlanOptions = DEFAULT_OPTIONS, *, written: frozenset[str], **statements: Statement
-) -> Plan:
-    """Carry the plan out, and compare the loss that it promises with the keys that are missing afterwards.
+    def is_refused(self, because: str | None = None) -> str:
+        with pytest.raises(NothingPossible, match=because) as raised:
+            self.advised_plan()
+        return raised.value.message
 
-    Each key was written once, so each is a revision; what can be told of a loss is a lower bound.
-    """
-    version = EtcdVersion.parse(rig.cluster.binaries.version)
-    decider = Decider(rig, **statements)
-    plan = decider.plan(replace(wishes, no_bump=version is not None and not version.can_bump))
+    def ask(self, way: str, member: str) -> None:
+        self.options = PlanOptions(way=Way(way), member=member)
 
-    outcome = decider.carry_out(plan)
+    def start(self, *names: str) -> None:
+        for name in names:
+            self.cluster.member(name).start()
 
-    assert outcome.state is RecoveryState.FINISHED
-    [kept] = {keys_of(member) for member in rig.cluster.members if member.is_running}
-    promised, lost = plan.chosen.loss, len(written - kept)
-    if promised.text.startswith("nothing"):
-        assert (lost, promised.revisions or 0) == (0, 0)
-    else:
-        assert 0 < (promised.revisions or 1) <= lost, promised.text
-    return plan
+    def wait_for(self, *names: str) -> None:
+        for name in names:
+            self.cluster.member(name).wait_until_healthy()
 
+    def start_alone(self, name: str) -> None:
+        """Start a member on an empty disk, where it makes its files and waits for the others."""
+        self.start(name)
+        self.cluster.member(name).wait_until((self.data_dir(name) / "member" / "wal").is_dir, deadline_seconds=30)
 
-def change_node(rig: RecoveryRig, name: str, change: Callable[[list[str]], list[str]]) -> None:
-    """Change the words that a node starts etcd with."""
-    described = rig.nodes_dir / name / "node.json"
-    node = json.loads(described.read_text())
-    described.write_text(json.dumps({**node, "etcd": change(node["etcd"])}))
+    def add(self, name: str, *, votes: bool = True) -> None:
+        learner = self.cluster.add_learner(name)
+        if votes:
+            change_member(self.cluster, "promote", learner)
+        self.cluster.describe_nodes(self.directory / "nodes")
 
+    def remove(self, name: str) -> None:
+        change_member(self.cluster, "remove", self.cluster.member(name))
+        wait_until_ended(self.cluster.member(name))
 
-def delete_files(directory: Path) -> None:
-    """Delete the files under running members; an etcd whose directories are gone as well ends within 30 s."""
-    for path in directory.rglob("*"):
-        if path.is_file():
+    def rename(self, name: str, to: str) -> None:
+        member = self.cluster.member(name)
+        member.stop()
+        member.settings = replace(member.settings, name=to)
+        member.start()
+        member.wait_until_healthy()
+
+    def replace_machine(self, name: str, by: str) -> None:
+        """Configure a node with another name and peer address in the place of one that is said to be lost."""
+        dead, [port], nodes = self.cluster.member(name).settings, free_ports(1), self.directory / "nodes"
+        (nodes / name).rename(nodes / by)
+        self.change_command(by, lambda words: [word.replace(f":{dead.peer_port}", f":{port}") for word in words])
+        self.change_command(by, lambda words: [word.replace(f"--name={name}", f"--name={by}") for word in words])
+        self.statements[name] = Statement.LOST
+
+    def delete(self, pattern: str, *names: str) -> None:
+        """Delete files; a running etcd whose directories are gone as well ends within 30 s."""
+        for path in [path for name in names for path in self.data_dir(name).glob(pattern) if path.is_file()]:
             path.unlink()
 
+    def hang(self, name: str) -> None:
+        pid = self.cluster.member(name).pid
+        assert pid is not None
+        os.kill(pid, signal.SIGSTOP)
 
-def test_forced_new_cluster_is_never_started(make_rig: MakeRig) -> None:
-    """The run waits for a person to take the flag out; then the member comes back, and nobody was thrown out."""
-    rig = make_rig()
-    rig.fill(20)
-    rig.stop("m3")
-    rig.fill(20, prefix="/registry/later/")
-    survivor = rig.cluster.member("m1")
-    written, process = keys_of(survivor), survivor.pid
-    change_node(rig, "m3", lambda words: [*words, FORCED])
-    decider = Decider(rig)
+    def defragment(self, name: str) -> None:
+        """Bring all of its log into the database."""
+        with self.cluster.member(name).gateway() as gateway:
+            gateway.call("/v3/maintenance/defragment", {})
 
-    plan = decider.plan()
-    with pytest.raises(HandsNeeded, match=f"take {FORCED} out of"):
-        decider.carry_out(plan)
-    change_node(rig, "m3", lambda words: [word for word in words if word != FORCED])
-    outcome = rig.resume(plan)
+    def spoil_log(self, name: str) -> None:
+        wal = max(self.data_dir(name).glob("member/wal/*.wal"))
+        wal.write_bytes(wal.read_bytes().replace(b"value-15", b"spoiled!"))
+        self.start(name)
+        wait_until_ended(self.cluster.member(name))
 
-    assert (plan.way, outcome.state) == (Way.REPAIR, RecoveryState.FINISHED)
-    assert {keys_of(member) for member in rig.cluster.members} == {written}
-    assert survivor.pid == process
+    def lose_newest_log(self, name: str) -> None:
+        """etcd would start, and ignore every write until its log is as long as it was."""
+        [wal], long_before = self.data_dir(name).glob("member/wal/*.wal"), self._database(name).stat().st_mtime - 60
+        os.truncate(wal, 64_000_001)  # longer than etcd allocates: full, so that another one was begun
+        os.utime(wal, (long_before, long_before))
 
+    def spoil_database(self, name: str) -> None:
+        with self._database(name).open("r+b") as database:
+            database.write(b"\xff" * 16384)
 
-@pytest.mark.matrix
-@pytest.mark.every_etcd
-def test_cluster_of_one_comes_back_from_its_database_where_its_log_is_damaged(make_rig: MakeRig) -> None:
-    """The snapshot in the store has less than the database."""
-    rig = make_rig(size=1)
-    rig.fill(10)
-    rig.take_snapshot()
-    rig.fill(30, prefix="/registry/later/")
-    member = rig.cluster.member("m1")
-    written = keys_of(member)
-    rig.stop("m1")
-    wal = max((member.data_dir / "member" / "wal").glob("*.wal"))
-    wal.write_bytes(wal.read_bytes().replace(b"value-15", b"spoiled!"))
-    member.start()
-    wait_until_ended(member)
-
-    plan = carry_out(rig, written=written)
-
-    assert plan.way is Way.REBUILD
-
-
-@pytest.mark.matrix
-@pytest.mark.every_etcd
-def test_member_that_was_removed_has_the_last_data(make_rig: MakeRig) -> None:
-    """Its database is as whole as before, and newer than the snapshot."""
-    rig = make_rig()
-    rig.fill(10)
-    rig.take_snapshot()
-    rig.fill(30, prefix="/registry/later/")
-    removed = rig.cluster.member("m3")
-    written = keys_of(removed)
-    change_member(rig.cluster, "remove", removed)
-    wait_until_ended(removed)
-    rig.wipe("m1", "m2")
-
-    plan = carry_out(rig, written=written)
-
-    assert (plan.way, plan.chosen.target) == (Way.REBUILD, "m3")
-
-
-@pytest.mark.matrix
-@pytest.mark.parametrize(("way", "lost"), [(Way.REPLACE, "theirs"), (Way.REBUILD, "ours")])
-def test_snapshot_restored_on_one_node_only(make_rig: MakeRig, stock_tools: StockTools, way: Way, lost: str) -> None:
-    """m1 serves what is old, m2 and m3 stand still with more: nothing is recommended, and each way tells its loss."""
-    rig = make_rig()
-    m1 = rig.cluster.member("m1")
-    rig.fill(10)
-    saved = stock_tools.save_snapshot(rig.cluster, rig.directory / "saved.db")
-    rig.fill(30, prefix="/registry/later/")
-    written = {"theirs": keys_of(m1)}
-    rig.stop("m2", "m3")
-    m1.wipe()
-    restore_alone(m1, saved)
-    rig.fill(5, prefix="/registry/own/")
-    written["ours"] = keys_of(m1)
-
-    found = Decider(rig).survey().assessment
-    with pytest.raises(NothingPossible):
-        Decider(rig).plan()
-    carry_out(rig, PlanOptions(way=way, member="m2"), written=written[lost])
-
-    assert [history.members for history in histories(found)] == [("m1",), ("m2", "m3")]
-
-
-def restore_alone(member: EtcdProcess, snapshot: Path) -> None:
-    """Restore a snapshot as etcd's pages tell it for one member, and start it."""
-    assert member.binaries.etcdutl is not None
-    url = member.settings.peer_url
-    command = [member.binaries.etcdutl, "snapshot", "restore", snapshot, f"--data-dir={member.data_dir}"]
-    flags = [f"--name={member.name}", f"--initial-cluster={member.name}={url}", f"--initial-advertise-peer-urls={url}"]
-    subprocess.run([*command, *flags], check=True, capture_output=True)
-    member.start()
-    member.wait_until_healthy()
-
-
-def test_first_node_that_began_anew_gives_way_to_the_others(
-    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
-) -> None:
-    """kubeadm's first node names only itself: without its data it has its old ids again, and none of the keys."""
-    cluster = fresh_cluster(size=1)
-    for name in ("m2", "m3"):
-        change_member(cluster, "promote", cluster.add_learner(name))
-    with RecoveryRig(cluster, tmp_path) as rig:
-        rig.fill(40)
-        m1 = cluster.member("m1")
-        written = keys_of(m1)
-        rig.stop("m2", "m3")
-        m1.wipe()
-        m1.start()
-        m1.wait_until_healthy()
-
-        with pytest.raises(NothingPossible):
-            Decider(rig).plan()
-        plan = carry_out(rig, PlanOptions(way=Way.REBUILD, member="m2"), written=written)
-
-        assert plan.chosen.target == "m2"
-
-
-def test_machines_that_came_back_with_empty_disks(make_rig: MakeRig) -> None:
-    """Whatever etcd has begun there, the store has more: alone and waiting, serving, and stopped again."""
-    rig = make_rig()
-    rig.fill(40)
-    rig.take_snapshot()
-    rig.fill(5, prefix="/registry/late/")
-    members, written = rig.cluster.members, keys_of(rig.cluster.member("m1"))
-    rig.wipe("m1", "m2", "m3")
-    members[0].start()
-    members[0].wait_until((rig.data_dir("m1") / "member" / "wal").is_dir, deadline_seconds=30)
-
-    waiting = Decider(rig).plan()
-    for member in members[1:]:
+    def change_a_value(self, name: str) -> None:
+        """etcd notices nothing. It waits as long as it can for a leader, since one that leads cannot be replaced."""
+        member, path = self.cluster.member(name), self._database(name)
+        path.write_bytes(path.read_bytes().replace(b"value-7", b"VALUE-7"))
+        member.settings = replace(member.settings, flags=(*member.settings.flags, "--election-timeout=50000"))
         member.start()
-    for member in members:
-        member.wait_until_healthy()
-    with pytest.raises(NothingPossible, match="made anew"):
-        Decider(rig).plan()
-    rig.stop("m1", "m2", "m3")
-    plan = carry_out(rig, written=written)
+        self.cluster.wait_until_healthy()
 
-    assert (waiting.way, plan.way) == (Way.RESTORE, Way.RESTORE)
+    def move_data_and_put_it_back_as_told(self) -> None:
+        for member in self.cluster.members:
+            (member.data_dir / "member").rename(member.data_dir / "before")
+        told = self.is_refused("put it back")
+        for member in self.cluster.members:
+            command = f"mv -- {member.data_dir}/before {member.data_dir}/member"
+            assert command in told
+            subprocess.run(command.split(), check=True)
 
-
-@pytest.mark.matrix
-def test_member_that_forgot_its_data_does_not_vote_for_one_that_lags(make_rig: MakeRig) -> None:
-    """m1 was away, m3 lost its disk and waits: the two of them would be a majority without what came last."""
-    rig = make_rig()
-    m2, m3 = rig.cluster.member("m2"), rig.cluster.member("m3")
-    rig.fill(10)
-    rig.stop("m1")
-    m2.wait_until_healthy()
-    rig.fill(40, prefix="/registry/late/")
-    written = keys_of(m2)
-    rig.stop("m2", "m3")
-    m3.wipe()
-    m3.start()
-    m3.wait_until((rig.data_dir("m3") / "member" / "wal").is_dir, deadline_seconds=30)
-
-    started = carry_out(rig, written=written)
-    replaced = carry_out(rig, written=written)
-
-    assert (started.way, replaced.way, replaced.chosen.target) == (Way.START, Way.REPLACE, "m3")
+    def _database(self, name: str) -> Path:
+        return self.data_dir(name) / "member" / "snap" / "db"
 
 
-@pytest.mark.parametrize(
-    "part",
-    ["", pytest.param("member/wal", marks=pytest.mark.matrix), pytest.param("member/snap", marks=pytest.mark.matrix)],
-)
-def test_members_that_lost_their_files_come_back_with_everything(make_rig: MakeRig, part: str) -> None:
-    """All still serve from files that they hold open; one after the other gets new ones."""
-    rig = make_rig()
-    rig.fill(40)
-    written = keys_of(rig.cluster.member("m1"))
-    for member in rig.cluster.members:
-        delete_files(member.data_dir / part)
+ALL = "m1 m2 m3"
+MORE_THAN_SAVED = "fill 10; take_snapshot; fill 30"
+ONE_BEGAN = f"fill 40; take_snapshot; fill 5; wipe {ALL}; start_alone m1; is_advised restore"
+ALL_BEGAN = f"start m2 m3; wait_for {ALL}; is_refused 'made anew'"
 
-    plan = carry_out(rig, written=written)
-
-    assert plan.way is Way.REPLACE
-    assert Decider(rig).settled_verdicts() == {MemberVerdict.HEALTHY}
-    for member in rig.cluster.members:
-        assert (member.data_dir / "member" / "snap" / "db").exists()
-        assert list((member.data_dir / "member" / "wal").glob("*.wal"))
-
-
-@pytest.mark.every_etcd
-@pytest.mark.parametrize("part", ["", pytest.param("member/snap", marks=pytest.mark.matrix)])
-def test_last_copy_is_a_deleted_file(make_rig: MakeRig, part: str) -> None:
-    """It is read from the process that holds it open, before anything is stopped."""
-    rig = make_rig()
-    rig.fill(40)
-    written = keys_of(rig.cluster.member("m1"))
-    rig.wipe("m1", "m2")
-    delete_files(rig.data_dir("m3") / part)
-
-    plan = carry_out(rig, written=written)
-
-    assert (plan.way, plan.chosen.target) == (Way.REBUILD, "m3")
-
-
-@pytest.mark.matrix
-def test_last_copy_is_a_deleted_file_of_a_process_that_hangs(make_rig: MakeRig) -> None:
-    """Nobody can ask it for a snapshot, and whatever ends it ends the data, too. The store has less."""
-    rig = make_rig()
-    rig.fill(10)
-    rig.take_snapshot()
-    rig.fill(30, prefix="/registry/later/")
-    last = rig.cluster.member("m3")
-    written = keys_of(last)
-    with last.gateway() as gateway:
-        gateway.call("/v3/maintenance/defragment", {})  # which first brings all of its log into the database
-    rig.wipe("m1", "m2")
-    delete_files(last.data_dir)
-    assert last.pid is not None
-    os.kill(last.pid, signal.SIGSTOP)
-
-    plan = carry_out(rig, written=written)
-
-    assert (plan.way, plan.chosen.target) == (Way.REBUILD, "m3")
+DISASTERS = {
+    "kubeadm's first node began anew with its old ids": (
+        1,
+        "add m2; add m3; fill 40; stop m2 m3; wipe m1; start m1; wait_for m1; is_refused; ask rebuild m2",
+        "rebuild m2",
+    ),
+    "empty disks: alone and waiting, serving, and stopped": (3, f"{ONE_BEGAN}; {ALL_BEGAN}; stop {ALL}", "restore"),
+    "all serve from deleted files": (3, f"fill 40; delete **/* {ALL}", "replace"),
+    "a new machine in the place of a dead one": (3, "fill 40; wipe m3; replace_machine m3 m4", "replace m4"),
+    "data was moved": (1, f"{MORE_THAN_SAVED}; stop m1; move_data_and_put_it_back_as_told", "start"),
+}
+IN_EVERY_VERSION = {
+    "the last copy is a deleted file": (3, "fill 40; wipe m1 m2; delete **/* m3", "rebuild m3"),
+    "the database was deleted and the log is whole": (
+        1,
+        f"{MORE_THAN_SAVED}; stop m1; delete member/snap/db m1",
+        "start",
+    ),
+}
+RARER = {
+    "all lost their logs": (3, f"fill 40; delete member/wal/* {ALL}", "replace"),
+    "all lost their databases": (3, f"fill 40; delete member/snap/* {ALL}", "replace"),
+    "the last copy has kept its log": (3, "fill 40; wipe m1 m2; delete member/snap/* m3", "rebuild m3"),
+    "the last copy hangs": (3, f"{MORE_THAN_SAVED}; defragment m3; wipe m1 m2; delete **/* m3; hang m3", "rebuild m3"),
+    "the newest file of the log is gone": (1, "fill 30; stop m1; lose_newest_log m1", "rebuild m1"),
+    "one lags and one forgot its data": (
+        3,
+        "fill 10; stop m1; fill 40; stop m2 m3; wipe m3; start_alone m3",
+        "start, replace m3",
+    ),
+    "two have one name": (3, "fill 40; rename m2 m1; wipe m3", "replace m3"),
+    "a corrupt disk": (3, "fill 20; stop m3; spoil_database m3; wait_for m1", "replace m3"),
+    "one value differs": (3, "fill 20; stop m3; wait_for m1 m2; change_a_value m3", "replace m3"),
+    "a learner lost its disk": (3, "fill 20; add m4 votes=False; wipe m4", "replace m4"),
+    "the snapshot has more than the survivor": (
+        3,
+        "fill 10; stop m3; fill 30; take_snapshot; fill 5; wipe m1 m2",
+        "restore",
+    ),
+    "two of five are wiped": (5, "fill 40; wipe m4 m5; wait_for m1", "replace m4, replace m5"),
+    "two of five are left": (5, f"{MORE_THAN_SAVED}; wipe {ALL}", "rebuild"),
+}
+RARER_IN_EVERY_VERSION = {
+    "the log is damaged": (1, f"{MORE_THAN_SAVED}; stop m1; spoil_log m1", "rebuild m1"),
+    "a removed member has the last data": (3, f"{MORE_THAN_SAVED}; remove m3; wipe m1 m2", "rebuild m3"),
+    "all are stopped": (3, f"fill 20; stop {ALL}", "start"),
+    "the survivor is stopped": (3, "fill 20; stop m3; wipe m1 m2", "rebuild m3"),
+}
 
 
-@pytest.mark.matrix
-def test_member_joins_beside_two_of_one_name(make_rig: MakeRig) -> None:
-    """Two were given the same name; etcd refuses whoever names them so."""
-    rig = make_rig()
-    rig.fill(40)
-    twin = rig.cluster.member("m2")
-    rig.stop("m2")
-    twin.settings = replace(twin.settings, name="m1")
-    twin.start()
-    twin.wait_until_healthy()
-    written = keys_of(twin)
-    rig.wipe("m3")
-
-    plan = carry_out(rig, written=written)
-
-    assert (plan.way, plan.chosen.target) == (Way.REPLACE, "m3")
+def marked(table: dict[str, tuple[int, str, str]], *marks: pytest.MarkDecorator) -> dict[str, object]:
+    return {name: pytest.param(*row, marks=marks) for name, row in table.items()}
 
 
-def test_new_machine_takes_the_place_of_a_dead_one(make_rig: MakeRig) -> None:
-    """m4 has another name and address than m3, which is gone for good, and which only a person can know."""
-    rig = make_rig()
-    rig.fill(40)
-    written = keys_of(rig.cluster.member("m1"))
-    dead = rig.cluster.member("m3").settings
-    rig.wipe("m3")
-    [port] = free_ports(1)
-    (rig.nodes_dir / "m3").rename(rig.nodes_dir / "m4")
-    change_node(
-        rig,
-        "m4",
-        lambda words: [w.replace(f":{dead.peer_port}", f":{port}").replace("--name=m3", "--name=m4") for w in words],
-    )
+def come_back(cluster: LocalCluster, directory: Path, orders: str, ways: str) -> None:
+    with Disasters(cluster, directory) as rig:
+        bend(rig, orders)
 
-    plan = carry_out(rig, written=written, m3=Statement.LOST)
+        for way in ways.split(", "):
+            assert rig.follow_advice().startswith(way)
 
-    assert (plan.way, plan.chosen.target) == (Way.REPLACE, "m4")
-    assert {member.name for member in rig.member_list().members} == {"m1", "m2", "m4"}
+        assert not rig.settled().alarms
 
 
-@pytest.mark.matrix
-def test_two_of_five_that_lost_their_data_come_back_one_after_the_other(make_rig: MakeRig) -> None:
-    rig = make_rig(size=5)
-    rig.fill(40)
-    written = keys_of(rig.cluster.member("m1"))
-    rig.wipe("m4", "m5")
-
-    first, second = carry_out(rig, written=written), carry_out(rig, written=written)
-
-    assert {first.chosen.target, second.chosen.target} == {"m4", "m5"}
-    assert Decider(rig).settled_verdicts() == {MemberVerdict.HEALTHY}
+@rows("size, orders, ways", DISASTERS | marked(RARER, pytest.mark.matrix))
+def test_cluster_comes_back(fresh_cluster: FreshCluster, tmp_path: Path, size: int, orders: str, ways: str) -> None:
+    come_back(fresh_cluster(size=size), tmp_path, orders, ways)
 
 
 @pytest.mark.every_etcd
-def test_members_whose_databases_were_deleted_come_back_from_their_logs(make_rig: MakeRig) -> None:
-    """The snapshot in the store has less than the logs."""
-    rig = make_rig()
-    rig.fill(10)
-    rig.take_snapshot()
-    rig.fill(30, prefix="/registry/later/")
-    written = keys_of(rig.cluster.member("m1"))
-    rig.stop("m1", "m2", "m3")
-    for member in rig.cluster.members:
-        (member.data_dir / "member" / "snap" / "db").unlink()
-
-    plan = carry_out(rig, written=written)
-
-    assert plan.way is Way.START
+@rows("size, orders, ways", IN_EVERY_VERSION | marked(RARER_IN_EVERY_VERSION, pytest.mark.matrix))
+def test_every_etcd_comes_back(fresh_cluster: FreshCluster, tmp_path: Path, size: int, orders: str, ways: str) -> None:
+    come_back(fresh_cluster(size=size), tmp_path, orders, ways)
 
 
-def test_data_that_was_moved_is_put_back_and_nothing_is_lost(make_rig: MakeRig) -> None:
-    """A look at the node finds it by what it holds, under whatever name."""
-    rig = make_rig()
-    rig.fill(10)
-    rig.take_snapshot()
-    rig.fill(30, prefix="/registry/later/")
-    written = keys_of(rig.cluster.member("m1"))
-    rig.stop("m1", "m2", "m3")
-    for member in rig.cluster.members:
-        (member.data_dir / "member").rename(member.data_dir / "before")
+def test_forced_new_cluster_is_never_started(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
+    """The run waits for a person to take the flag out; then the member comes back, and nobody was thrown out."""
+    with Disasters(fresh_cluster(), tmp_path) as rig:
+        process = bend(rig, "fill 20; stop m3; fill 20").cluster.member("m1").pid
+        rig.change_command("m3", lambda words: [*words, "--force-new-cluster"])
+        plan = rig.advised_plan()
 
-    with pytest.raises(NothingPossible, match="put it back") as raised:
-        Decider(rig).plan()
-    for member in rig.cluster.members:
-        command = f"mv -- {member.data_dir}/before {member.data_dir}/member"
-        assert command in raised.value.message
-        subprocess.run(command.split(), check=True)
+        with pytest.raises(HandsNeeded, match="take --force-new-cluster out of"):
+            rig.run(plan)
+        rig.change_command("m3", lambda words: words[:-1])
 
-    assert carry_out(rig, written=written).way is Way.START
+        assert (plan.way, rig.resume(plan).state) == (Way.REPAIR, RecoveryState.FINISHED)
+        assert (rig.lost_keys(), rig.is_running("m3"), rig.cluster.member("m1").pid) == (0, True, process)
 
 
 @pytest.mark.matrix
-def test_log_without_its_newest_file_is_not_gone_on_with(make_rig: MakeRig) -> None:
-    """etcd would start, and ignore every write until its log is as long as it was. Its database has everything."""
-    rig = make_rig(size=1)
-    rig.fill(30)
-    member = rig.cluster.member("m1")
-    written = keys_of(member)
-    rig.stop("m1")
-    wal, database = next((member.data_dir / "member" / "wal").glob("*.wal")), member.data_dir / "member" / "snap" / "db"
-    os.truncate(wal, 64_000_001)  # longer than etcd allocates: full, so that another one was begun
-    long_before = database.stat().st_mtime - 60
-    os.utime(wal, (long_before, long_before))
+def test_nospace_is_repaired_without_losing_a_key(fresh_cluster: FreshCluster, tmp_path: Path) -> None:
+    """One key written over and over fills the quota with its history; compacting gives the room back."""
+    with Disasters(fresh_cluster(quota_bytes=16 << 20), tmp_path) as rig, rig.cluster.gateway() as gateway:
+        rig.fill(20)
+        while has_room(gateway, b"/registry/large", b"x" * 500_000):
+            pass
 
-    assert carry_out(rig, written=written).way is Way.REBUILD
+        assert rig.follow_advice() == Way.REPAIR
+        assert not rig.settled().alarms
+        assert rig.fill(1) > 0
+
+
+@pytest.mark.matrix
+@pytest.mark.parametrize("way", ["replace", "rebuild"])
+def test_snapshot_restored_on_one_node_only(fresh_cluster: FreshCluster, tmp_path: Path, way: str) -> None:
+    """m1 serves what is old, m2 and m3 stand still with more: nothing is recommended, and each way tells its loss."""
+    with Disasters(fresh_cluster(), tmp_path) as rig:
+        tools, url = StockTools(rig.cluster.binaries), rig.cluster.member("m1").settings.peer_url
+        saved = tools.save_snapshot(bend(rig, "fill 10").cluster, tmp_path / "saved.db")
+        bend(rig, "fill 30; stop m2 m3; wipe m1")
+        alone = "--name=m1", f"--initial-cluster=m1={url}", f"--initial-advertise-peer-urls={url}"
+        tools.etcdutl("snapshot", "restore", saved, f"--data-dir={rig.data_dir('m1')}", *alone)
+
+        bend(rig, f"start m1; fill 5; is_refused; ask {way} m2")
+
+        assert rig.follow_advice() == f"{way} m2"
+        assert rig.lost_keys() == (30 if way == "replace" else 5)

@@ -1,24 +1,24 @@
-"""A cluster that lost all its data comes back from its newest snapshot, on real etcd with the official etcdutl."""
+"""Each way of recovery on real etcd with the official etcdutl: a restore, a rebuild, a replacement."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from etcd_dr.adapters.programs import find_process, runs_etcd_on
 from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.recovery.candidate import PlanOptions
-from etcd_dr.domain.recovery.journal import EntryKind, RecoveryState
-from etcd_dr.domain.recovery.steps import AwaitCluster
-from etcd_dr.errors import StepFailed
-from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.clusters import read_marker
-from etcd_dr.workflows.recovery.status import read_lock
-from fakes.context import fake_context
-from real.peers.local_cluster import LocalCluster
-from real.recovery_parts import LAYOUT
-from real.recovery_rig import RecoveryRig
+from etcd_dr.domain.recovery.candidate import PlanOptions, Way
+from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.recovery.new_cluster import expected_ids
+from etcd_dr.errors import EtcdError, StepFailed
+from real.peers.local_cluster import EtcdProcess, LocalCluster
+from real.recovery_rig import RecoveryRig, expecting_another_cluster
+from rows import bend
+from scenarios.recovery_world import when_done
 
 
 @pytest.fixture
@@ -27,176 +27,135 @@ def rig(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[
         yield made
 
 
+@pytest.fixture
+def alone(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Iterator[RecoveryRig]:
+    with RecoveryRig(fresh_cluster(size=1), tmp_path) as made:
+        yield made
+
+
 @pytest.mark.every_etcd
-def test_three_members_come_back_from_a_snapshot_when_all_data_is_gone(rig: RecoveryRig, tmp_path: Path) -> None:
-    """All data gone: the cluster has the planned ids, the predicted hash, all keys, and a higher revision."""
+def test_three_members_come_back_from_a_snapshot_and_can_be_lost_again(rig: RecoveryRig, tmp_path: Path) -> None:
+    """A watcher that asks for its last revision afterwards gets an error, never silence (etcd #16028)."""
     if rig.cluster.binaries.release < (3, 4, 27):
         pytest.skip("etcdctl before 3.4.27 cannot raise the revision: such a plan is refused beforehand")
-    seen = rig.fill(50)
-    rig.take_snapshot()
+    saved_at, snapshot, lost_at = rig.fill(50), rig.take_snapshot(), rig.fill(5)
     rig.wipe("m1", "m2", "m3")
-    plan = rig.restore_plan()
+    plan = rig.advised_plan()
 
     outcome = rig.run(plan)
 
-    assert outcome.state is RecoveryState.FINISHED
-    assert plan.expected is not None
-    assert rig.ids() == {m.name: (plan.expected.cluster_id, m.id) for m in plan.expected.members}
-    assert outcome.report.verification["is_as_predicted"] is True
+    assert (plan.way, plan.chosen.target) == (Way.RESTORE, str(snapshot.id))
+    assert rig.is_as_planned(plan)
+    assert (rig.lost_keys(), outcome.lag) == (5, 0)
     assert {facts["hash"] for facts in rig.facts_of(plan, "build-data")} == {outcome.report.verification["hash"]}
     assert not list((tmp_path / "state").rglob("db"))
-    assert len({answer.hash for answer in rig.hashes().values()}) == 1
-    assert min(status.revision for status in rig.statuses().values()) > seen
-    assert rig.value_of("/registry/pods/00049") == b"value-49"
-    assert not rig.member_list().learners
-    assert outcome.lag == 0
-    assert [e.kind for e in outcome.report.timeline][-1] == EntryKind.FINISHED
+    assert len(rig.settled().voters) == 3
+    for start_revision in (saved_at + 1, lost_at, lost_at + 1):
+        answer = rig.watch(start_revision=start_revision)
+        assert (int(answer["compact_revision"]) > lost_at, answer["canceled"]) == (True, True)
+
+    second = bend(rig, "end_all; wipe m1 m2 m3").advised_plan()
+    assert (second.way, second.chosen.target) == (Way.RESTORE, outcome.report.snapshot["snapshot_id"])
+    assert second.source is not None
+    assert (second.source.revision or 0) > 1_000_000
 
 
 @pytest.mark.every_etcd
-def test_without_a_raised_revision_the_hash_is_the_snapshots_own(rig: RecoveryRig) -> None:
-    """On explicit wish revisions stay as they were, as every etcd from 3.4 on can do."""
-    revision = rig.fill(20)
-    snapshot = rig.take_snapshot()
-    rig.wipe("m1", "m2", "m3")
+def test_without_a_raised_revision_the_hash_is_the_snapshots_own(alone: RecoveryRig) -> None:
+    revision, own = alone.fill(20), alone.take_snapshot().manifest.database.hash_kv
+    alone.wipe("m1")
+    alone.options = PlanOptions(no_bump=True)
 
-    outcome = rig.run(rig.restore_plan(PlanOptions(no_bump=True)))
+    verified = alone.run(alone.advised_plan()).report.verification
 
-    assert outcome.state is RecoveryState.FINISHED
-    own = snapshot.manifest.database.hash_kv
     assert own is not None
-    assert outcome.report.verification["hash"] == own.hash
-    assert outcome.report.verification["revision"] == revision
-    assert outcome.report.verification["is_as_predicted"] is True
+    assert (verified["hash"], verified["revision"], verified["is_as_predicted"]) == (own.hash, revision, True)
 
 
-def test_a_config_file_in_the_data_directory_stays_there(
-    fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
-) -> None:
+def test_config_file_in_the_data_directory_stays_there(alone: RecoveryRig) -> None:
     """etcd starts with it after an abort, and after a recovery that went through."""
-    with RecoveryRig(fresh_cluster(size=1), tmp_path) as rig:
-        rig.fill(20)
-        rig.take_snapshot()
-        config = rig.data_dir("m1") / "etcd.yaml"
-        rig.start_with_config_file("m1", config)
-        plan = rig.restore_plan()
-        of_another = plan.model_copy(
-            update={
-                "steps": tuple(
-                    s.model_copy(update={"cluster_id": "beef"}) if isinstance(s, AwaitCluster) else s
-                    for s in plan.steps
-                )
-            }
-        )
-        with pytest.raises(StepFailed, match="expected beef"):
-            rig.run(of_another)
+    config = bend(alone, "fill 20; take_snapshot").data_dir("m1") / "etcd.yaml"
+    alone.start_with_config_file("m1", config)
+    failing = expecting_another_cluster(alone.restore_plan())
 
-        aborted = rig.abort(of_another)
-        rig.cluster.wait_until_healthy()
-        came_back = rig.value_of("/registry/pods/00019")
-        finished = rig.run(rig.restore_plan())
+    with pytest.raises(StepFailed, match="expected beef"):
+        alone.run(failing)
+    assert alone.abort(failing).state is RecoveryState.ABORTED
+    alone.cluster.wait_until_healthy()
+    assert alone.lost_keys() == 0
 
-        assert (aborted.state, finished.state) == (RecoveryState.ABORTED, RecoveryState.FINISHED)
-        assert came_back == rig.value_of("/registry/pods/00019") == b"value-19"
-        assert config.exists()
+    assert alone.run(alone.restore_plan()).state is RecoveryState.FINISHED
+    assert (alone.lost_keys(), config.exists()) == (0, True)
 
 
-def test_a_survivor_is_rebuilt_with_everything_it_had_applied(rig: RecoveryRig) -> None:
-    """Two of three wiped: the survivor's own data makes the new cluster, later than the newest snapshot."""
-    rig.fill(10)
-    rig.take_snapshot()
-    rig.fill(30, prefix="/registry/after/")
-    rig.wipe("m2", "m3")
-    plan = rig.rebuild_plan("m1")
+def test_running_survivor_is_rebuilt_from_with_everything_it_had_applied(rig: RecoveryRig) -> None:
+    plan = bend(rig, "fill 10; take_snapshot; fill 30; wipe m2 m3").advised_plan()
 
-    outcome = rig.run(plan)
+    report = rig.run(plan).report
 
-    assert outcome.state is RecoveryState.FINISHED
-    assert outcome.report.verification["is_as_predicted"] is True
-    assert rig.value_of("/registry/after/00029") == b"value-29"
-    assert outcome.report.real_loss_revisions == 0
+    assert (plan.way, plan.chosen.target) == (Way.REBUILD, "m1")
+    assert rig.is_as_planned(plan)
+    assert (rig.lost_keys(), report.real_loss_revisions) == (0, 0)
     assert rig.facts_of(plan, "fetch-survivor")[0]["equals_live_hash"] is True
     assert len(rig.aside("m1")) == 1
-    assert Path(outcome.report.safety_copies["m1"]).stat().st_size > 0
+    assert Path(report.safety_copies["m1"]).stat().st_size > 0
 
 
-def test_a_stopped_survivor_is_read_from_its_node(rig: RecoveryRig) -> None:
-    """A survivor whose process is down gives its database file, which is proven and then restored like any other."""
-    rig.fill(10)
-    rig.take_snapshot()
-    rig.fill(30, prefix="/registry/after/")
-    rig.wipe("m2", "m3")
-    rig.stop("m1")
-    plan = rig.rebuild_plan("m1")
+def test_stopped_survivor_is_read_from_its_node_and_again_after_new_data_took_its_place(rig: RecoveryRig) -> None:
+    """Another machine lacks what was read. The old data gets its name back for the reading, and then the new does."""
+    seen = bend(rig, "fill 10; take_snapshot").fill(30)
+    plan, in_the_way = bend(rig, "stop m1; wipe m2 m3").advised_plan(), rig.data_dir("m3") / "member"
 
-    outcome = rig.run(plan)
+    def stand_in_the_way() -> None:
+        in_the_way.parent.mkdir(exist_ok=True)
+        in_the_way.touch()
 
-    assert outcome.state is RecoveryState.FINISHED
-    assert outcome.report.verification["is_as_predicted"] is True
-    assert rig.value_of("/registry/after/00029") == b"value-29"
+    with pytest.raises(StepFailed, match="in the way"):
+        rig.run(plan, on_entry=when_done("set-data-aside-m3", stand_in_the_way))
+    in_the_way.unlink()
+    rig.forget_state()
+    rig.resume(plan)
+
+    assert (plan.way, plan.chosen.target, plan.source and plan.source.revision) == (Way.REBUILD, "m1", seen)
+    assert rig.is_as_planned(plan)
+    assert rig.lost_keys() == 0
 
 
-def test_a_wiped_member_is_replaced_while_the_others_serve(rig: RecoveryRig, tmp_path: Path) -> None:
-    """One of three wiped: it comes back as a learner, catches up and votes; the cluster keeps its id.
+def applied_revision(member: EtcdProcess) -> int:
+    """Return the revision that a member has, learner or not; 0 while it does not answer."""
+    with suppress(EtcdError), member.gateway() as gateway:
+        return int(gateway.call("/v3/maintenance/status", {})["header"].get("revision", 0))
+    return 0
 
-    Its file still says how it found the cluster on its first day, which etcd refuses beside the members that it joins.
+
+@pytest.mark.parametrize("has_caught_up", [False, pytest.param(True, marks=pytest.mark.matrix)])
+def test_wiped_member_is_replaced_while_the_others_serve(rig: RecoveryRig, tmp_path: Path, has_caught_up: bool) -> None:
+    """Its file still says how it found the cluster on its first day, which etcd refuses beside the members to join.
+
+    It ends while it joins, as it does by itself where the member that it asks does not know of it yet, and is started
+    again. One that has caught up counts as ready, also when it has ended, and must not vote before it runs again.
     """
-    rig.fill(20)
-    rig.take_snapshot()
-    before = {name: id_text(status.cluster_id) for name, status in rig.statuses().items()}
-    old_id = rig.ids()["m2"][1]
+    revision, before, members = rig.fill(20), rig.ids(), rig.cluster.members
     rig.start_with_config_file(
         "m2", tmp_path / "m2.yaml", initial_cluster=None, discovery="http://127.0.0.1:9/v2/keys/d"
     )
     rig.wipe("m2")
     for name in ("m1", "m3"):
         rig.cluster.member(name).wait_until_healthy()  # m2 may have led
-    plan = rig.replace_plan("m2")
+    plan = rig.advised_plan()
 
-    outcome = rig.run(plan)
+    def end_it() -> None:
+        if (process := find_process(runs_etcd_on(rig.data_dir("m2")))) is not None:
+            with process:
+                while has_caught_up and process.is_running and applied_revision(members[1]) < revision:
+                    time.sleep(0.02)
+                process.end(until=time.monotonic() + 20, check=lambda: None)
 
-    assert outcome.state is RecoveryState.FINISHED
-    members = rig.member_list()
-    assert sorted(member.name for member in members.members) == ["m1", "m2", "m3"]
-    assert not members.learners
-    assert {cluster_id for cluster_id, _ in rig.ids().values()} == set(before.values())
-    assert rig.ids()["m2"][1] != old_id
-    assert len({answer.hash for answer in rig.hashes().values()}) == 1
+    outcome = rig.run(plan, on_entry=when_done("start-etcd", end_it))
 
-
-def test_a_watch_from_before_the_disaster_is_told_that_its_history_is_gone(rig: RecoveryRig) -> None:
-    """A watcher that asks for its last revision after the recovery gets an error, never silence (etcd #16028)."""
-    seen = rig.fill(20)
-    rig.take_snapshot()
-    lost = rig.fill(5, prefix="/registry/lost/")
-    rig.wipe("m1", "m2", "m3")
-
-    rig.run(rig.restore_plan())
-
-    assert lost > seen
-    for start_revision in (seen + 1, lost, lost + 1):
-        answer = rig.watch(start_revision=start_revision)
-        assert int(answer["compact_revision"]) > lost
-        assert answer["canceled"] is True
-
-
-def test_the_whole_is_in_the_store_when_it_is_over(rig: RecoveryRig) -> None:
-    """Plan, journal and report are in the store, the lock is free, and the marker knows both ids."""
-    rig.fill(5)
-    rig.take_snapshot()
-    rig.wipe("m1", "m2", "m3")
-    plan = rig.restore_plan()
-
-    rig.run(plan)
-
-    store = rig.snapshots.store
-    folder = f"{LAYOUT.recoveries}{plan.recovery_id}/"
-    names = {stored.key.removeprefix(folder) for stored in store.list(folder)}
-    assert {"plan.json", "report.md", "report.json", "journal/000001.json"} <= names
-    assert read_lock(Archive(store, LAYOUT, fake_context())) is None
-    marker = read_marker(Archive(store, LAYOUT, fake_context()))
-    assert marker is not None
-    assert plan.expected is not None
-    assert marker.etcd_cluster_ids[-1] == plan.expected.cluster_id
-    assert len(marker.etcd_cluster_ids) == 2
-    assert len(rig.snapshots.catalogue.snapshots) == 2
+    assert (plan.way, plan.chosen.target, outcome.state) == (Way.REPLACE, "m2", RecoveryState.FINISHED)
+    assert sorted(member.name for member in rig.settled().voters) == ["m1", "m2", "m3"]
+    assert rig.lost_keys() == 0
+    cluster_id, ids = expected_ids({m.name: (m.settings.peer_url,) for m in members}, members[0].settings.cluster_token)
+    assert before == {name: (id_text(cluster_id), id_text(member_id)) for name, member_id in ids.items()}
+    assert {name: now[0] for name, now in rig.ids().items() if now != before[name]} == {"m2": id_text(cluster_id)}

@@ -1,9 +1,10 @@
-"""A node was built anew and has another key for service accounts: a real kube-apiserver refuses the tokens of before, or not."""
+"""Credentials that changed since the snapshot: the key for service accounts, and the passwords of etcd."""
 
 from __future__ import annotations
 
 import json
 import ssl
+import subprocess
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -16,8 +17,11 @@ import yaml
 
 from etcd_dr.adapters.programs import find_process
 from fakes.node_keys import NodeKey
+from real.etcd_command_line import etcdctl_environment
 from real.kubeadm.machines import wait_for
+from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
+from real.peers.local_cluster import LocalCluster
 from real.recovering_nodes import Nodes
 
 
@@ -60,12 +64,9 @@ class NodeWithTokens:
     def recover(self, *words: str) -> dict[str, Any]:
         """Lose etcd's data, carry out the plan that these words ask for, and return it."""
         self.nodes.wipe(*(member.name for member in self.server.etcd.members))
-        plan = self.nodes.plan(*words)
-        done = self.nodes.cli("recover", "run", "--plan", plan, "--yes")
-        assert done.status == 0, done.err
+        plan, _ = self.nodes.recover(*words)
         wait_for("an API server that is ready", self.server.is_ready, seconds=120)
-        made: dict[str, Any] = json.loads(plan.read_text())
-        return made
+        return plan
 
     def end(self) -> None:
         """End what a recovery started."""
@@ -96,3 +97,34 @@ def test_token_of_before_is_accepted_where_the_snapshots_key_is_put_back(node: N
     assert [each["code"] for each in planned["surroundings"]] == ["tokens.refused"]
     assert refused == 401
     assert node.answer() == 403
+
+
+def test_login_of_today_opens_the_recovered_cluster(
+    fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
+) -> None:
+    """A drill finds that it was changed, the plan says so, and the run gives it to the cluster that it makes."""
+    cluster, password = fresh_cluster(size=1), tmp_path / "password"
+    for words in ("put /registry/1 v", "user add root:before", "user grant-role root root", "user add bob:before"):
+        stock_tools.change(cluster, *words.split())
+    stock_tools.change(cluster, "auth", "enable")
+    nodes, nobody = Nodes(cluster, tmp_path), cluster.authority.issue("nobody", serves=False)
+    login = {"cert": nobody.certificate, "key": nobody.key, "username": "root", "password_file": password}
+    nodes.document["clusters"][0]["etcd"] |= {key: str(value) for key, value in login.items()}
+    nodes.write()
+    password.write_text("before\n")
+    assert nodes.cli("snapshot", "save").status == 0
+    change = [cluster.binaries.etcdctl, "user", "passwd", "root", "--interactive=false"]
+    subprocess.run(change, input=b"after\n", capture_output=True, check=True, env=etcdctl_environment(cluster))
+    password.write_text("after\n")
+
+    drilled = nodes.cli("drill", "run", "-o", "json")
+    nodes.wipe("m1")
+    plan, run = nodes.recover()
+
+    assert [each["code"] for each in drilled.document["differences"]] == ["login.changed"], drilled.err
+    assert "password of etcd user root was changed" in str(plan)
+    assert run["report"]["verification"]["is_as_predicted"] is True
+    assert any("bob" in line for line in run["report"]["afterwards"])
+    kept = [path.read_text(errors="replace") for path in tmp_path.rglob("*.json") if path.is_file()]
+    assert kept
+    assert "$2a$" not in "".join(kept)

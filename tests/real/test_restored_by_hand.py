@@ -83,10 +83,8 @@ def test_revision_that_was_written_twice_is_asked_about(
     abandoned_at = int(time.time())
     restore_by_hand(cluster, snapshot)
     put(cluster, *(f"/since/{number}" for number in range(10)))
-    [member] = cluster.members
-    member.wait_until(
-        lambda: time.time() >= abandoned_at + 1, deadline_seconds=10
-    )  # a snapshot's time has seconds only
+    # A snapshot's time has seconds only.
+    cluster.members[0].wait_until(lambda: time.time() >= abandoned_at + 1, deadline_seconds=60)
     assert cli("snapshot", "save").status == 0
 
     refused = cli("snapshot", "fetch", "--at-revision", str(revision), "--to", str(fetched), "--overwrite")

@@ -52,8 +52,9 @@ def test_members_with_one_database_live_on_as_a_cluster(
 ) -> None:
     """They elect, write, compact, defragment, restart and send snapshots, and hold equal data all along."""
     cluster = fresh_cluster()
-    for number in range(30):
-        stock_tools.change(cluster, "put", f"key-{number}", "before")
+    with cluster.gateway() as gateway:
+        for number in range(30):
+            gateway.put_through(b"key-%d" % number, b"before")
     snapshot = stock_tools.save_snapshot(cluster, tmp_path / "saved.db")
     first, *others = cluster.members
     for member in cluster.members:
@@ -62,6 +63,13 @@ def test_members_with_one_database_live_on_as_a_cluster(
     restore(cluster, snapshot, first.name, first.data_dir)
     for member in others:
         restore(cluster, snapshot, member.name, member.data_dir, database=first.data_dir / DATABASE)
+    # The log of a member is the same to the last bit, whether the whole database was restored or shared.
+    whole, shared = tmp_path / "whole", others[0].data_dir
+    restore(cluster, snapshot, others[0].name, whole)
+    [log] = (path.relative_to(whole) for path in (whole / "member" / "wal").glob("*.wal"))
+    assert (shared / log).read_bytes() == (whole / log).read_bytes()
+    assert [path.name for path in sorted(shared.rglob("*"))] == [path.name for path in sorted(whole.rglob("*"))]
+    assert (shared / DATABASE).read_bytes() == (first.data_dir / DATABASE).read_bytes()
     assert len({(member.data_dir / DATABASE).stat().st_ino for member in cluster.members}) == len(cluster.members)
     cluster.start()
     cluster.wait_until_healthy()
@@ -80,21 +88,3 @@ def test_members_with_one_database_live_on_as_a_cluster(
     for number, _ in enumerate(cluster.members):
         again = stock_tools.save_snapshot(cluster, tmp_path / f"again-{number}.db", member=number)
         assert stock_tools.snapshot_status(again)["revision"] == revision + 1
-
-
-def test_the_log_of_a_member_does_not_depend_on_its_database(
-    fresh_cluster: Callable[..., LocalCluster], stock_tools: StockTools, tmp_path: Path
-) -> None:
-    """What a restore writes into it is the same to the last bit, whether the whole database was restored or shared."""
-    cluster = fresh_cluster()
-    stock_tools.change(cluster, "put", "key", "value")
-    snapshot = stock_tools.save_snapshot(cluster, tmp_path / "saved.db")
-    whole, shared = tmp_path / "whole", tmp_path / "shared"
-
-    restore(cluster, snapshot, "m2", whole)
-    restore(cluster, snapshot, "m2", shared, database=whole / DATABASE)
-
-    [log] = (path.relative_to(whole) for path in (whole / "member" / "wal").glob("*.wal"))
-    assert (shared / log).read_bytes() == (whole / log).read_bytes()
-    assert [path.name for path in sorted(shared.rglob("*"))] == [path.name for path in sorted(whole.rglob("*"))]
-    assert (shared / DATABASE).read_bytes() == (whole / DATABASE).read_bytes()

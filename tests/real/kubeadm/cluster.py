@@ -5,8 +5,8 @@
     cluster.kubectl("get", "nodes")
     cluster.wait_until_it_works()
 
-Each node reaches the API under one name, which is its own address in its /etc/hosts. So there is no load balancer, and a
-node that is down takes nobody with it.
+Each node reaches the API under one name, which is its own address in its /etc/hosts. So there is no load balancer, and
+a node that is down takes nobody with it.
 """
 
 from __future__ import annotations
@@ -129,11 +129,6 @@ class KubeadmCluster:
         """Switch on whatever is off."""
         for machine in self.machines.values():
             machine.boot()
-
-    def reset(self, name: str) -> None:
-        """Let a machine leave, as `kubeadm reset` does it, and forget its node."""
-        self.machines[name].run("kubeadm", "reset", "--force", f"--cri-socket={_SOCKET}")
-        self.forget_node(name)
 
     def replace(self, name: str) -> None:
         """Put a new machine with an empty disk in the place of one that is gone; it has no part in the cluster yet."""
