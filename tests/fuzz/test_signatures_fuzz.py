@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import base64
+import contextlib
 import random
 from collections.abc import Callable
 
@@ -16,6 +16,7 @@ MUTANTS = 4000
 KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
 BODY, PLACE = b'{"id":"a","previous":{"id":"b"}}', "etcd-dr:prod/snapshots/a/manifest.json"
 WHOLE = sign(BODY, KEY, namespace=PLACE)
+ARMORED, PRIVATE = armored(WHOLE).encode(), b"openssh-key-v1\0" + b"\0\0\0\4none" * 5
 
 
 def bent(whole: bytes, chance: random.Random) -> bytes:
@@ -54,16 +55,8 @@ def test_bent_records_are_taken_apart_without_loss() -> None:
         assert found.signature or found.body == record, number
 
 
-@pytest.mark.parametrize("read", [from_armor, public_half])
-def test_bent_files_are_read_or_refused(read: Callable[[bytes], object]) -> None:
-    """Nothing but ValueError comes of a key or a signature that somebody has edited."""
-    whole = (
-        armored(WHOLE).encode() if read is from_armor else b"openssh-key-v1\0" + base64.b64decode("AAAABG5vbmU=") * 5
-    )
+@pytest.mark.parametrize(("read", "whole"), [(from_armor, ARMORED), (public_half, PRIVATE)], ids=["signature", "key"])
+def test_nothing_but_value_errors_comes_of_an_edited_file(read: Callable[[bytes], object], whole: bytes) -> None:
     for number in range(MUTANTS):
-        try:
+        with contextlib.suppress(ValueError):
             read(bent(whole, random.Random(number)))
-        except ValueError:
-            continue
-        except Exception as error:
-            raise AssertionError(f"mutant {number} raised {error!r}") from error

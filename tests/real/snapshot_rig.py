@@ -89,16 +89,8 @@ class SnapshotRig:
         self, *, endpoint: str | None = None, companions: CompanionOrder | None = None, hooks: SnapshotHooks = NO_HOOKS
     ) -> SnapshotOutcome:
         order = SnapshotOrder(reason="on-demand", taken_by="test", endpoint=endpoint)
-        ports = GivenToolset(
-            connector=self.connector,
-            store=self.store,
-            encoder=self.encoder,
-            scratch=self.scratch,
-            context=self.context,
-            guard=self.guard,
-            limits=self.limits,
-            companions=companions,
-        )
+        parts = {name: getattr(self, name) for name in ("connector", "store", "encoder", "scratch", "guard", "limits")}
+        ports = GivenToolset(**parts, context=self.context, companions=companions)
         return take_snapshot(order, ports=ports, hooks=hooks)
 
     @property

@@ -153,7 +153,6 @@ def test_compaction_under_way_does_not_change_the_answer(
 def test_members_alarms_and_leases_are_read_as_etcd_reports_them(
     fresh_cluster: FreshCluster, stock_tools: StockTools, tmp_path: Path
 ) -> None:
-    """The small buckets of a real file parse, and say what the cluster says."""
     cluster = fresh_cluster(size=1)
     path = tmp_path / "small.db"
     with cluster.gateway() as gateway:

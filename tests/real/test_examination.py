@@ -168,7 +168,6 @@ def test_unit_with_a_config_file(node: NodeOfFiles) -> None:
 
 
 def test_runtime_that_fails_says_why_and_one_that_hangs_costs_its_own_time_only(node: NodeOfFiles) -> None:
-    """The rest of the answers is there."""
     node.put_etcd()
     for script, words in (
         ("echo 'FATA[0000] connection refused' >&2; exit 1", "refused"),

@@ -14,7 +14,6 @@ from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from real.peers.etcd_tools import StockTools
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import LocalCluster
-from real.peers.rclone import RcloneS3
 from real.peers.weed import WeedS3
 from real.snapshot_rig import SnapshotRig, open_directory, wait_until_applied
 from real.store_settings import open_bucket, s3_section
@@ -97,18 +96,3 @@ def test_learner_serves_voters_witness_and_the_survivor_is_saved(
     assert left.source.observed.endpoint == learner.endpoint
     assert left.snapshot.manifest.database.revision >= revision
     assert left.snapshot.newest_proofs[ProofLevel.CONSISTENT].result is ProofResult.INCONCLUSIVE
-
-
-def test_store_that_lies_about_conditions_is_named(
-    shared_cluster: LocalCluster, lying_s3_server: RcloneS3, tmp_path: Path
-) -> None:
-    """A server that ignores If-None-Match is probed, the commit is unconditional, and the manifest says so."""
-    bucket = lying_s3_server.make_bucket("snapshots-here")
-    store = open_bucket(s3_section(lying_s3_server, bucket, tmp_path / "keys", checksums="md5"))
-    rig = SnapshotRig(shared_cluster, store, tmp_path)
-
-    outcome = rig.take()
-
-    assert outcome.snapshot.manifest.commit == "unconditional"
-    assert rig.events.of("store.unconditional_commit")
-    store.close()

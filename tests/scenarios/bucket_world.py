@@ -63,9 +63,8 @@ class Bucket:
         """Store a database of so many keys, signed by `owner`, `mallory` or nobody. Return its id."""
         environment = {"ETCD_DR_TRUST__SIGNING_KEY": str(getattr(self, by).key_file)} if by else {}
         words = ("--cluster", cluster, "--recipient", self.recipient, "--taken-at", at)
-        done = self._run(
-            "snapshot", "import", saved_file(self.directory / f"{keys}.db", keys), *words, environment=environment
-        )
+        file = saved_file(self.directory / f"{keys}.db", keys)
+        done = self._run("snapshot", "import", file, *words, environment=environment)
         assert done.status == 0, done.err
         return str(done.document["imported"][0]["snapshot"]["id"])
 
@@ -81,9 +80,8 @@ class Bucket:
         file = self.directory / "fetched.db"
         signers = ",".join(each.line for each in ([self.owner] if trusting is None else trusting))
         words = ("--cluster", "prod", "--to", file, "--overwrite", "--identity", self.directory / "age.key")
-        done = self._run(
-            "snapshot", "fetch", *words, environment={"ETCD_DR_TRUST__SIGNERS": signers} if signers else {}
-        )
+        environment = {"ETCD_DR_TRUST__SIGNERS": signers} if signers else {}
+        done = self._run("snapshot", "fetch", *words, environment=environment)
         if done.status:
             return None
         return next(

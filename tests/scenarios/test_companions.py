@@ -64,10 +64,8 @@ def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world
 
     assert [entry.name for entry in facts.files] == [f"local{pki}/ca.crt", f"local{pki}/ca.key"]
     assert not any(KEY in world.store.body(key) for key in world.store.keys)
-    assert [(path.read_bytes(), stat.S_IMODE(path.stat().st_mode)) for path in written] == [
-        (b"public", 0o600),
-        (KEY, 0o600),
-    ]
+    assert [path.read_bytes() for path in written] == [b"public", KEY]
+    assert {stat.S_IMODE(path.stat().st_mode) for path in written} == {0o600}
     with pytest.raises(UsageError):
         extract_companions(files, pki, sink=PartFiles())
     with pytest.raises(IdentityMissing):
@@ -76,22 +74,16 @@ def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world
     assert world.has_left_nothing
 
 
-def test_missing_file_is_a_warning_and_stands_in_the_manifest(world: World, pki: Path) -> None:
-    """The database is worth having without it."""
-    outcome = take(world, pki / "ca.key", pki / "gone")
-
-    facts = outcome.snapshot.manifest.companions
-    assert [each.name for each in facts.missing] == [f"local{pki}/gone"]
-    assert any("gone" in warning for warning in outcome.warnings)
-
-
-def test_required_file_that_is_missing_costs_no_snapshot_half_made(world: World, pki: Path) -> None:
-    """It is known before the first byte is asked of a member."""
+def test_missing_file_is_a_warning_unless_it_is_required(world: World, pki: Path) -> None:
+    """That is known before the first byte is asked of a member. Else the database is worth having without it."""
     with pytest.raises(FileUnreadable, match="required"):
         take(world, pki / "gone", required=True)
+    assert (world.catalogue.snapshots, world.cluster.calls) == ((), [])
 
-    assert world.catalogue.snapshots == ()
-    assert world.cluster.calls == []
+    outcome = take(world, pki / "ca.key", pki / "gone")
+
+    assert [each.name for each in outcome.snapshot.manifest.companions.missing] == [f"local{pki}/gone"]
+    assert any("gone" in warning for warning in outcome.warnings)
 
 
 def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: World, pki: Path) -> None:
@@ -114,7 +106,6 @@ def test_store_that_fails_at_the_companions_leaves_nothing(world: World, pki: Pa
 
 
 def test_changed_companions_are_found_and_refused(world: World, pki: Path) -> None:
-    """By the digest, with and without the key."""
     snapshot = take(world, pki).snapshot
     facts = snapshot.manifest.companions
     key = world.layout.companions(snapshot.id)
@@ -163,14 +154,10 @@ def found(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
 
 
 WITH_OLD, WITH_NEW = (encryption_config(("aescbc", "key1", secret)) for secret in (OLD, NEW))
-ROTATED = "rotated-2026-03-09T09:46:54Z"
+ROTATED, MANY = "rotated-2026-03-09T09:46:54Z", [seal("aescbc", OLD, nonce=number) for number in range(20)]
 # The Secrets, the file of each node, and for each node how many values its file opens of how many that were tried.
 TRIALS = {
-    "an overwritten file has another key of the same name": (
-        [seal("aescbc", OLD, nonce=number) for number in range(20)],
-        [WITH_NEW],
-        [(0, 5)],
-    ),
+    "overwritten with another key of the same name": (MANY, [WITH_NEW], [(0, 5)]),
     "the right file opens all": (
         [seal("aescbc", OLD), seal("aescbc", NEW, name=ROTATED)],
         [encryption_config(("aescbc", ROTATED, NEW), ("aescbc", "key1", OLD))],
@@ -196,9 +183,8 @@ def test_key_files_are_tried_and_a_wrong_one_costs_no_snapshot(
     outcome = tried(world, **{f"cp{number}": body for number, body in enumerate(files)})
 
     assert found(outcome) == {f"cp{number}": each for number, each in enumerate(opened)}
-    assert (
-        any("enc.yaml" in each for each in outcome.warnings) == bool(outcome.warnings) == any(a < b for a, b in opened)
-    )
+    is_wrong = any(opens < of for opens, of in opened)
+    assert any("enc.yaml" in each for each in outcome.warnings) == bool(outcome.warnings) == is_wrong
     assert outcome.snapshot.is_proven
     assert world.catalogue.snapshots[-1].manifest.key_files == outcome.snapshot.manifest.key_files
 

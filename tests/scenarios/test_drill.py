@@ -18,7 +18,6 @@ from etcd_dr.adapters.local_files import LocalScratchDirectories, PartFiles
 from etcd_dr.config.cluster import DrillSection
 from etcd_dr.domain.changes.choosing import MomentToDrill, moment_by_chance
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
-from etcd_dr.errors import StoreMisconfigured
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
 from etcd_dr.workflows.snapshots.expectations import KeyFiles
@@ -76,10 +75,8 @@ def test_sound_snapshot_is_proven_restorable(world: DrillWorld) -> None:
     outcome = world.drill()
 
     assert outcome.is_restorable
-    assert (
-        " ".join(each.name for each in outcome.checks)
-        == "stored intact restored started manifest revision hash keys sample"
-    )
+    checks = " ".join(each.name for each in outcome.checks)
+    assert checks == "stored intact restored started manifest revision hash keys sample"
     assert (world.catalogue.snapshots[0].level, world.kept) == (ProofLevel.RESTORABLE, outcome.proof)
     assert outcome.record.keys_compared > 30
     assert set(outcome.record.phases) == {"fetching", "verifying", "restoring", "starting", "comparing"}
@@ -148,11 +145,17 @@ def test_key_file_that_opens_no_secret_is_told_and_fails_no_drill(world: DrillWo
     assert ([(each.opened, each.tried) for each in outcome.key_files], outcome.is_restorable) == ([(0, 1)], True)
 
 
-def test_hash_that_may_not_be_asked_for_is_asked_as_of_now(world: DrillWorld) -> None:
-    """etcd before 3.5.10 refuses the very revision it was compacted at."""
-    world.host.refuses_hash_at_revision = True
+WITHSTOOD = {
+    "etcd before 3.5.10 refuses the revision that it was compacted at": ("host.refuses_hash_at_revision=True", None),
+    "who may only read still learns the verdict": ("fail_store put StoreMisconfigured", "fake://: the store will not"),
+}
 
-    assert world.drill().is_restorable
+
+@rows("orders, not_recorded", WITHSTOOD)
+def test_drill_passes_all_the_same(world: DrillWorld, orders: str, not_recorded: str | None) -> None:
+    outcome = bend(world, orders).drill()
+
+    assert (outcome.is_restorable, outcome.not_recorded) == (True, not_recorded)
 
 
 def test_slow_drill_passes_and_is_told_against_the_objective(world: DrillWorld) -> None:
@@ -180,16 +183,6 @@ def test_scratch_copy_is_drilled_without_fetching(world: DrillWorld, tmp_path: P
     assert outcome.proof.made_from is ProofOrigin.SCRATCH
     assert outcome.record.rto_seconds is None
     assert plain.exists()
-
-
-def test_store_that_keeps_no_proof_is_a_word_in_the_outcome(world: DrillWorld) -> None:
-    """Who may only read still learns the verdict."""
-    world.store.fail("put", StoreMisconfigured("mounted read-only", subject="file:///store"))
-
-    outcome = world.drill()
-
-    assert outcome.is_restorable
-    assert "read-only" in (outcome.not_recorded or "")
 
 
 def recorded_moment(world: DrillWorld) -> MomentToDrill:
@@ -221,7 +214,6 @@ def test_moment_between_two_snapshots_is_tried_beside_the_first(world: DrillWorl
 
 
 def test_log_that_leads_nowhere_refutes_no_snapshot(world: DrillWorld) -> None:
-    """What is missing in the log is told beside the proof, which passed."""
     moment = recorded_moment(world)
     segment = moment.moment.segments[0]
     world.store.flip_bit(f"{world.layout.stretch(segment.stretch)}{segment.name}", offset=-1)

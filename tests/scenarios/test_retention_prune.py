@@ -1,12 +1,12 @@
-"""Pruning, pins and deletions by name: what is deleted, in which order, and what stops it.
+"""Pruning, pins, deletions by name, and the sweep of what interrupted runs left: what goes, and what stops it.
 
-The store has one snapshot of each day from the 17th to the 20th, and the policy keeps two.
+The store of `FourDays` has one snapshot of each day from the 17th to the 20th; in the rows the policy keeps two.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 
 import pytest
@@ -31,8 +31,8 @@ from etcd_dr.workflows.snapshots.removal import (
     read_lines,
     unpin_snapshot,
 )
-from etcd_dr.workflows.snapshots.retention import sweep_uploads
-from fakes.catalogue import snapshot
+from etcd_dr.workflows.snapshots.retention import SweepOutcome, sweep_uploads
+from fakes.catalogue import moment, snapshot
 from fakes.object_store import FakeObjectStore
 from rows import bend, rows
 from scenarios.kept_world import NOON, KeptWorld
@@ -102,7 +102,7 @@ def test_dry_run_says_the_same_and_touches_nothing(world: FourDays) -> None:
     assert (world.store.keys, shown.dry_run, days(each.id for each in shown.removed)) == (before, True, [17, 18])
 
 
-DENIED = {"error_code": "store.denied"}
+DENIED, FULL_AND_HELD = {"error_code": "store.denied"}, "hold 17 data; hold 18 data; store.faults.capacity_bytes=0"
 UNTIL = {"locked_until": exact_time_document(NOON + 30 * DAY)}
 # Orders for the store; the days that go, those that a lock keeps, and the first event of a name with some of its fields.
 OBSTACLES = {
@@ -116,13 +116,7 @@ OBSTACLES = {
     "data that may not be deleted is still listed": ("protect 17 data", [18], [], "retention.refused", DENIED),
     "rights that only delete leave no line": ("deny put times=9", [17, 18], [], "removal.not_recorded", DENIED),
     "a store without room gets the line afterwards": ("fill room=10", [17, 18], [], "retention.applied", {}),
-    "a full store keeps the manifest of held data": (
-        "hold 17 data; hold 18 data; store.faults.capacity_bytes=0",
-        [],
-        [17, 18],
-        "retention.locked",
-        {},
-    ),
+    "a full store keeps the manifest of held data": (FULL_AND_HELD, [], [17, 18], "retention.locked", {}),
 }
 
 
@@ -289,3 +283,83 @@ def test_locked_one_cannot_be_forced(world: FourDays) -> None:
         delete(world, 19, force=True)
 
     assert (caught.value.context["locked_until"], world.store.keys) == (UNTIL["locked_until"], before)
+
+
+OLD, YOUNG = moment("2026-08-19 03:00"), moment("2026-08-20 11:00")
+
+
+def sweep(world: KeptWorld, *, dry_run: bool = False) -> SweepOutcome:
+    return sweep_uploads(world.archive, grace=DAY, dry_run=dry_run)
+
+
+def leave(world: KeptWorld, taken_at: str = "2026-08-19 03:00", *, at: datetime = OLD) -> SnapshotId:
+    """Leave the data of a run that died before its manifest."""
+    died = snapshot(taken_at).id
+    world.store.plant(world.layout.data(died), b"x", modified_at=at)
+    return died
+
+
+@pytest.fixture
+def empty() -> KeptWorld:
+    return KeptWorld()
+
+
+def test_old_folder_without_manifest_is_removed_unless_it_is_a_dry_run(empty: KeptWorld) -> None:
+    died = leave(empty)
+    empty.store.plant(f"{empty.layout.proofs(died)}stored-x.json", b"x", modified_at=OLD)
+
+    for dry_run, left, events in ((True, 2, []), (False, 0, ["upload.swept"])):
+        assert [gone.name for gone in sweep(empty, dry_run=dry_run).removed] == [str(died)]
+        assert (len(empty.store.keys), empty.events.names) == (left, events)
+
+
+def test_old_unfinished_upload_is_aborted_and_young_ones_are_left_alone(empty: KeptWorld) -> None:
+    """Parts cost money until they are aborted, but an upload under way looks the same as the remains of one."""
+    busy = empty.layout.data(leave(empty, "2026-08-20 11:00", at=YOUNG))
+    empty.store.plant_unfinished(busy, begun_at=YOUNG)
+    empty.store.plant_unfinished(empty.layout.data(snapshot("2026-08-19 03:00").id), begun_at=OLD)
+
+    outcome = sweep(empty)
+
+    assert (len(outcome.removed), len(outcome.kept)) == (1, 2)
+    assert empty.store.keys == [each.key for each in empty.store.unfinished_uploads("")] == [busy]
+
+
+def test_snapshots_and_names_of_others_are_never_touched(empty: KeptWorld) -> None:
+    """A manifest makes it a snapshot, however old, damaged or unreadable."""
+    empty.plant(snapshot("2026-01-01 03:00", state="damaged"))
+    empty.store.plant(empty.layout.manifest(leave(empty)), b"garbled", modified_at=OLD)
+    for key in (
+        f"{empty.layout.snapshots}notes/readme",
+        "backups/v1/staging/snapshots/20260819T030000Z-0123456789ab/data",
+    ):
+        empty.store.plant(key, b"x", modified_at=OLD)
+        empty.store.plant_unfinished(key, begun_at=OLD)
+    before = empty.store.keys
+
+    assert sweep(empty) == SweepOutcome((), (), ())
+    assert (empty.store.keys, len(list(empty.store.unfinished_uploads("")))) == (before, 2)
+
+
+def test_manifest_that_appears_meanwhile_saves_the_folder(empty: KeptWorld) -> None:
+    late, listing = leave(empty), empty.store.list
+
+    def list_then_commit(prefix: str) -> object:
+        found = list(listing(prefix))
+        empty.store.plant(empty.layout.manifest(late), b"{}")
+        return iter(found)
+
+    empty.store.list = list_then_commit  # type: ignore[method-assign, assignment]  # a commit between two calls
+
+    assert sweep(empty).removed == ()
+    assert empty.layout.data(late) in empty.store.keys
+
+
+def test_locked_leftover_is_reported_and_stops_nothing(empty: KeptWorld) -> None:
+    locked, other = leave(empty, "2026-08-18 03:00"), leave(empty)
+    empty.store.lock(empty.layout.data(locked), until=moment("2026-12-01 00:00"))
+
+    outcome = sweep(empty)
+
+    assert [kept.name for kept in outcome.locked] == [str(locked)]
+    assert [gone.name for gone in outcome.removed] == [str(other)]

@@ -174,9 +174,7 @@ def test_signing_all_goes_on_after_a_damaged_one_and_counts_both(cli: CommandLin
     assert (looked.status, done.status, len(before["snapshots"]), len(before["unsigned"])) == (1, 1, 0, 3)
     assert [each["snapshot"]["id"][:16] for each in looked.document["snapshots"]] == list(IDS)
     assert [bool(each["problem"]) for each in looked.document["snapshots"]] == [False, True, False]
-    assert done.out.index("DAMAGED") < done.out.index("2 snapshots are signed; 1 not"), (
-        "what a yes is about comes first"
-    )
+    assert done.out.index("DAMAGED") < done.out.index("2 snapshots are signed; 1 not")  # shown before the yes
     assert [each["id"][:16] for each in after["snapshots"]] == [IDS[2], IDS[0]]
     assert {each["signature"]["signer"] for each in after["snapshots"]} == {"owner"}
     chosen = cli("snapshot", "fetch", "--to", cli.directory / "plain.db", "-o", "json")
@@ -244,11 +242,8 @@ def test_key_can_be_made_before_the_configuration_that_names_it(tmp_path: Path) 
 
 def test_rotated_key_is_named_where_it_is_not_at_hand_and_never_called_lost_otherwise(tmp_path: Path) -> None:
     """Without an identity nothing is claimed of any, and a newest snapshot needs no other key than itself."""
-    cli, old, new = (
-        CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store")}),
-        tmp_path / "old",
-        tmp_path / "new",
-    )
+    cli = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store")})
+    old, new = tmp_path / "old", tmp_path / "new"
     of_old, of_new = (cli("keygen", "--to", key).out.strip() for key in (old, new))
     put_in(cli, IDS[0], "--recipient", of_old)
     put_in(cli, IDS[1], "--recipient", of_new)

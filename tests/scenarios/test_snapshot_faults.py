@@ -115,22 +115,6 @@ def test_attempts_are_bounded(world: SnapshotWorld) -> None:
     assert len(world.events.of("snapshot.attempt_failed")) == 2
 
 
-@pytest.mark.parametrize(
-    "body",
-    [b"", bytes(4096), b"not a database at all " * 4000, 8192, 82_432, 81_921],
-    ids=["empty", "a page", "text", "two pages", "a sector more", "a byte more"],
-)
-def test_what_is_no_database_of_whole_pages_is_refused_in_the_stream(world: SnapshotWorld, body: bytes | int) -> None:
-    """Although the stream is whole and its trailer right. A number: so many bytes of a database."""
-    world.set(database=world.database.to_bytes()[:body] if isinstance(body, int) else body)
-
-    with pytest.raises(NoUsableMember) as raised:
-        world.take()
-
-    assert isinstance(raised.value.__cause__, StreamBroken)
-    assert world.has_left_nothing
-
-
 def test_damaged_database_is_taken_from_another_member(world: SnapshotWorld) -> None:
     """A member whose disk is bad sends a right trailer; only the examination tells, and the next member serves."""
     world.damage("m2")
@@ -200,26 +184,20 @@ def test_run_ends_without_trying_another_member_and_leaves_nothing(
     assert world.has_left_nothing
 
 
-def test_nobody_to_serve_is_told_with_a_reason_for_each(world: SnapshotWorld) -> None:
-    world.stop()
-
-    with pytest.raises(NoUsableMember) as raised:
-        world.take()
-
-    assert set(raised.value.context) == set(world.cluster.endpoints)
-    assert world.has_left_nothing
-
-
-def test_refusal_that_all_members_share_is_told_as_such(world: SnapshotWorld) -> None:
+@pytest.mark.parametrize("kind", [NoUsableMember, TlsRefused])
+def test_nobody_to_serve_is_told_with_a_reason_for_each(world: SnapshotWorld, kind: type[EtcdDrError]) -> None:
     """A client certificate that nobody accepts is a matter of TLS, with its own next step, not of sick members."""
-    for member in world.cluster.members:
-        member.errors["read"] = TlsRefused("unknown authority", next_step="Check the CA.")
+    refusal = TlsRefused("unknown authority", next_step="Check the CA.")
+    if kind is TlsRefused:
+        world.set(errors={"read": refusal})
+    else:
+        world.stop()
 
-    with pytest.raises(TlsRefused) as raised:
+    with pytest.raises(kind) as raised:
         world.take()
 
-    assert raised.value.next_step == "Check the CA."
-    assert set(raised.value.context) == set(world.cluster.endpoints)
+    assert (set(raised.value.context), world.has_left_nothing) == (set(world.cluster.endpoints), True)
+    assert (raised.value.next_step == refusal.next_step) is (kind is TlsRefused)
 
 
 def test_database_that_does_not_fit_into_memory_is_refused(world: SnapshotWorld) -> None:

@@ -123,7 +123,6 @@ def test_member_at_work_is_passed_over(world: SnapshotWorld) -> None:
 
 
 def test_store_without_conditional_writes_is_named_in_the_manifest(world: SnapshotWorld) -> None:
-    """Where two writers could both win, the manifest and an event say so."""
     world.store = FakeObjectStore(put_if_absent=False, now=world.clock.now)
 
     outcome = world.take()
@@ -195,10 +194,8 @@ def test_compaction_past_the_files_revision_leaves_the_early_witness(world: Snap
 
     proof = consistent(world.take())
 
-    assert (proof.passed, [(w.member, w.revision) for w in proof.witnesses]) == (
-        True,
-        [("m3", world.database.revision)],
-    )
+    assert proof.passed
+    assert [(w.member, w.revision) for w in proof.witnesses] == [("m3", world.database.revision)]
 
 
 def overtake(world: SnapshotWorld) -> None:

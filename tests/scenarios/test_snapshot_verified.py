@@ -43,7 +43,7 @@ def results(outcome: VerifyOutcome) -> str:
     return " ".join(f"{proof.level}:{proof.result}" for proof in outcome.proofs)
 
 
-SOUND = "stored:passed intact:passed"
+SOUND, COMPACTED = "stored:passed intact:passed", "cluster.write 999; cluster.compact 999"
 
 
 def test_sound_snapshot_gets_new_proofs_from_the_stored_object_unless_it_is_a_dry_look(
@@ -115,12 +115,7 @@ def test_number_of_the_manifest_that_the_database_contradicts_is_found(
 # Orders; the proofs that are made where members are at hand; the code of the first one that is not, and words of why.
 NO_DAMAGE = {
     "members that hold the revision agree": ("", f"{SOUND} consistent:passed", None, ""),
-    "members have compacted past it": (
-        "cluster.write 999; cluster.compact 999",
-        f"{SOUND} consistent:inconclusive",
-        None,
-        "",
-    ),
+    "members have compacted past it": (COMPACTED, f"{SOUND} consistent:inconclusive", None, ""),
     "members are of a recovered cluster": ("cluster.cluster_id=0x1234", SOUND, "etcd.foreign_cluster", ""),
     "members refuse the login, and are not silent": ("set denies=True", SOUND, "etcd.denied", "refuses us"),
     "no identity": ("hold_keys", "stored:passed", IdentityMissing.code, ""),
@@ -210,18 +205,10 @@ def test_fetched_file_is_the_snapshot_with_its_trailer(world: SnapshotWorld, tak
 
 
 NOT_FETCHED = {
-    "changed bytes are blamed on the store, not on the key": (
-        "spoil flip_bit offset=300",
-        SnapshotDamaged,
-        "was written",
-    ),
+    "changed bytes are not blamed on the key": ("spoil flip_bit offset=300", SnapshotDamaged, "was written"),
     "a short object": ("spoil truncate size_bytes=300", SnapshotDamaged, ""),
     "a lost object": ("spoil lose", ObjectMissing, ""),
-    "a read that breaks off": (
-        "store._chunk_bytes=1000; store.faults.read_breaks_after_bytes=2000",
-        StoreUnreachable,
-        "",
-    ),
+    "a read breaks off": ("store._chunk_bytes=1000; store.faults.read_breaks_after_bytes=2000", StoreUnreachable, ""),
     "a wrong identity": ("hold_keys age1mallory", DecryptionFailed, ""),
 }
 

@@ -38,11 +38,8 @@ def test_the_stores_time_counts_where_only_the_snapshots_is_still_to_come(world:
 
     assert catalogue.newest_proven.taken_at == NOON - timedelta(minutes=3)
     assert judge_rpo(catalogue, 2 * HOUR, now=NOON + HOUR).age == HOUR + timedelta(minutes=3)
-    assert (said.severity, "2031-01-01" in said.summary, "2026-08-20 13:00" in said.summary) == (
-        Severity.INFO,
-        True,
-        True,
-    )
+    assert said.severity is Severity.INFO
+    assert all(time in said.summary for time in ("2031-01-01", "2026-08-20 13:00"))
 
 
 def test_newer_snapshots_are_the_latest_again(world: KeptWorld) -> None:
@@ -99,7 +96,6 @@ def test_retention_keeps_it_and_lets_it_stand_for_nothing(world: KeptWorld) -> N
 
 
 def test_drill_from_the_future_is_no_recent_one(world: KeptWorld) -> None:
-    """It neither holds up the next drill nor counts as 0 s old."""
     drilled = with_proof(snapshot(NOON), ProofLevel.RESTORABLE, at=FUTURE)
 
     judged = judge_drills(catalogue_of(drilled), now=NOON, max_age=30 * 24 * HOUR)

@@ -83,14 +83,14 @@ def test_what_is_no_signing_key_is_named(tmp_path: Path, body: bytes, message: s
     assert "QQQ" not in f"{caught.value}{caught.value.next_step}"
 
 
-def test_key_that_others_can_read_is_told_and_used(tmp_path: Path) -> None:
-    """ssh refuses it, which in the middle of a night would cost a snapshot."""
-    events = RecordingEvents()
+def test_public_file_means_the_private_one_beside_it_which_is_used_although_others_can_read_it(tmp_path: Path) -> None:
+    """People name either. ssh would refuse it, which in the middle of a night would cost a snapshot."""
+    events, private = RecordingEvents(), written(tmp_path / "key", OPENSSH, mode=0o644)
 
-    read_signing_key(written(tmp_path / "key", OPENSSH, mode=0o644), events=events)
+    key = read_signing_key(written(tmp_path / "key.pub", PUBLIC.encode()), events=events)
 
-    [told] = events.of("signing_key.readable_by_others")
-    assert told.fields["mend"] == f"chmod 600 {tmp_path}/key"
+    assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_of(b"{}", namespace="x")
+    assert [told.fields["mend"] for told in events.of("signing_key.readable_by_others")] == [f"chmod 600 {private}"]
 
 
 def test_program_that_hangs_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -103,15 +103,6 @@ def test_program_that_hangs_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 
     with pytest.raises(ToolFailed, match="did not sign in time"):
         key.sign(b"{}", namespace="x")
-
-
-def test_public_file_beside_its_private_one_means_that(tmp_path: Path) -> None:
-    """As ssh takes it; people name either."""
-    written(tmp_path / "key", OPENSSH)
-
-    key = read_signing_key(written(tmp_path / "key.pub", PUBLIC.encode()), events=RecordingEvents())
-
-    assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_of(b"{}", namespace="x")
 
 
 def test_own_key_is_trusted_without_being_listed(tmp_path: Path) -> None:

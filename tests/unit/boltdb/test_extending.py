@@ -181,7 +181,6 @@ def test_no_branch_has_a_single_child(tmp_path: Path, keys: int) -> None:
 
 
 def test_what_is_no_database_is_refused(tmp_path: Path) -> None:
-    """Nothing is written into it."""
     path = tmp_path / "x"
     path.write_bytes(bytes(8192))
     with NewRecords(tmp_path) as records:

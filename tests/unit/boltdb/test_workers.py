@@ -73,7 +73,6 @@ def test_workers_give_the_same_also_to_a_caller_with_threads_who_watches(databas
 
 @pytest.mark.parametrize("bend", ["damaged", "uneven"])
 def test_damage_and_odd_trees_are_reported_alike(tmp_path: Path, bend: str) -> None:
-    """What one process finds, two find; a tree that needs a full walk gets it."""
     shape = replace(SHAPE, uneven=bend == "uneven")
     file = BoltFile(long_history().buckets(), shape)
     if bend == "damaged":

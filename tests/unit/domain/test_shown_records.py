@@ -47,11 +47,7 @@ SITUATIONS = {
     "a request shows its snapshot, also before its answer": ([ASKING, SHOWN[1]], ASKED_FOR, {}),
     "when the request has gone, the record comes": ([SHOWN[1]], ASKED_FOR, {"to_put": (ASKED_FOR,)}),
     "an answer that is right stays": ([DONE, SHOWN[1]], ASKED_FOR, {}),
-    "an answer hides no damage found since": (
-        [DONE, SHOWN[1]],
-        FOUND_DAMAGED,
-        {"to_refresh": ((DONE, FOUND_DAMAGED),)},
-    ),
+    "an answer hides no damage": ([DONE, SHOWN[1]], FOUND_DAMAGED, {"to_refresh": ((DONE, FOUND_DAMAGED),)}),
     "records of other clusters are not touched": ([*SHOWN, record_of(GONE, cluster="edge")], NEW, {}),
     "a twin goes": ([TWIN, *SHOWN], NEW, {"to_delete": (TWIN,)}),
     "a shell goes after a moment": ([*SHOWN, FRESH, STALE], NEW, {"to_delete": (STALE,)}),

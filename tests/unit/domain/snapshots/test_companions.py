@@ -58,7 +58,6 @@ def test_name_that_could_lead_elsewhere_is_none(name: str) -> None:
     st.lists(st.tuples(st.from_regex(r"[a-z]{1,8}/[a-z]{1,30}", fullmatch=True), st.binary(max_size=2000)), max_size=9)
 )
 def test_archive_gives_back_what_was_put_in(pairs: list[tuple[str, bytes]]) -> None:
-    """Whatever the files hold; the same files make the same archive."""
     files = tuple(CompanionFile(name, 0o600, body) for name, body in sorted(dict(pairs).items()))
 
     assert unpack(pack(files), subject="x", limits=LIMITS) == files
@@ -131,8 +130,7 @@ def test_own_file_goes_before_the_common_one() -> None:
     assert find_companion([own], node="m2", path="/etc/x") is None
 
 
-def test_content_is_not_shown() -> None:
-    """A traceback must not print a private key."""
+def test_traceback_prints_no_private_key() -> None:
     assert "secret" not in repr(CA)
 
 

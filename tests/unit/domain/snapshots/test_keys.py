@@ -44,11 +44,7 @@ NEEDED = {
     "an operator cannot say that one is missing": ("old new", at_hand(), [("old", 1, None, "")]),
     "changed recipients are the key in use": ("old old", next_to("new"), [("old", 2, None, "encryption.recipients")]),
     "changed recipients that keep one": ("old+backup", next_to("new", "backup"), []),
-    "a file that does not tell may be it": (
-        "old new",
-        at_hand("new", untold=("/stick",)),
-        [("old", 1, None, "/stick")],
-    ),
+    "a mute file may be it": ("old new", at_hand("new", untold=("/stick",)), [("old", 1, None, "/stick")]),
     "the fewest are named": ("old+bob old eve new", at_hand("new"), [("old", 2, False, ""), ("eve", 1, False, "")]),
 }
 

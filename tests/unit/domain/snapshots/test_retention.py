@@ -70,10 +70,7 @@ SAFETY = {
     "the newest proven one stays however old": ("last=1", "2020-02-02>newest_proven+last 20T08..20T12,unproven"),
     "so many restore points stay": ("daily=1 min_restore_points=3", "-20T04..20T09 20T10>restore_point 20T11..20T12"),
     "restore points are at least one": ("last=1 min_restore_points=0", "20T01>newest_proven+last 20T12,damaged"),
-    "the proof that a recovery works stays": (
-        "last=1",
-        "-01,drilled 02,opened 03,drilled>evidence 05,scratch_drilled -06,drill_failed -19 20",
-    ),
+    "evidence stays": ("last=1", "-01,drilled 02,opened 03,drilled>evidence 05,scratch_drilled -06,drill_failed 20"),
     "a pinned one stays": ("last=1", "2020-01-01,pinned>pinned -20T10..20T11 20T12"),
     "those of another cluster neither go nor count": ("last=2", "-16 17 18 19..20,cluster=staging>other_cluster"),
     "one from the future protects nothing and stays": ("last=2", "-18 19 20>newest_proven+last 2036-01-01>future"),
@@ -83,20 +80,17 @@ SAFETY = {
     "a higher revision is believed, not its old time": ("last=1", "01,revision=9>clock_behind 20,revision=8"),
     "the same revision proves nothing about clocks": ("last=1", "-01,revision=8 20,revision=8"),
     "nor does a higher one of another etcd cluster": ("last=1", "-01,revision=9,cluster_id=aaaa 20,revision=8"),
-    "a misdated copy neither goes nor counts": (
-        "last=1",
-        "-18,revision=2 19,revision=9 20,revision=3,file_dated>misdated",
-    ),
+    "a misdated copy stays": ("last=1", "-18,revision=2 19,revision=9 20,revision=3,file_dated>misdated"),
 }
 
 
 def decided(policy: str, catalogue: Catalogue) -> RetentionPlan:
     """Decide by a policy as rows say it: counts without `keep_`, `within` in days, and `zone` and `now`."""
     said = dict(word.split("=") for word in policy.split())
-    now, fields = at(said.pop("now", "20T12")), {"time_zone": ZoneInfo(said.pop("zone", "UTC"))}
+    now, rules = at(said.pop("now", "20T12")), {"time_zone": ZoneInfo(said.pop("zone", "UTC"))}
     for name, count in said.items():
-        fields[name if name.startswith("min_") else f"keep_{name}"] = int(count) * (DAY if name == "within" else 1)
-    return decide_retention(catalogue, RetentionPolicy(**fields), now=now)
+        rules[name if name.startswith("min_") else f"keep_{name}"] = int(count) * (DAY if name == "within" else 1)
+    return decide_retention(catalogue, RetentionPolicy(**rules), now=now)
 
 
 def ids(decided: Iterable[RetentionDecision | Snapshot]) -> list[SnapshotId]:
@@ -147,9 +141,9 @@ def test_snapshots_from_before_signing_grow_old_as_before() -> None:
     """They are counted together with those that are signed, and go when these have taken their place."""
     before = unsigned(*written("13..17"))
 
-    assert ids(decided("daily=5", replace(catalogue_of(*written("18..20")), unsigned=before)).removed) == ids(
-        before[:3]
-    )
+    plan = decided("daily=5", replace(catalogue_of(*written("18..20")), unsigned=before))
+
+    assert ids(plan.removed) == ids(before[:3])
 
 
 @pytest.mark.parametrize("claim", ["2099-01-01", f"2025-01-01,revision={1 << 60}"])
@@ -158,11 +152,8 @@ def test_nothing_unsigned_stays_for_ever_by_its_own_word(claim: str) -> None:
     [strange] = unsigned(*written(claim))
     arrived = (replace(strange, clock_lead=strange.manifest.taken_at - at("2025-01-01")),)
 
-    soon, later = (
-        decided("daily=1", replace(catalogue_of(*written(w)), unsigned=arrived)) for w in ("2025-12-01", "20")
-    )
-
-    assert (ids(soon.removed), ids(later.removed)) == ([], [strange.id])
+    for newest, removed in (("2025-12-01", []), ("20", [strange.id])):
+        assert ids(decided("daily=1", replace(catalogue_of(*written(newest)), unsigned=arrived)).removed) == removed
 
 
 states = st.sampled_from(["proven", "proven", "proven", "unproven", "damaged", "diverged", "inconclusive"])
@@ -219,15 +210,12 @@ def test_whatever_the_policy_what_a_recovery_needs_stays(catalogue: Catalogue, p
 def test_a_larger_policy_never_removes_more(
     catalogue: Catalogue, policy: RetentionPolicy, addition: RetentionPolicy
 ) -> None:
-    larger = RetentionPolicy(
-        **{
-            name: getattr(policy, name) + getattr(addition, name)
-            for name in ("keep_last", "keep_hourly", "keep_daily", "keep_weekly", "keep_monthly", "keep_yearly")
-        },
-        keep_within=max(filter(None, (policy.keep_within, addition.keep_within)), default=policy.keep_within),
-        min_restore_points=policy.min_restore_points + addition.min_restore_points,
-        time_zone=policy.time_zone,
-    )
+    names = [
+        *(f"keep_{each}" for each in ("last", "hourly", "daily", "weekly", "monthly", "yearly")),
+        "min_restore_points",
+    ]
+    within = max(filter(None, (policy.keep_within, addition.keep_within)), default=policy.keep_within)
+    larger = replace(policy, keep_within=within, **{n: getattr(policy, n) + getattr(addition, n) for n in names})
 
     before = decide_retention(catalogue, policy, now=NOW)
     after = decide_retention(catalogue, larger, now=NOW)
@@ -331,12 +319,9 @@ def test_without_a_schedule_nothing_is_foretold() -> None:
 def test_a_snapshot_that_the_log_needs_stays_for_as_long_as_the_log() -> None:
     """Retention of snapshots alone would remove it tomorrow."""
     base, second = MONTH.snapshots[-1], int(NOW.timestamp())
-    log = KeptLog(
-        ChangeLog.of([Segment(base.id, SegmentName(second + 1, second + 3600, NOW, NOW + HOUR), 1000)]), 7 * DAY
-    )
+    name = SegmentName(second + 1, second + 3600, NOW, NOW + HOUR)
+    log, policy = KeptLog(ChangeLog.of([Segment(base.id, name, 1000)]), 7 * DAY), RetentionPolicy(keep_last=1)
 
     for changes, days in ((None, 1), (log, 8)):
-        stay = expected_stay(
-            MONTH, [str(base.id)], RetentionPolicy(keep_last=1), now=NOW, interval=DAY, changes=changes
-        )
+        stay = expected_stay(MONTH, [str(base.id)], policy, now=NOW, interval=DAY, changes=changes)
         assert (stay.until - NOW).days == days

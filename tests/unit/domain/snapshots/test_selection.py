@@ -90,13 +90,7 @@ FOUND = {
 REFUSED = {
     "an ambiguous beginning lists its candidates": (THREE, "9f2c", SnapshotAmbiguous, [0, 1], ""),
     "no match names what is alike": (THREE, "20260819T040000Z", SnapshotNotFound, [1], "snapshot list --cluster prod"),
-    "an unproven one is named with how to prove it": (
-        "20,unproven",
-        "latest-verified",
-        SnapshotNotFound,
-        [0],
-        "snapshot verify",
-    ),
+    "an unproven one is worth a proof": ("20,unproven", "latest-verified", SnapshotNotFound, [0], "snapshot verify"),
     "a damaged one is not worth a proof": ("20,damaged", "latest-verified", SnapshotNotFound, [0], "snapshot save"),
     "a time before all names the oldest": (THREE, "at 17T23:59:59", SnapshotNotFound, [0], ""),
     "a revision below all names the lowest": (THREE, 99, SnapshotNotFound, [0], ""),

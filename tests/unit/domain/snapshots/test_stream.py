@@ -58,10 +58,8 @@ def test_whole_stream_gives_both_digests_wherever_its_messages_are_cut(size: int
         run([(whole[at : at + size], None) for at in range(0, len(whole), size)]),
     ):
         assert (checked.data_bytes, checked.file_bytes) == (len(DATA), len(whole))
-        assert (checked.trailer_digest.hex, checked.plain_digest.hex) == (
-            TRAILER.hex(),
-            hashlib.sha256(whole).hexdigest(),
-        )
+        assert checked.trailer_digest.hex == TRAILER.hex()
+        assert checked.plain_digest.hex == hashlib.sha256(whole).hexdigest()
 
 
 @given(cut=st.integers(0, len(DATA) + 31))
@@ -126,7 +124,6 @@ def test_stream_that_ends_otherwise_than_announced_is_refused(messages: Messages
 
 @pytest.mark.parametrize("size", [0, 1, 512, 4096, 3 * 4096, 5 * 4096 - 512, 5 * 4096 + 1])
 def test_data_of_impossible_size_is_refused(size: int) -> None:
-    """A database is a whole number of its pages, and at least four."""
     data = DATA[:size]
 
     refusal(announced(data, trailer=hashlib.sha256(data).digest()))
