@@ -1,6 +1,6 @@
 """Snapshots in a word each, for tables: `written("18..20 20T11,damaged 2020-01-01,pinned,revision=9")`.
 
-- A word begins with a time, which lacks what it has in common with 2026-08-20T00:00: `19`, `19T23`, `20T11:30`, `05-01`.
+- A word begins with a time, less what it has in common with 2026-08-20T00:00: `19`, `19T23`, `20T11:30`, `05-01`.
   `A..B` is one snapshot of each day from A to B, or of each hour where both have one.
 - After a comma come a state of `fakes.catalogue.snapshot` (else it is proven), any of its fields as `name=value`, and
   the names of MARKS.

@@ -1,11 +1,23 @@
-"""Histories that tests of the database reader share."""
+"""Histories and shapes that tests of the database reader share."""
 
 from __future__ import annotations
 
 import functools
 import random
 
+from fakes.bolt_file import Shape
 from fakes.etcd_history import EtcdHistory
+
+SHAPES = {
+    "as-etcd": Shape(),
+    "many-levels": Shape(leaf_records=2, branch_children=2),
+    "small-pages": Shape(page_size=1024),
+    "large-pages": Shape(page_size=65536),
+    "no-inline": Shape(inline=False),
+    "synced-freelist": Shape(leaf_records=5, synced_freelist=True, free_pages=30),
+    "uneven": Shape(leaf_records=3, branch_children=4, uneven=True),
+    "late leaf": Shape(leaf_records=3, branch_children=4, late_leaf=True),
+}
 
 
 def busy_history(seed: int = 1, *, writes: int = 300) -> EtcdHistory:

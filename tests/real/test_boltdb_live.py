@@ -22,7 +22,7 @@ from etcd_dr.errors import EtcdError, RevisionUnavailable
 from etcd_dr.ports.etcd import EtcdMember
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_section import etcd_section
-from fakes.written_databases import busy_history
+from fakes.written_databases import SHAPES, busy_history
 from real.peers.etcd_tools import StockTools
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import LocalCluster, encoded
@@ -32,15 +32,6 @@ KEPT_REVISIONS = 1000
 """Seconds of the load: a pause of the machine does not compact away what is about to be asked."""
 FreshCluster = Callable[..., LocalCluster]
 NewWriter = Callable[..., LoadWriter]
-SHAPES = {
-    "as-etcd": Shape(),
-    "many-levels": Shape(leaf_records=2, branch_children=3),
-    "other-page-size": Shape(page_size=8192),
-    "no-inline": Shape(inline=False),
-    "synced-freelist": Shape(leaf_records=5, synced_freelist=True, free_pages=30),
-    "uneven": Shape(leaf_records=3, branch_children=4, uneven=True),
-    "another-writer": Shape(leaf_records=10, padding=5),
-}
 
 
 @contextlib.contextmanager
@@ -180,6 +171,6 @@ def test_files_that_unit_tests_are_built_on_are_real_to_etcdutl(stock_tools: Sto
     history = busy_history()
     history.put(b"/large", bytes(50_000))
     history.compact(200)
-    for shape in SHAPES.values():
+    for shape in (*SHAPES.values(), Shape(leaf_records=10, padding=5)):
         (tmp_path / "built.db").write_bytes(BoltFile(history.buckets(), shape).sealed())
         status_of(tmp_path / "built.db", stock_tools)

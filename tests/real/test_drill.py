@@ -60,7 +60,7 @@ def drilled(cli: CommandLine) -> dict[str, Any]:
 @pytest.mark.quick
 @pytest.mark.every_etcd
 def test_snapshot_is_restored_started_and_compared(cluster: LocalCluster, cli: CommandLine, rooms: Path) -> None:
-    """Every version, with its own tool and server; without them no proof is made, and it is said where they were sought."""
+    """Every version, with its own tool and server; without them there is no proof, and a word of where they lack."""
     assert cli("snapshot", "save").status == 0
     lacking = cli("drill", "run", "-o", "json", environment={"ETCD_DR_TEST_ETCD_DIRS": str(rooms)})
     assert (lacking.status, lacking.error["code"], str(rooms) in lacking.error["message"]) == (69, "tool.missing", True)
@@ -77,7 +77,7 @@ def test_snapshot_is_restored_started_and_compared(cluster: LocalCluster, cli: C
 def test_short_leases_a_full_database_and_users_do_no_harm(
     cluster: LocalCluster, cli: CommandLine, stock_tools: StockTools
 ) -> None:
-    """All is compared at the snapshot's revision; the alarm comes along and a drill only reads; its certificate is root's."""
+    """A drill compares at the revision of the snapshot, only reads, and has a certificate of root."""
     for words in ("user add root --new-user-password=secret", "user grant-role root root"):
         stock_tools.etcdctl(cluster, *words.split())
     write_leased(cluster, keys=50)
@@ -131,7 +131,7 @@ def is_running(pid: int) -> bool:
 def hanging_drill(
     cli: CommandLine, binaries: EtcdBinaries, *hanging: str
 ) -> tuple[subprocess.Popen[bytes], psutil.Process]:
-    """Start a drill for which these programs tell their version and else never end; return it with the one that hangs."""
+    """Start a drill for which these programs tell their version and else never end; return both processes."""
     tools = cli.directory / hanging[0]
     tools.mkdir()
     os.mkfifo(tools / "started")
@@ -148,7 +148,7 @@ def hanging_drill(
 def test_nothing_outlives_a_drill_that_is_stopped_or_killed(
     cluster: LocalCluster, cli: CommandLine, rooms: Path
 ) -> None:
-    """SIGTERM while the tool runs leaves no process, file or proof. SIGKILL takes etcd along, the next drill the room."""
+    """SIGTERM while the tool runs leaves nothing. SIGKILL takes etcd along, the next drill the room."""
     assert cli("snapshot", "save").status == 0
 
     child, tool = hanging_drill(cli, cluster.binaries, "etcdutl", "etcdctl")
@@ -185,7 +185,7 @@ def configure(cluster: LocalCluster, directory: Path, *, key: str, recipient: st
 
 
 def test_old_key_is_asked_for_until_no_snapshot_needs_it(cluster: LocalCluster, tmp_path: Path) -> None:
-    """In the order of docs/security.md: the drill with the new key lets retention remove the last snapshot under the old one."""
+    """As docs/security.md has it: a drill with the new key lets retention remove the last one under the old key."""
     cli = CommandLine(tmp_path)
     old, new = (cli("keygen", "--to", tmp_path / f"{name}.key").out.strip() for name in ("old", "new"))
     cli("keygen", "--signing", "--to", tmp_path / "signing")

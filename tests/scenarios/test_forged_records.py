@@ -14,20 +14,21 @@ from typing import Any, cast
 
 import pytest
 
-from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.records import as_json, canonical_json
-from etcd_dr.domain.signatures import Standing
+from etcd_dr.domain.signatures import NOT_ASKED, Standing
 from etcd_dr.domain.snapshots.catalogue import Attestation, KeyFall, NewestSnapshots, Pin
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofName, ProofResult
-from etcd_dr.ports.object_store import ObjectStore, StoreEntry
-from etcd_dr.workflows.archive import Archive
+from etcd_dr.ports.object_store import NoSignatures, ObjectStore, StoreEntry
+from etcd_dr.workflows.archive import Archive, ReadRecord
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.removal import acknowledge_vanished, bare_line, delete_snapshot, list_lines, read_lines
 from etcd_dr.workflows.snapshots.retention import sweep_uploads
 from fakes.catalogue import moment, snapshot
 from fakes.clock import FakeClock
 from fakes.context import fake_context
+from fakes.object_store import FakeObjectStore
 from rows import bend, rows
 from scenarios.bucket_world import LAYOUT, Bucket
 from tools import records_page
@@ -301,3 +302,28 @@ def test_signature_of_a_manifest_is_checked_with_stock_programs(bucket: OpenBuck
 def test_every_field_of_a_record_is_in_the_reference() -> None:
     """After a change of a model: make pages"""
     assert records_page.PAGE.read_text("utf-8") == records_page.page()
+
+
+class _JudgedMeanwhile(NoSignatures):
+    """Another thread judges the record between two steps of the first one."""
+
+    read: ReadRecord[Pin] | None = None
+
+    @property
+    def are_asked_for(self) -> bool:  # type: ignore[override]
+        read, self.read = self.read, None
+        if read is not None:
+            read.judge()
+        return True
+
+
+def test_two_threads_may_judge_one_record_at_once() -> None:
+    """The operator's jobs share what was read."""
+    store, signatures = FakeObjectStore(), _JudgedMeanwhile()
+    archive = Archive(store, ClusterLayout("", "prod"), fake_context())
+    archive.write("pin.json", Pin(at=moment("2026-08-20 03:00"), by="me"))
+    read = archive.read(Pin, "pin.json")
+    assert read.record.by == "me"
+    store.signatures, signatures.read = signatures, read
+
+    assert read.judge() == NOT_ASKED

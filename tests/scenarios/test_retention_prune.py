@@ -104,7 +104,7 @@ def test_dry_run_says_the_same_and_touches_nothing(world: FourDays) -> None:
 
 DENIED, FULL_AND_HELD = {"error_code": "store.denied"}, "hold 17 data; hold 18 data; store.faults.capacity_bytes=0"
 UNTIL = {"locked_until": exact_time_document(NOON + 30 * DAY)}
-# Orders for the store; the days that go, those that a lock keeps, and the first event of a name with some of its fields.
+# Orders for the store; the days that go, those that a lock keeps, and an event with some of its fields.
 OBSTACLES = {
     "none": ("", [17, 18], [], "retention.applied", {}),
     "locked data": ("lock 17 data days=30", [18], [17], "retention.locked", UNTIL),

@@ -1,4 +1,4 @@
-"""Keys as the commands make and name them, whom to trust, and `snapshot sign` for what was taken before there was a key."""
+"""Keys as the commands make and name them, whom to trust, and `snapshot sign` for what is older than the key."""
 
 from __future__ import annotations
 

@@ -240,44 +240,22 @@ def test_requests_grow_with_what_is_read_and_a_process_reads_each_record_once(wo
     assert (read_catalogue(archive), asked(world)) == (first, {"list": 1})
 
 
-@pytest.fixture
-def committed() -> KeptWorld:
-    """A store with one snapshot, as it is committed with two proofs."""
-    world = KeptWorld()
-    made = snapshot("2026-08-20 03:00", state="proven")
-    world.store.plant(world.layout.data(made.id), b"x" * made.manifest.stored_size_bytes)
+def test_proofs_that_the_manifest_holds_spare_a_reader_their_bytes_and_no_more(world: KeptWorld) -> None:
+    """A copy that another etcd-dr wrote is read from its object; a proof whose object was removed counts no more."""
+    made = snapshot("2026-08-20 03:00")
+    key = world.layout.manifest(made.id)
+    world.store.plant(world.layout.data(made.id), b"")
     commit_snapshot(world.archive, made.manifest, made.proofs)
-    return world
+    world.store.calls.clear()
 
+    [known] = world.catalogue.snapshots
+    assert (known.is_proven, [each for how, each in world.store.calls if how == "get"]) == (True, [key])
 
-def test_proofs_that_the_manifest_holds_are_not_read_again(committed: KeptWorld) -> None:
-    """A list takes one request for each snapshot, and those over a long line are what somebody waits for."""
-    committed.store.calls.clear()
-
-    [found] = committed.catalogue.snapshots
-
-    assert found.is_proven
-    assert [key for how, key in committed.store.calls if how == "get"] == [committed.layout.manifest(found.id)]
-
-
-def test_proof_that_was_removed_counts_no_more(committed: KeptWorld) -> None:
-    """The objects are the proofs; the manifest only spares a reader their bytes."""
-    for key in committed.store.keys:
-        if "/proofs/" in key:
-            committed.store.lose(key)
-
-    [found] = committed.catalogue.snapshots
-
-    assert found.proofs == ()
-
-
-def test_copy_that_cannot_be_understood_is_read_from_its_object(committed: KeptWorld) -> None:
-    """Another etcd-dr may write what this one does not know; the snapshot stays readable."""
-    [known] = committed.catalogue.snapshots
     copies = {name: {"version": 1, "level": "notarised"} for name in known.manifest.proofs_at_commit}
-    strange = known.manifest.but(proofs_at_commit=copies)
-    committed.store.plant(committed.layout.manifest(known.id), canonical_json(strange))
+    world.store.plant(key, canonical_json(known.manifest.but(proofs_at_commit=copies)))
+    assert world.catalogue.snapshots[0].proofs == known.proofs
 
-    [found] = committed.catalogue.snapshots
-
-    assert found.proofs == known.proofs != ()
+    world.store.plant(key, canonical_json(known.manifest))
+    for proof in [each for each in world.store.keys if "/proofs/" in each]:
+        world.store.lose(proof)
+    assert world.catalogue.snapshots[0].proofs == ()

@@ -115,6 +115,15 @@ def test_attempts_are_bounded(world: SnapshotWorld) -> None:
     assert len(world.events.of("snapshot.attempt_failed")) == 2
 
 
+def test_whole_stream_that_carries_no_database_is_refused(world: SnapshotWorld) -> None:
+    world.set(database=b"not a database at all " * 4000)
+
+    with pytest.raises(NoUsableMember) as raised:
+        world.take()
+
+    assert (type(raised.value.__cause__), world.has_left_nothing) == (StreamBroken, True)
+
+
 def test_damaged_database_is_taken_from_another_member(world: SnapshotWorld) -> None:
     """A member whose disk is bad sends a right trailer; only the examination tells, and the next member serves."""
     world.damage("m2")

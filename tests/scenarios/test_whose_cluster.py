@@ -18,6 +18,7 @@ from etcd_dr.errors import ForeignCluster, ManifestInvalid, StoreDenied
 from fakes.codec import FakeDecoder
 from fakes.etcd_database import EtcdDatabase
 from fakes.signers import Person, signatures_of
+from rows import bend
 from scenarios.world import ALICE, World
 
 NEW_ID = 0x1234
@@ -234,25 +235,14 @@ def test_old_cluster_after_a_recovery_is_warned_about(world: World) -> None:
     assert any("recovery" in warning for warning in outcome.warnings)
 
 
-def test_named_cluster_is_saved_into_an_empty_store(world: World) -> None:
-    """A recovery knows which of two clusters it works on, also where the other one has the majority of endpoints."""
-    for name in ("m1", "m3"):
-        world.cluster[name].cluster_id = 0x9999
+def test_order_and_then_the_marker_decide_between_endpoints_of_two_clusters(world: World) -> None:
+    """A recovery knows which one it works on, also where the other has the majority; that is left out with a reason."""
+    bend(world, "cluster.m1.cluster_id=0x9999; cluster.m2.cluster_id=0x9999")
 
-    outcome = world.take(cluster_id=world.cluster.cluster_id)
+    named, later = world.take(cluster_id=world.cluster.cluster_id), world.take()
 
-    assert outcome.source.observed.label == "m2"
-
-
-def test_marker_decides_between_endpoints_of_two_clusters(world: World) -> None:
-    """Once the prefix has an owner, members of another cluster are left out with a reason."""
-    world.take()
-    world.cluster["m2"].cluster_id = 0x9999
-
-    outcome = world.take()
-
-    assert outcome.source.observed.label == "m3"
-    assert any("9999" in refused.reason for refused in outcome.choice.refused)
+    assert named.source.observed.label == later.source.observed.label == "m3"
+    assert any("9999" in refused.reason for refused in later.choice.refused)
 
 
 def test_a_damaged_marker_says_how_to_mend_it(world: World) -> None:

@@ -15,19 +15,8 @@ from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.errors import FileUnreadable
 from fakes.bolt_file import BoltFile, Content, Shape
 from fakes.etcd_history import MEMBER_ID, EtcdHistory, revision_key, status_hash
-from fakes.written_databases import busy_history
+from fakes.written_databases import SHAPES, busy_history
 from rows import rows
-
-SHAPES = {
-    "as-etcd": Shape(),
-    "many-levels": Shape(leaf_records=2, branch_children=2),
-    "small-pages": Shape(page_size=1024),
-    "large-pages": Shape(page_size=65536),
-    "no-inline": Shape(inline=False),
-    "synced-freelist": Shape(leaf_records=5, synced_freelist=True, free_pages=30),
-    "uneven": Shape(leaf_records=3, branch_children=4, uneven=True),
-    "late leaf": Shape(leaf_records=3, branch_children=4, late_leaf=True),
-}
 
 
 def assert_read_as_written(history: EtcdHistory, shape: Shape, *, compacted: int) -> None:

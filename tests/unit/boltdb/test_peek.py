@@ -13,6 +13,7 @@ from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.database import DatabasePeek
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_history import revision_key
+from fakes.written_databases import SHAPES
 from rows import rows
 
 LISTED = (Member(0x8E9E05C52164694D, "a", ("http://10.0.0.1:2380",), ()),)
@@ -22,17 +23,9 @@ MEMBERS = {
     b"ff": b"no JSON",
 }
 DEEP = Shape(leaf_records=3, branch_children=3)
-SHAPES = {
-    "flat": Shape(),
-    "deep": DEEP,
-    "not inline": Shape(inline=False),
-    "uneven": Shape(leaf_records=2, branch_children=2, uneven=True),
-    "small pages": Shape(page_size=1024, leaf_records=2),
-    "large pages": Shape(page_size=65536),
-}
 
 
-def database(records: int, shape: Shape = SHAPES["flat"], **meta: bytes) -> BoltFile:
+def database(records: int, shape: Shape = SHAPES["as-etcd"], **meta: bytes) -> BoltFile:
     keys = {revision_key(number, 0): b"v" * 50 for number in range(2, 2 + records)}
     return BoltFile(
         {b"key": keys, b"meta": {name.encode(): meta[name] for name in sorted(meta)}, b"members": MEMBERS}, shape

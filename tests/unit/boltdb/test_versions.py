@@ -128,32 +128,22 @@ def test_each_key_is_read_at_a_revision_of_its_own() -> None:
     }
 
 
-def test_what_was_compacted_is_refused() -> None:
-    """The newest version would be taken for the one that was asked for."""
-    written = Written()
-    written.transact((b"/a", b"1"))
-    last = written.transact((b"/a", b"2"))
-    written.history.compact(last)
-
-    with written.read() as versions, pytest.raises(RevisionUnavailable) as caught:
-        versions.at({b"/a": last - 1})
-
-    assert caught.value.context["reason"] == "compacted"
-
-
 def test_second_compaction_that_is_not_over_counts() -> None:
-    """The first one left one version of each key, the second has only begun."""
+    """It has only begun, and what it is to remove is refused: the newest version would be taken for an older one."""
     written = Written()
     for number in range(6):
         written.transact((b"/a", b"%d" % number))
     written.history.compact(4)
     written.transact((b"/a", None))
-    written.transact((b"/b", b"1"))
-    written.history.compact(written.history.revision, removes=0)
+    last = written.transact((b"/b", b"1"))
+    written.history.compact(last, removes=0)
 
     with written.read() as versions:
-        assert values(versions.live()) == {b"/b": b"1"}
-        assert list(versions.changes()) == []
+        assert (values(versions.live()), list(versions.changes())) == ({b"/b": b"1"}, [])
+        with pytest.raises(RevisionUnavailable) as caught:
+            versions.at({b"/a": last - 1})
+
+    assert caught.value.context["reason"] == "compacted"
 
 
 def test_raised_revision_leaves_a_record_of_nothing() -> None:

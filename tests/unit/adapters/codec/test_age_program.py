@@ -66,13 +66,14 @@ def many(count: int = 200) -> Iterator[bytes]:
 
 
 @pytest.mark.parametrize("recipient", [bech32("age1yubikey", bytes(33)), POST_QUANTUM])
-def test_missing_age_is_named(recipient: str) -> None:
-    with pytest.raises(ToolMissing) as missing:
-        encrypt(recipient, iter([b"x"]))
+def test_missing_age_is_named_also_when_the_operator_tries_it_out_at_its_start(recipient: str) -> None:
+    EnvelopeEncoder(recipients=parse_recipients([str(pyrage.x25519.Identity.generate().to_public())])).try_out()
 
-    assert missing.value.subject == "age"
-    assert "tools.directories" in missing.value.next_step
-    assert ("age-plugin-yubikey" in missing.value.next_step) is recipient.startswith("age1yubikey")
+    for use in (lambda: encrypt(recipient, many()), EnvelopeEncoder(recipients=parse_recipients([recipient])).try_out):
+        with pytest.raises(ToolMissing) as missing:
+            use()
+        assert (missing.value.subject, "tools.directories" in missing.value.next_step) == ("age", True)
+        assert ("age-plugin-yubikey" in missing.value.next_step) is recipient.startswith("age1yubikey")
 
 
 def test_missing_plugin_is_named(key: PluginKey) -> None:
@@ -150,14 +151,6 @@ def test_ordinary_key_opens_without_the_program(key: PluginKey, tmp_path: Path, 
     (path / "age").unlink()
 
     assert decrypt(sealed, tmp_path / "keys") == bytes(300_000)
-
-
-def test_try_out_says_beforehand_what_would_fail(path: Path) -> None:
-    """The operator asks when it starts."""
-    with pytest.raises(ToolMissing):
-        EnvelopeEncoder(recipients=parse_recipients([POST_QUANTUM])).try_out()
-
-    EnvelopeEncoder(recipients=parse_recipients([str(pyrage.x25519.Identity.generate().to_public())])).try_out()
 
 
 def test_keygen_has_the_stock_program_make_a_post_quantum_pair(path: Path, tmp_path: Path) -> None:

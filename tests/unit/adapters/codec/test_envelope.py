@@ -142,7 +142,7 @@ def stop_soon() -> Iterator[None]:
     signal.signal(signal.SIGALRM, previous)
 
 
-@pytest.mark.parametrize("attempt", range(0, 20, 2))
+@pytest.mark.parametrize("attempt", range(20))
 @pytest.mark.parametrize("zstd_level", [1, None], ids=["zstd-and-age", "age"])
 def test_the_exception_of_a_signal_handler_comes_through(stop_soon: None, attempt: int, zstd_level: int | None) -> None:
     """A stop that arrives while the library computes ends the encoding as a stop, whenever it comes."""

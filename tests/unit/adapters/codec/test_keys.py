@@ -75,7 +75,7 @@ def test_ssh_key_serves_on_both_sides_and_is_named_without_its_comment(
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be"])
 def test_files_hold_several_keys_with_comments_also_from_windows(file: Path, encoding: str) -> None:
-    """PowerShell and Notepad add marks and line ends, and double the bytes. A comment that is wrong counts for nothing."""
+    """PowerShell and Notepad add marks and line ends, and double the bytes. A wrong comment counts for nothing."""
     mark, recipients = "\ufeff" if encoding == "utf-16-be" else "", file.with_name("recipients.txt")
     for path, (first, second) in ((file, (ALICE, BOB)), (recipients, PUBLIC)):
         path.write_bytes(f"{mark}# public key: age1wrong\r\n{first}\r\n\n  \n# next\n{second}\n".encode(encoding))
@@ -125,6 +125,7 @@ NO_IDENTITIES = {
     "of a plug-in": ("AGE-PLUGIN-YUBIKEY-1QYPS3CR3T s3cr3t\n", ", line 1", ""),
     "of SSH": (in_pem("OPENSSH", "s3cr3t"), "", ""),
     "of SSH, cut off": (in_pem("OPENSSH", "b3BlbnNzaC1rZXktdjEA"), "", ""),
+    "of RSA, cut off": (in_pem("RSA", "Proc-Type: 4,ENCRYPTED\n\nAAAA"), "", ""),
     "of SSH with a passphrase": (LOCKED, "", "without a passphrase"),
     "encrypted": ("age-encryption.org/v1\n-> scrypt s3cr3t 18\n", "", ""),
     "huge": ("s3cr3t" + "x" * (1 << 20), "", ""),

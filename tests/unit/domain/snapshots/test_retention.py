@@ -7,7 +7,7 @@ A row is a policy and the snapshots of a store (fakes/shorthand.py) at noon of 2
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
+from dataclasses import fields, replace
 from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
@@ -210,10 +210,7 @@ def test_whatever_the_policy_what_a_recovery_needs_stays(catalogue: Catalogue, p
 def test_a_larger_policy_never_removes_more(
     catalogue: Catalogue, policy: RetentionPolicy, addition: RetentionPolicy
 ) -> None:
-    names = [
-        *(f"keep_{each}" for each in ("last", "hourly", "daily", "weekly", "monthly", "yearly")),
-        "min_restore_points",
-    ]
+    names = [each.name for each in fields(policy) if isinstance(getattr(policy, each.name), int)]
     within = max(filter(None, (policy.keep_within, addition.keep_within)), default=policy.keep_within)
     larger = replace(policy, keep_within=within, **{n: getattr(policy, n) + getattr(addition, n) for n in names})
 

@@ -83,18 +83,12 @@ def test_every_flipped_bit_is_refused(at: int, bit: int) -> None:
     refusal(announced(bytes(whole[:-32]), trailer=bytes(whole[-32:])))
 
 
-def test_empty_message_with_bytes_to_come_ends_the_stream() -> None:
-    """etcd sends them for ever when it cannot read its database; one is enough."""
-    messages = announced()
-
-    assert refusal([*messages[:3], (b"", 1000), *messages[3:]])["received_bytes"] == 3 * 4096
-
-
-def test_empty_message_at_the_end_is_harmless() -> None:
-    """Nothing to come and nothing in it: some servers say so before the trailer."""
+def test_empty_message_is_harmless_only_where_nothing_is_to_come() -> None:
+    """Some servers send one before the trailer; etcd sends them for ever when it cannot read its database."""
     messages = announced()
 
     assert run([*messages[:-1], (b"", 0), messages[-1]]).data_bytes == len(DATA)
+    assert refusal([*messages[:3], (b"", 1000), *messages[3:]])["received_bytes"] == 3 * 4096
 
 
 @pytest.mark.parametrize("off_by", [-4096, -1, 1, 4096])
@@ -102,7 +96,6 @@ def test_announcement_that_disagrees_with_the_count_is_refused(off_by: int) -> N
     """From the second message on, what is still to come must be what the first one promised."""
     messages = announced()
     blob, remaining = messages[5]
-    assert remaining is not None
     messages[5] = (blob, remaining + off_by)
 
     assert refusal(messages)["received_bytes"] == 6 * 4096
