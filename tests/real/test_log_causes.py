@@ -160,7 +160,7 @@ def test_version_before_the_one_that_wrote_the_data(form: Form, etcd_binaries: E
     member = form(durable=True).members[0]  # 3.4 has no flag for the opposite
     member.binaries = older[-1]
 
-    assert start_in_vain(member) == wrong("downgrade")
+    assert start_in_vain(member) == wrong("downgrade"), member.log_tail(lines=12)
 
     member.binaries = etcd_binaries
     start_well(member)
@@ -240,22 +240,29 @@ def late_clock(path: str) -> bytes:
     return response(json.dumps(answer), status=200 if path == "/raft/probing" else 404, headers="Connection: close")
 
 
-def test_slow_disk_and_clocks_that_differ(form: Form, etcd_binaries: EtcdBinaries) -> None:
-    """Neither is to be had on one machine: every write is taken for slow, and a page tells the other member's time."""
-    prefix = "experimental-" if etcd_binaries.release < (3, 6) else ""
-    [member] = form(f"--{prefix}warning-apply-duration=1ns").members
+def test_clocks_that_differ(form: Form) -> None:
+    """All processes of a machine have the same clock, so a page tells the other member's time."""
+    [member] = form().members
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     tls.load_cert_chain(member.settings.peer_tls.certificate, member.settings.peer_tls.key)
 
     with PageServer(late_clock, tls=tls) as other, member.gateway() as gateway:
-        for _ in range(5):
-            gateway.put(b"/slow", b"")
-        wait_until_read(member, "log.slow_disk")
-        assert doctor_codes(member) == ()
         gateway.call("/v3/cluster/member/add", {"peerURLs": [other.url], "isLearner": True})
         wait_until_read(member, "log.clock")
 
     assert doctor_codes(member) == ("log.clock",)
+
+
+def test_slow_disk(form: Form, etcd_binaries: EtcdBinaries) -> None:
+    """A disk cannot be made slow without chance: this member takes every write for slow."""
+    prefix = "experimental-" if etcd_binaries.release < (3, 6) else ""
+    [member] = form(f"--{prefix}warning-apply-duration=1ns").members
+    with member.gateway() as gateway:
+        for _ in range(5):
+            gateway.put(b"/slow", b"")
+
+    wait_until_read(member, "log.slow_disk")
+    assert doctor_codes(member) == ()
 
 
 def overwrite(file: Path, data: bytes, *places: int) -> None:

@@ -121,9 +121,10 @@ class JudgedWorld(OperatorWorld):
         watch = HealthWatch(cluster="prod", observer=self.observer, events=self.events)
         return _found(watch.round(self.stored()).findings)
 
-    def doctor(self, look: Look) -> Told:
-        """`etcd-dr doctor`."""
-        return _found(evaluate(look(self, self.stored())))
+    def doctor(self) -> dict[str, Told]:
+        """`etcd-dr doctor`, in each of `LOOKS`."""
+        stored = self.stored()
+        return {name: _found(evaluate(look(self, stored))) for name, look in LOOKS.items()}
 
     def readiness(self) -> set[str]:
         """`etcd-dr readiness`. A store that fails is its error."""

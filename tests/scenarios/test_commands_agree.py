@@ -60,8 +60,7 @@ def test_every_command_says_the_same_of_the_store(
     assert world.readiness() == set(reason.split())
     assert world.kit() == {check} - {""}
     at_nodes = {AT_NODES.get(code, code): severity for code, severity in health.items()}
-    for name, look in LOOKS.items():
-        assert world.doctor(look) == (health if name in ASKS_MEMBERS else at_nodes), name
+    assert world.doctor() == {name: health if name in ASKS_MEMBERS else at_nodes for name in LOOKS}
 
 
 @rows("orders, codes, reason", OF_MEMBERS)
@@ -72,19 +71,19 @@ def test_whoever_asks_the_members_says_the_same(world: JudgedWorld, orders: str,
     assert set(health) == set(codes.split())
     assert world.operator() == (health, set(reason.split()))
     assert world.readiness() == world.kit() == set()
-    assert all(world.doctor(LOOKS[name]).items() >= health.items() for name in ASKS_MEMBERS)
+    assert all(told.items() >= health.items() for name, told in world.doctor().items() if name in ASKS_MEMBERS)
 
 
 def test_limits_of_the_configuration_count_everywhere(world: JudgedWorld) -> None:
     """`health.thresholds` is no matter of `health` alone."""
     world.configure(health=HealthSection(thresholds={"snapshot_stale_warning_intervals": 3}))
     world.wait(2.9)
-    young = world.health(), world.doctor(LOOKS["nodes without endpoints"]), world.readiness(), world.kit()
+    young = world.health(), world.doctor()["nodes without endpoints"], world.readiness(), world.kit()
     world.wait(0.1)
 
     assert young == ({}, {}, set(), set())
     assert set(world.health()) == world.readiness() == {"snapshot.stale"}
-    assert set(world.doctor(LOOKS["nodes without endpoints"])) == {"backup.old"}
+    assert set(world.doctor()["nodes without endpoints"]) == {"backup.old"}
     assert world.kit() == {"snapshot age"}
 
 
@@ -96,6 +95,6 @@ def test_without_a_schedule_an_old_snapshot_is_no_alarm(world: JudgedWorld) -> N
     health = world.health()
 
     assert {code: severity.exit_status for code, severity in health.items()} == {"snapshot.stale": 0}
-    assert world.doctor(LOOKS["plain etcd"]) == health
+    assert world.doctor()["plain etcd"] == health
     assert world.readiness() == {"schedule.none"}
     assert world.kit() == {"snapshot age"}

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-import pytest
-
 from etcd_dr.domain.health.observation import Answer, Observation
 from etcd_dr.workflows.health.check_health import remember
 from fakes.clock import MORNING
@@ -19,22 +17,16 @@ def at(seconds: float) -> Observation:
     return Observation(MORNING + timedelta(seconds=seconds), BARE.endpoints)
 
 
-def after(rounds: int, *, every: float) -> tuple[Observation, ...]:
+def test_history_stays_small_and_has_a_round_near_the_far_end_of_every_window() -> None:
     history: tuple[Observation, ...] = ()
-    for n in range(rounds):
-        history = remember(history, at(n * every))
-    return history
-
-
-@pytest.mark.parametrize("every", [5.0, 30.0])
-def test_history_stays_small_and_has_a_round_near_the_far_end_of_every_window(every: float) -> None:
-    history = after(int(16_000 / every), every=every)
+    for seconds in (*range(0, 15_000, 30), *range(15_000, 15_200)):
+        history = remember(history, at(seconds))
 
     ages = [(history[-1].taken_at - each.taken_at).total_seconds() for each in history]
     assert len(history) < 100
     assert ages == sorted(ages, reverse=True)
     assert ages[0] <= 4 * 3600
-    assert ages[-2:] == [every, 0]  # rules that need a second look compare with the round before
+    assert ages[-2:] == [1, 0]  # rules that need a second look compare with the round before
     for window, slack in ((600, 60), (900, 130), (3600, 130), (14_400, 700)):
         assert any(window - slack <= age <= window for age in ages), window
 
