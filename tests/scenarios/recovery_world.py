@@ -33,7 +33,6 @@ from etcd_dr.domain.recovery.new_cluster_options import Situation
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, facts_of
 from etcd_dr.domain.recovery.planner import make_plan
 from etcd_dr.errors import Cancelled, EtcdDrError, StepFailed
-from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.machine import JournalStore, RestoreOrder
 from etcd_dr.workflows.recovery.journal import MirroredJournal, OnEntry, StoreJournal
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
@@ -274,11 +273,16 @@ class RecoveryWorld(World):
             control_plane=self.plane,
             journal=here if without_store else MirroredJournal(here, StoreJournal(self.archive), self.context),
             work_places=DirectoryWorkPlaces(root),
-            pause=FakePause(self.clock.advance, self.cancellation),
+            pause=self._pause,
             kubernetes=self.kubernetes.open,
             without_store=without_store,
             limits=RecoveryLimits(look_again_seconds=1.0),
         )
+
+    def _pause(self, seconds: float) -> None:
+        if self.cancellation.is_cancelled:
+            raise Cancelled("stopped on request")
+        self.clock.advance(seconds)
 
     def run(
         self, plan: Plan | None = None, *, ports: RecoveryPorts | None = None, by: str = ALICE, **watching: OnEntry
@@ -334,19 +338,6 @@ class RecoveryWorld(World):
     @property
     def is_locked(self) -> bool:
         return f"{self.layout.recoveries}lock.json" in self.store.keys
-
-
-class FakePause:
-    """Implements ports.context.Pause: time passes at once."""
-
-    def __init__(self, advance: Callable[[float], object], cancellation: Cancellation) -> None:
-        self._advance = advance
-        self._cancellation = cancellation
-
-    def __call__(self, seconds: float) -> None:
-        if self._cancellation.is_cancelled:
-            raise Cancelled("stopped on request")
-        self._advance(seconds)
 
 
 def _node(name: str, member: str) -> FakeNode:
