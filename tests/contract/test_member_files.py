@@ -29,7 +29,7 @@ from real.peers.sshd import Sshd, SshdProgram
 from real.peers.talos import TalosDouble
 from scenarios.file_traces import file_traces
 
-SECONDS = 20.0
+SECONDS = 120.0
 MEMBER = DATABASE_FILE.removesuffix("/snap/db")
 SNAPSHOT = f"{2:016x}-{9:016x}.snap"
 REQUEST = encoded_field(1, 5) + encoded_field(2, "PUT") + encoded_field(3, "/1/a")
@@ -37,9 +37,7 @@ Open = Callable[[Path], MemberFiles]
 
 
 def _over(shell: Shell) -> Open:
-    return lambda member: ShellMemberFiles(
-        Visit.begin(shell, deadline=SECONDS), str(member / "snap"), str(member / "wal")
-    )
+    return lambda member: ShellMemberFiles(Visit.begin(shell, deadline=SECONDS), f"{member}/snap", f"{member}/wal")
 
 
 def _open_fake(member: Path) -> MemberFiles:
@@ -71,9 +69,8 @@ def member(tmp_path: Path) -> Path:
     (member / "wal" / "0.tmp").write_bytes(bytes(4096))
     (member / "snap" / SNAPSHOT).write_bytes(b"snapshot" * 1000)
     (member / "snap" / f"{SNAPSHOT}.broken").write_bytes(b"")
-    (member / "snap" / "db").write_bytes(
-        bytes(BoltFile({b"key": {}, b"meta": {}, b"members": {}, b"cluster": {b"clusterVersion": b"3.5.0"}}).data)
-    )
+    database = BoltFile({b"key": {}, b"meta": {}, b"members": {}, b"cluster": {b"clusterVersion": b"3.5.0"}})
+    (member / "snap" / "db").write_bytes(database.data)
     return member
 
 

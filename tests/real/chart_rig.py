@@ -90,5 +90,4 @@ _RENDERED: dict[object, Rendered] = {}
 
 
 def manifests(text: str) -> Iterator[Manifest]:
-    """Return the documents of a rendering."""
     yield from (document for document in yaml.load_all(text, yaml.CSafeLoader) if document)

@@ -50,8 +50,7 @@ from pathlib import Path
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.local_cluster import LocalCluster
-from etcd_dr.adapters.local_cluster import hasty_flags
+from etcd_dr.adapters.local_cluster import LocalCluster, hasty_flags
 from etcd_dr.config.connections import EtcdSection
 
 with socket.socket() as any_socket:
@@ -108,10 +107,9 @@ def test_cluster_is_brought_back_on_a_machine_that_has_nothing(
     machine = _empty_machine(tmp_path / "machine", busybox=stock_program("busybox"))
     subprocess.run(["tar", "-x", "-C", machine / "opt", "-f", packed], check=True)
     (machine / "story.py").write_text(_STORY)
+    command = [*_OWN_NAMESPACES, "sh", "-c", _ENTER, "sh", machine]
 
-    done = subprocess.run(
-        [*_OWN_NAMESPACES, "sh", "-c", _ENTER, "sh", machine], capture_output=True, text=True, env={}, check=False
-    )
+    done = subprocess.run(command, capture_output=True, text=True, env={}, check=False)
 
     assert done.returncode == 0, done.stderr[-4000:]
     answers: dict[str, Any] = json.loads(done.stdout)
@@ -126,9 +124,8 @@ def _empty_machine(root: Path, *, busybox: Path) -> Path:
     for name in ("bin", "dev", "proc", "opt", "tmp"):
         (root / name).mkdir(parents=True)
     (root / "tmp").chmod(0o1777)
-    needed = {
-        place: file for place, file in shared_libraries([Path(sys.executable)]).items() if OF_GLIBC.match(file.name)
-    }
+    libraries = shared_libraries([Path(sys.executable)])
+    needed = {place: file for place, file in libraries.items() if OF_GLIBC.match(file.name)}
     [libc] = (path for path in needed.values() if path.name == "libc.so.6")
     beside = {str(path): path for path in libc.parent.iterdir() if OF_GLIBC.match(path.name)}
     for place, file in {"/bin/busybox": busybox, **needed, **beside}.items():

@@ -120,7 +120,7 @@ def test_second_release_takes_the_definitions_as_they_are(site: Site) -> None:
 
 @pytest.mark.matrix
 def test_plain_manifests_are_accepted(site: Site) -> None:
-    """`kubectl apply --server-side` takes each, but for the kinds that others define; only a host path breaks "restricted"."""
+    """The server takes each, but for the kinds that others define; only a host path breaks "restricted"."""
     for rendering in renderings():
         whole = manifests(rendering.manifest.read_text(encoding="utf-8"))
         ours = [each for each in whole if not each["apiVersion"].startswith(("monitoring.coreos.com", "talos.dev"))]

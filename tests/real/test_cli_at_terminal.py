@@ -1,4 +1,4 @@
-"""The command as a process: at a real terminal, with pagers, and with streams that are closed.
+"""The command as a process: at a real terminal, with pagers, with streams that are closed, and as the demo.
 
 Each key is typed after the prompt that reads it, so that nothing depends on how fast a program is.
 """
@@ -8,17 +8,22 @@ from __future__ import annotations
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from subprocess import PIPE
 from typing import Any
 
 import pexpect
+import psutil
 import pytest
 
+from real.kubeadm.machines import wait_for
+from real.peers.local_cluster import EtcdBinaries
 from rows import rows
 
 PROGRAM = str(Path(sys.executable).with_name("etcd-dr"))
@@ -147,7 +152,7 @@ def test_pager_keeps_the_terminal_at_ctrl_c(spawn: Spawn) -> None:
 
 
 def shell(line: str, directory: Path, **options: Any) -> subprocess.CompletedProcess[str]:
-    options = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "env": {"PATH": os.environ["PATH"]}, **options}
+    options = {"stdout": PIPE, "stderr": PIPE, "env": {"PATH": os.environ["PATH"]}, **options}
     return subprocess.run(["bash", "-c", line], cwd=directory, text=True, check=False, **options)
 
 
@@ -188,3 +193,38 @@ def test_watch_ends_when_its_reader_is_gone(tmp_path: Path, refusing: str) -> No
     done = shell(line + 'echo " ${PIPESTATUS[0]}"', tmp_path)
 
     assert (done.stdout.split(), done.stderr) == (["{", "141"], "")
+
+
+@pytest.fixture
+def demo(etcd_binaries: EtcdBinaries, tmp_path: Path) -> Iterator[psutil.Popen]:
+    command = [sys.executable, "-m", "etcd_dr.cli", "demo", "--etcd-dir", etcd_binaries.etcd.parent]
+    with psutil.Popen(command, env={**os.environ, "TMPDIR": str(tmp_path)}, stdout=PIPE, stderr=PIPE, text=True) as run:
+        yield run
+        if run.poll() is None:
+            run.kill()
+
+
+def test_demo_tells_the_whole_story_in_80_columns(demo: psutil.Popen, tmp_path: Path) -> None:
+    out, errors = demo.communicate()
+
+    before = ("quorum held (3 of 3", "consistent", "passed", "failed", "held-without-tolerance", "lost for good")
+    recovery = ("<- recommended", "as predicted from the file", "recovery time", "from before that change")
+    after = ("changed a second before the disaster", "from the store to a serving etcd", "as promised")
+    assert (demo.returncode, errors, list(tmp_path.iterdir())) == (0, "", []), out
+    assert [words for words in (*before, *recovery, *after) if words not in out] == []
+    assert (max(map(len, out.splitlines())) <= 80, out.count("\n") >= 60, "\x1b" in out) == (True, True, False)
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.matrix)])
+def test_stopped_demo_leaves_neither_members_nor_files(demo: psutil.Popen, tmp_path: Path, number: int) -> None:
+    def members() -> list[psutil.Process]:
+        found = psutil.process_iter(["cmdline"])
+        return [each for each in found if f"--data-dir={tmp_path}" in " ".join(each.info["cmdline"] or ())]
+
+    wait_for("three members", lambda: len(members()) == 3, seconds=120, every=0.05)
+    demo.send_signal(number)
+    out, errors = demo.communicate()
+
+    assert (demo.returncode, "Traceback" in errors, "as promised" in out) == (130, False, False), errors
+    assert "processes and files are gone" in errors
+    assert (members(), list(tmp_path.iterdir())) == ([], [])

@@ -14,7 +14,6 @@ from scenarios.documented_json import differences, examples
 @pytest.mark.every_etcd
 @pytest.mark.parametrize("name", ["snapshot save", "health", "members"])
 def test_answer_has_the_documented_keys(shared_cluster: LocalCluster, tmp_path: Path, name: str) -> None:
-    """Whatever version the members are."""
     done = command_line(shared_cluster, tmp_path)(*name.split(), "-o", "json")
 
     assert list(differences(examples()[name], done.document)) == []

@@ -18,9 +18,8 @@ def test_a_real_database_tells_when_it_was_written(
     kube_apiserver: KubeApiserver, kube_namespace: str, stock_tools: StockTools, tmp_path: Path, kind: str
 ) -> None:
     """In the protobuf that the API server itself writes; a time just ahead tells ours from its own."""
-    base = f"namespaces/{kube_namespace}"
     at = (datetime.now(UTC) + timedelta(minutes=2)).replace(microsecond=0)
-    text = at.strftime("%Y-%m-%dT%H:%M:%S")
+    base, text = f"namespaces/{kube_namespace}", f"{at:%Y-%m-%dT%H:%M:%S}"
     if kind == "Lease":
         spec = {"holderIdentity": "cp1", "renewTime": f"{text}.000000Z"}
         path = f"/apis/coordination.k8s.io/v1/{base}/leases"

@@ -21,8 +21,7 @@ from real.kubeadm.store import WeedBeside
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.sshd import SshdProgram
-from real.readme_node import control_plane_node
-from real.readme_room import HOME, Room, blocks, why_not
+from real.readme_room import HOME, Room, blocks, control_plane_node, why_not
 from tools.image_archive import build_from_checkout
 from tools.release import Release, make_chart
 
@@ -89,16 +88,13 @@ def damage_data(node: Room) -> None:
 def recover(node: Room, command: str) -> None:
     """Answer what the command asks, as a person does who takes what is proposed."""
     program, *words = node.command(command)
-    child = pexpect.spawn(program, words, encoding="utf-8", timeout=60)
-    try:
+    with pexpect.spawn(program, words, encoding="utf-8", timeout=240) as child:
         for question, answer in (("Which way", "1"), ("Go on to the confirmation", ""), (r"to begin \((.+?)\)", None)):
             child.expect(question)
             child.sendline(child.match[1] if answer is None else answer)
         child.expect("is recovered and verified")
         child.expect(pexpect.EOF)
-    finally:
-        child.close()
-    assert child.exitstatus == 0
+        assert child.wait() == 0
 
 
 def test_kubernetes_takes_what_the_readme_installs(

@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def file_traces(*directories: Path) -> dict[Path, tuple[object, ...]]:
-    """Return number, size, times and digest of everything below these directories. When a file was read last is left out."""
+    """Return number, size, times and digest of everything below these directories. Not when it was read."""
     found = {}
     for path in (path for directory in directories for path in (directory, *directory.rglob("*"))):
         status = path.stat()

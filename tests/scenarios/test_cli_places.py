@@ -26,8 +26,8 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
     """A command line whose store holds one snapshot of cluster prod."""
     monkeypatch.chdir(tmp_path)
     Path("etcd.db").write_bytes(SNAPSHOT)
-    cli = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store"), "ETCD_DR_ENCRYPTION__ENABLED": "false"})
-    assert cli("snapshot", "import", "etcd.db", "--cluster", "prod", "--label", "a=b").status == 0
+    cli = CommandLine(tmp_path, {"ETCD_DR_STORE": str(tmp_path / "store")})
+    assert cli("snapshot", "import", "etcd.db", "--cluster", "prod", "--label", "a=b", "--no-encryption").status == 0
     return cli
 
 
@@ -172,14 +172,15 @@ def test_files_of_others_are_no_clusters_and_cannot_rewrite_the_terminal(cli: Co
         Path(cli.store, name).parent.mkdir(parents=True, exist_ok=True)
         Path(cli.store, name).write_text("{}")
 
-    done = cli("snapshot", "list")
+    done = cli("snapshot", "list", "--store", cli.store, "--cluster", "prod")
 
     assert (done.status, "\x1b" in done.out + done.err, listed(cli)["cluster"]) == (0, False, "prod")
 
 
 ANSWERS = {
     **dict.fromkeys(("snapshot list", "snapshot show", "snapshot verify", "version", "docs"), ""),
-    **dict.fromkeys(("snapshot status", "snapshot import"), "etcd.db"),
+    "snapshot status": "etcd.db",
+    "snapshot import": "etcd.db --no-encryption",
     "snapshot fetch": "--to fetched.db",
     "snapshot pin": "latest --yes",
     "snapshot prune": "--keep-last 1 --dry-run",

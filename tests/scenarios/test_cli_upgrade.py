@@ -147,7 +147,7 @@ def test_nobody_answers(shell: Shell) -> None:
 
 def test_first_member_that_does_not_come_back_gets_the_old_release_again(shell: Shell) -> None:
     """The way back that was kept tells which release that is. Nothing says to let that snapshot go."""
-    shell.keep()
+    assert "kept for the way back" in shell("check", "--to", "3.6", "--keep", "--no-encryption").out
     begun = shell("status")
     shell.cluster["m1"].hangs = True
 
@@ -175,7 +175,6 @@ def test_members_that_refuse_us_are_not_taken_for_dead(shell: Shell, command: st
 
 
 def test_older_release_is_no_upgrade_and_a_newer_one_no_way_back(shell: Shell) -> None:
-    """Both name the command that was meant."""
     older, patch, newer = shell("check", "--to", "3.4"), shell("check", "--to", "3.5.1"), shell("back", "--to", "3.6")
 
     assert (older.status, patch.status, newer.status) == (3, 3, 64)

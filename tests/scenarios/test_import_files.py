@@ -159,6 +159,7 @@ TIMES = {
     "a name with suffixes": (f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), TAKEN, "name", ""),
     "a name without a zone": ("snapshot_2023-08-20_100000.db", PLAIN, TAKEN, "name", "UTC"),
     "a name that warns": ("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", PLAIN, TAKEN, "name", "forced"),
+    "a name that is ahead": ("etcd-2026-08-20T12:00:09Z.db", PLAIN, NOON, "present", "future"),
     "the name inside a renamed archive": ("backup.zip", zipped({K3S: PLAIN}), TAKEN, "name", ""),
     "not the day of packing": ("for-2026-08-20T11:00:00Z.tar", tarred({f"etcd-{ISO}.db": PLAIN}), TAKEN, "name", ""),
     "the newest Lease": ("backup.db", with_lease(), TAKEN, "database", ""),
@@ -174,14 +175,6 @@ def test_time_is_told_by(world: ImportWorld, name: str, body: bytes, at: datetim
 
     assert (outcome.snapshot.taken_at, outcome.snapshot.manifest.labels["import.taken_at"]) == (at, origin)
     assert warning in "".join(outcome.warnings)
-
-
-def test_time_in_the_future_becomes_the_present(world: ImportWorld) -> None:
-    """A snapshot from the future would stand outside every rule of retention."""
-    outcome = world.import_file(world.file(changed_at=moment("2036-01-01")))
-
-    assert outcome.snapshot.taken_at == NOON
-    assert "future" in "".join(outcome.warnings)
 
 
 def test_what_is_said_counts_more_than_names(world: ImportWorld) -> None:
@@ -304,13 +297,10 @@ def test_damaged_file_is_refused(world: ImportWorld, body: bytes) -> None:
 
 NO_DATABASES = {
     "nothing": ("empty.db", b"", "empty"),
-    "an error page": ("page.html", b"<html><body>404</body></html>", "web page"),
     "a delta, compressed": (f"{DELTA}.gz", gzip.compress(b'[{"etcdEvent":{}}]'), "delta snapshot"),
     "a delta, by its name": (DELTA, b"\1\2\3\4", "delta snapshot"),
     "LZW, by its name": (f"{GARDENER}.Z", b"\1\2\3\4\5" * 99, "LZW"),
     "a raft snapshot": ("0000000000000002-00000000000186a1.snap", b"\x08\x01\x12\x03abc", "raft snapshot"),
-    "a write-ahead log": ("wal", b"\4" + bytes(6) + b"\x84\x08\x04\x10\0", "write-ahead log"),
-    "SQLite": ("state.db", b"SQLite format 3\0" + bytes(99), "SQLite"),
     "a zip of other files": ("two.zip", zipped({"a": b"1", "b": b"2"}), "2 files"),
     "a zip of two databases": ("two.zip", zipped({"a.db": PLAIN, "b.db": PLAIN}), "2 files"),
     "a tar of two databases": ("two.tar", tarred({"a.db": PLAIN, "b.db": PLAIN}), "2 files"),

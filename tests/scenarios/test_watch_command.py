@@ -68,7 +68,6 @@ def test_place_alone_is_enough(place: Place) -> None:
 
 
 def test_empty_files_are_told_with_the_last_good_one(place: Place) -> None:
-    """A job that fails silently is what people want to hear of."""
     place.write(hours_ago=26)
     place.write(hours_ago=2, is_empty=True)
     place.write(hours_ago=1, is_empty=True)
@@ -145,7 +144,6 @@ def test_drill_that_cannot_be_tried_is_told_to_programs_too(place: Place) -> Non
 
 
 def test_nothing_here_says_where_to_look(place: Place) -> None:
-    """A word that is no place, and a machine without backups."""
     wrong, empty = place.cli("watch", "/registry/pods"), place.cli("watch", place.path)
 
     assert "etcdctl watch KEY" in wrong.err

@@ -387,6 +387,6 @@ def test_record_goes_and_the_file_stays(world: WatchWorld) -> None:
 
     world.own.fail("delete", StoreDenied("not allowed"), times=9)
     world.remove("backup-3.db")
-    world.write("backup-1.db", hours_ago=1)
+    world.write("backup-1.db", PLAIN, hours_ago=1)  # a lower revision with a newer date is no reason to refuse it
     world.look(5)
     assert (world.names, set(world.other.reads.values())) == (["backup-2.db", "backup-1.db"], {1})

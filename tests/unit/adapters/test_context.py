@@ -1,20 +1,23 @@
-"""What every workflow is given on a real machine: the switch that stops it, the log, clocks, tokens and ports."""
+"""What workflows are given on a real machine: the switch that stops them, the log, clocks, ports and calls of Linux."""
 
 from __future__ import annotations
 
 import io
 import json
+import os
 import queue
 import re
+import select
 import signal
 import subprocess
 import sys
 import threading
 from datetime import UTC, timedelta
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 
 import pytest
 
+from etcd_dr import linux
 from etcd_dr.adapters.context import (
     CancellationSwitch,
     EventLog,
@@ -165,7 +168,7 @@ print(private_bytes() - before)
 
 
 def test_freed_parts_leave_no_private_memory() -> None:
-    """Also after a large block was freed. Ten parts between blocks that stay: what remains is the blocks, not the parts."""
+    """Also after a large block was freed. Of ten parts between blocks that stay, only the blocks remain."""
     done = subprocess.run([sys.executable, "-c", _FREE_AND_MEASURE], capture_output=True, text=True, check=True)
 
     assert int(done.stdout) < 5_000_000
@@ -180,3 +183,39 @@ def test_port_is_handed_out_again_only_when_all_were() -> None:
     assert len({port for ports in handed_out for port in ports}) == 5 * 60
     assert len(set(again)) == 200
     assert set(again) <= set(range(20000, 20400))
+
+
+def test_file_in_memory_has_no_name_and_is_closed_for_children() -> None:
+    """Like os.memfd_create."""
+    file = linux._memfd_create("a key")
+    try:
+        os.write(file, b"secret")
+
+        assert os.pread(file, 10, 0) == b"secret"
+        assert not os.get_inheritable(file)
+    finally:
+        os.close(file)
+
+
+def test_file_is_copied_from_where_both_stand(tmp_path: Path) -> None:
+    """Like os.copy_file_range: 0 at the end of the source."""
+    (tmp_path / "old").write_bytes(b"0123456789")
+
+    with (tmp_path / "old").open("rb") as source, (tmp_path / "new").open("wb") as target:
+        assert [linux._copy_file_range(source.fileno(), target.fileno(), 7) for _ in range(3)] == [7, 3, 0]
+
+    assert (tmp_path / "new").read_bytes() == b"0123456789"
+
+
+def test_process_is_signalled_by_its_handle() -> None:
+    """Like os.pidfd_open and signal.pidfd_send_signal."""
+    with subprocess.Popen(["sleep", "60"]) as child:
+        handle = linux._pidfd_open(child.pid)
+        linux._pidfd_send_signal(handle, signal.SIGTERM)
+
+        assert select.select([handle], [], [], 10)[0] == [handle]
+        os.close(handle)
+
+    assert child.returncode == -signal.SIGTERM
+    with pytest.raises(ProcessLookupError):
+        linux._pidfd_open(child.pid)

@@ -11,6 +11,7 @@ import pytest
 from etcd_dr.adapters.manual import NAMED_SECTIONS, PURPOSES, Manual
 from etcd_dr.errors import FileUnreadable, UsageError
 from scenarios.command_line import CommandLine
+from tools.alerts_page import RULES
 
 ALERTS = """# All alerts
 
@@ -77,7 +78,6 @@ def test_page_is_found_by_a_name_a_path_a_link_or_an_alert(manual: Manual, name:
 
 
 def test_section_has_all_that_stands_below_its_heading(manual: Manual) -> None:
-    """And reads like a page of its own."""
     section = manual.page("recovery/the-journal")
 
     assert section.text.startswith("# The journal\n\nEvery step")
@@ -123,21 +123,10 @@ def test_program_that_was_packed_without_its_pages_says_so(tmp_path: Path) -> No
 
 
 def test_every_alert_has_its_page() -> None:
-    """The pages of this checkout, by the names that wake people."""
-    manual = installed()
-    rules = (Path(__file__).parents[3] / "charts" / "etcd-dr" / "files" / "alerts.yaml").read_text()
-    alerts = [line.rpartition(" ")[2] for line in rules.splitlines() if line.strip().startswith("- alert: ")]
+    alerts = re.findall(r"- alert: (\w+)", RULES.read_text())
 
     assert len(alerts) > 30
-    assert {manual.page(alert).name.partition("/")[0] for alert in alerts} == {"runbooks"}
-
-
-def test_every_page_stands_with_its_purpose() -> None:
-    """`etcd-dr docs` is a list of things to do; a new page needs a row in PURPOSES."""
-    manual = installed()
-
-    assert {name for pages in PURPOSES.values() for name in pages} <= {page.name for page in manual.pages}
-    assert [purpose for purpose, _ in manual.by_purpose()] == list(PURPOSES)
+    assert {installed().page(alert).name.partition("/")[0] for alert in alerts} == {"runbooks"}
 
 
 @pytest.mark.parametrize("word", NAMED_SECTIONS)
@@ -199,6 +188,8 @@ def test_command_lists_pages_by_purpose_and_takes_questions_as_they_come(tmp_pat
     """Somebody whose cluster is down reads the first lines only. An option is a question, too."""
     docs = partial(CommandLine(tmp_path), "docs")
 
+    assert [purpose for purpose, _ in installed().by_purpose()] == list(PURPOSES), "a new page needs a row there"
+    assert {name for pages in PURPOSES.values() for name in pages} <= {page.name for page in installed().pages}
     assert docs().out.startswith("Bring back what was lost:\n  recovery ")
     assert docs("upgrade", "etcd").out == docs("upgrade etcd").out == docs("upgrades").out
     assert "--keep-last" in docs("--keep-last").out

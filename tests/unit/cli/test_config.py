@@ -103,10 +103,9 @@ def test_each_setting_says_where_it_comes_from(cli: CommandLine) -> None:
 
 def test_secret_among_the_recipients_is_not_shown(cli: CommandLine) -> None:
     """What `show` prints goes into tickets."""
-    done = cli("config", "show", environment={"ETCD_DR_ENCRYPTION__RECIPIENTS": "AGE-SECRET-KEY-1ABC"})
+    shown = cli("config", "show", environment={"ETCD_DR_ENCRYPTION__RECIPIENTS": "AGE-SECRET-KEY-1ABC"}).out
 
-    assert "a secret key, which is not shown" in done.out
-    assert "1ABC" not in done.out
+    assert ("a secret key, which is not shown" in shown, "1ABC" in shown) == (True, False)
 
 
 def test_unit_may_write_where_the_configuration_says(cli: CommandLine) -> None:

@@ -1,22 +1,28 @@
-"""What reaches a terminal or a pipe: tables, colours, progress and errors."""
+"""What reaches a terminal or a pipe: tables, colours, progress, and errors with their codes."""
 
 from __future__ import annotations
 
+import inspect
 import io
 import json
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from etcd_dr import errors
 from etcd_dr.cli.output import (
+    READER_GONE_STATUS,
     STYLE_OF,
     FailureReport,
     NoProgress,
     Part,
     ProgressBar,
     ProgressLines,
+    ReaderGone,
     Screen,
     bug,
     draw,
@@ -34,7 +40,15 @@ from etcd_dr.domain.readiness.verdict import Recoverable, Weight
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.snapshots.proof import ProofResult
-from etcd_dr.errors import ConfigError, EtcdDrError, IdentityMissing, LocalStorageFull, MemberTimeout, StoreDenied
+from etcd_dr.errors import (
+    STATUSES,
+    ConfigError,
+    EtcdDrError,
+    IdentityMissing,
+    LocalStorageFull,
+    MemberTimeout,
+    StoreDenied,
+)
 from fakes.clock import FakeClock
 from rows import rows
 from scenarios.command_line import Stream
@@ -62,9 +76,13 @@ def test_pipe_gets_every_row_in_one_line() -> None:
 
 
 def test_output_that_cannot_be_kept_is_an_error() -> None:
-    """An answer that was lost on a full disk must not end with 0."""
+    """An answer that was lost on a full disk must not end with 0; `| head` is no failure of ours."""
     with Path("/dev/full").open("w") as full, pytest.raises(LocalStorageFull, match="No space left"):
         Screen(full).line("x")
+    closed = Stream()
+    closed.write = Mock(side_effect=BrokenPipeError)
+    with pytest.raises(ReaderGone):
+        Screen(closed).line("x")
 
 
 def on_terminal(columns: int, drawing: Part) -> list[str]:
@@ -76,15 +94,12 @@ def test_terminal_never_breaks_a_word(columns: int) -> None:
     """An id or a digest that was cut in two can neither be searched for nor pasted."""
     row = ("20260820T030000Z-9f2c41d07b6a", 4711, f"sha256:{'0f' * 32}", "a sentence of several words")
 
-    rows = on_terminal(columns, table(("ID", "REVISION", "DIGEST", "DETAIL"), [row, row], right=("REVISION",)))
+    cells = on_terminal(columns, table(("ID", "REVISION", "DIGEST", "DETAIL"), [row, row], right=("REVISION",)))
     pairs = on_terminal(columns, facts([("id", row[0]), ("stored digest", row[2]), ("detail", row[3])]))
 
-    for lines in (rows, pairs):
-        words = " ".join(lines).split()
-        assert row[0] in words
-        assert row[2] in words
-        longest = max(len(row[2]) + 2, columns)
-        assert all(len(line) <= longest for line in lines)
+    for lines in (cells, pairs):
+        assert {row[0], row[2]} <= set(" ".join(lines).split())
+        assert max(map(len, lines)) <= max(len(row[2]) + 2, columns)
 
 
 def test_screen_that_is_redrawn_has_no_line_that_is_too_long() -> None:
@@ -237,7 +252,6 @@ def test_json_error_is_one_line_with_the_promised_keys() -> None:
 
 
 def test_what_nobody_expected_is_called_a_bug() -> None:
-    """In one clear line, with the status of an internal error."""
     status, text = told(bug(ValueError("first line\nsecond line")))
 
     assert status == 70
@@ -250,3 +264,46 @@ def test_code_leads_to_the_status_of_its_class() -> None:
     """A level that was not reached ends as the error would that kept it."""
     assert all(status_of_code(kind.code) == kind.exit_status for kind in (IdentityMissing, MemberTimeout))
     assert status_of_code("etcd.none") == status_of_code("http.404") == 69
+
+
+def tree(kind: type[EtcdDrError] = EtcdDrError) -> Iterator[type[EtcdDrError]]:
+    for child in kind.__subclasses__():
+        yield child
+        yield from tree(child)
+
+
+CLASSES = list(tree())
+
+
+def test_every_error_of_the_module_is_in_the_tree() -> None:
+    """One tree: nothing that is raised escapes the door that catches EtcdDrError."""
+    classes = {value for _, value in inspect.getmembers(errors, inspect.isclass) if value.__module__ == errors.__name__}
+
+    assert classes - {errors.Failure} == {EtcdDrError, *CLASSES}
+
+
+def test_codes_are_stable_slugs_and_unique() -> None:
+    """Alerts and scripts match on them."""
+    codes = [kind.code for kind in CLASSES]
+
+    assert len(set(codes)) == len(codes)
+    assert all(re.fullmatch(r"[a-z0-9]+([._][a-z0-9]+)*", code) for code in codes)
+    assert all(kind.__doc__ for kind in CLASSES), "docs/reference/exit-statuses.md says when each is meant"
+
+
+def test_error_reads_as_a_sentence_about_its_subject() -> None:
+    assert str(EtcdDrError("cannot be read", subject="/etc/x")) == "/etc/x: cannot be read"
+    assert str(EtcdDrError("cannot be read")) == "cannot be read"
+
+
+def test_context_of_an_error_is_a_copy() -> None:
+    evidence: dict[str, str | int | float | bool | None] = {"bytes": 1}
+    error = EtcdDrError("x", context=evidence)
+
+    evidence["bytes"] = 2
+
+    assert error.context == {"bytes": 1}
+
+
+def test_every_status_is_explained() -> None:
+    assert set(STATUSES) == {kind.exit_status for kind in (EtcdDrError, *CLASSES)} | {0, READER_GONE_STATUS}

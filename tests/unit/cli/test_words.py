@@ -84,7 +84,6 @@ def test_what_changes_something_is_answered_with_the_way_to_do_it(cli: CommandLi
 
 @pytest.mark.parametrize("said", OPTION_HINTS)
 def test_option_of_etcdctl_that_is_none_here_is_answered_with_what_to_say(cli: CommandLine, said: str) -> None:
-    """Before or after the command's name, and with a value or without."""
     for words in ((f"{said}=x", "members"), ("members", said)):
         answer = cli(*words)
 
@@ -93,7 +92,6 @@ def test_option_of_etcdctl_that_is_none_here_is_answered_with_what_to_say(cli: C
 
 
 def test_nearest_word_wins_and_lists_add_up() -> None:
-    """What was not said leaves the earlier word in place."""
     earlier = GlobalOptions(store="/a", recipient=["one"], output=Output.JSON, no_encryption=True)
 
     options = GlobalOptions(store="/b", recipient=["two"]).over(earlier)

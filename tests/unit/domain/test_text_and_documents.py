@@ -58,7 +58,6 @@ def test_terminal_sequences_are_shown_and_never_sent(hostile: str) -> None:
 
 @given(st.text())
 def test_any_text_becomes_printable(text: str) -> None:
-    """Printable text stays as it is, everything else is escaped."""
     assert plain(text).isprintable()
     assert plain(plain(text)) == plain(text)
 
@@ -96,7 +95,7 @@ def test_fields_become_what_json_can_hold() -> None:
 
 
 def test_every_row_of_the_table_names_one_class() -> None:
-    """A class that was renamed would lose its row, and its answers their keys. The classes of `commands` are no answers."""
+    """A class that was renamed would lose its row, and its answers their keys. Those of `commands` are no answers."""
     sources = [path for path in Path(etcd_dr.__file__).parent.rglob("*.py") if path.name != "commands.py"]
     names = [name for path in sources for name in re.findall(r"^class (\w+)", path.read_text("utf-8"), re.MULTILINE)]
     told = [*documents._KEYS, "Snapshot", "Digest", "SnapshotId", "Proof"]

@@ -123,5 +123,4 @@ def test_unusual_text_that_the_program_takes_is_let_through(
     ],
 )
 def test_recipients_are_read_as_the_operator_reads_them(text: str, is_right: bool) -> None:
-    """What it refuses when it starts is refused before."""
     assert _lets_through("recipient", text) is _reads(parse_recipients, [text]) is is_right

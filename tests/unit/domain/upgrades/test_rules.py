@@ -1,4 +1,7 @@
-"""Every rule on a planned upgrade. A row of FIRES is the least that makes it fire, one of SILENT the nearest miss."""
+"""Every rule on a planned upgrade, and the outlook on the next minor version that is made of them.
+
+A row of FIRES is the least that makes a rule fire, one of SILENT the nearest miss, one of OUTLOOKS what is known.
+"""
 
 from __future__ import annotations
 
@@ -9,21 +12,24 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.cluster import Alarm, EtcdVersion, Member
+from etcd_dr.domain.cluster import Alarm, EtcdVersion, Member, id_text
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
 from etcd_dr.domain.health.findings import member_files, upgrades
 from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate
 from etcd_dr.domain.health.findings.rule import ClusterRound, Rule
 from etcd_dr.domain.health.membership import RaftMembers
-from etcd_dr.domain.health.observation import Answer
+from etcd_dr.domain.health.observation import Answer, Observation
 from etcd_dr.domain.health.report import Finding, Severity
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.upgrades.member_records import MemberRecords, RaftSnapshot, V2Request
-from etcd_dr.domain.upgrades.releases import coming_etcd
-from etcd_dr.domain.upgrades.survey import KeptSnapshot, SurveyedMember, UpgradeSurvey
+from etcd_dr.domain.snapshots.manifest import Manifest, MisrecordedEntry
+from etcd_dr.domain.upgrades.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords, RaftSnapshot, V2Request
+from etcd_dr.domain.upgrades.releases import ComingEtcd, coming_etcd
+from etcd_dr.domain.upgrades.report import OutlookVerdict, UpgradeReport, survey_next_minor
+from etcd_dr.domain.upgrades.survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey
+from fakes.catalogue import snapshot
 from fakes.clock import MORNING
-from fakes.observations import all_bent, all_list, healthy, member_id, row, silent
+from fakes.observations import CLUSTER_ID, all_bent, all_list, healthy, member_id, row, silent
 from rows import rows
 
 W, C, N = Severity.WARNING, Severity.CRITICAL, Severity.INFO
@@ -224,3 +230,103 @@ def test_release_of_k3s_is_the_way_to_another_etcd() -> None:
         told = found(replace(seen, commands=seen.coming.commands), code)[0].next_step
         assert "k3s 1.32.12 and newer patches, 1.33.8 to 1.33.10" in told
         assert "its program" not in told
+
+
+HOUR = timedelta(hours=1)
+
+
+def read(name: str, *, flags: dict[str, str] | None = None, downgrade_to: str | None = None) -> SurveyedMember:
+    """Return a member of which everything was read, on its node."""
+    own = replace(records(downgrade_to=downgrade_to), member_id=member_id(name))
+    return SurveyedMember(name, member_id(name), records=own, settings=WrittenSettings(flags or {}))
+
+
+def from_outside(name: str) -> SurveyedMember:
+    unseen = dict.fromkeys((DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS), "on its node")
+    return SurveyedMember(name, member_id(name), unseen=unseen)
+
+
+def stored(*wrong: tuple[int, str], source: dict[str, str] | None = None, **facts: Any) -> Manifest:
+    """Return the manifest of a snapshot of m1 from an hour ago; `wrong` are ids with what these members are really."""
+    one = snapshot(MORNING - HOUR, cluster_id=id_text(CLUSTER_ID)).manifest
+    entries = tuple(MisrecordedEntry(id=id_text(each), name="", is_really=kind) for each, kind in wrong)
+    taken_of = one.source.but(**{"member_id": id_text(member_id("m1")), "member_name": "m1", **(source or {})})
+    return one.but(source=taken_of, database=one.database.but(**{"misrecorded": entries, **facts}))
+
+
+SOUND, READ, OUTSIDE = healthy(), tuple(map(read, NAMES)), tuple(map(from_outside, NAMES))
+
+
+def outlook(members: Sequence[SurveyedMember] = OUTSIDE, seen: Observation = SOUND, **known: Any) -> UpgradeReport:
+    return UpgradeReport.outlook(survey_next_minor(ClusterRound(seen), members, **known), cluster="prod")
+
+
+DEAD, M3 = (0xDEAD, "removed"), {"member_id": id_text(member_id("m3")), "member_name": "m3"}
+RESTARTED = all_bent(SOUND, metrics={"process_started_at": MORNING.timestamp() - 60})
+GOING_BACK = {"members": [read(name, downgrade_to="3.4.0") for name in NAMES], "newest": stored()}
+WITH_FLAG = [read("m1"), read("m2", flags={"enable-v2": "false"}), read("m3")]
+IS_REMOVED, IS_LEARNER, OPEN = "members.removed_in_database", "members.learner_in_database", "etcd.downgrade_open"
+OUTLOOKS = {
+    "everything was seen": ({"members": READ}, "sound"),
+    "nobody knows what a silent member runs": ({"members": READ, "seen": silent(SOUND, "m2")}, "unproven"),
+    "a removed member in the snapshot": ({"newest": stored(DEAD)}, IS_REMOVED),
+    "a promoted member in the snapshot": ({"newest": stored((member_id("m2"), "voter"))}, IS_LEARNER),
+    "the snapshot's own member was promoted": ({"newest": stored((member_id("m1"), "voter"))}, IS_LEARNER),
+    "one was removed since": ({"members": OUTSIDE[:2], "seen": healthy(2), "newest": stored(source=M3)}, "unproven"),
+    "all were restarted since, which is the cure": ({"seen": RESTARTED, "newest": stored(DEAD)}, "unproven"),
+    "a snapshot of another cluster": ({"newest": stored(DEAD, source={"cluster_id": "1"})}, "unproven"),
+    "of one that is gone": ({"newest": stored(DEAD, source={"member_id": "beef", "member_name": "old"})}, IS_REMOVED),
+    "a downgrade on the nodes": ({**GOING_BACK, "nodes_read_at": MORNING}, OPEN),
+    "that a newer snapshot has no more": ({**GOING_BACK, "nodes_read_at": MORNING - 2 * HOUR}, "sound"),
+    "a downgrade in the snapshot": ({"newest": stored(downgrade_to="3.4.0")}, OPEN),
+    "in one that tells nothing of members": ({"newest": stored(downgrade_to="3.4.0", misrecorded=None)}, OPEN),
+    "a flag that ends the next version": ({"members": WITH_FLAG}, "upgrade.setting_gone"),
+}
+
+
+@rows("known, expected", OUTLOOKS)
+def test_outlook(known: dict[str, Any], expected: str) -> None:
+    """`expected` is the verdict, or the one finding that makes it unsound."""
+    report = outlook(**known)
+
+    verdict, codes = ("unsound", {expected}) if "." in expected else (expected, set())
+    assert (report.minor, report.verdict.value, {each.code for each in report.findings}) == ("3.6", verdict, codes)
+
+
+def test_removed_members_harm_nobody_before_3_6() -> None:
+    report = outlook(seen=all_bent(SOUND, status={"version": "3.4.30"}), newest=stored(DEAD))
+
+    assert (report.minor, report.verdict) == ("3.5", OutlookVerdict.UNPROVEN)
+
+
+def test_unproven_where_nobody_can_look_at_the_nodes() -> None:
+    """What most clusters have from inside Kubernetes: one sound snapshot proves one member."""
+    report = outlook(newest=stored())
+
+    unseen = {(member, place) for member, place, _ in report.unseen}
+    assert report.verdict is OutlookVerdict.UNPROVEN
+    assert ("m1", DATABASE) not in unseen
+    assert {("m1", LOG), ("m2", DATABASE)} <= unseen
+
+
+def test_what_is_done_on_the_day_is_no_reason_against_the_version() -> None:
+    """No snapshot is kept for the way back, a minor would be skipped, and a single member cannot be spared."""
+    alone = DatabasePeek(1000, 2000, 5, members=(row("m1"),), raft=RaftMembers(frozenset({member_id("m1")})))
+    member = replace(READ[0], records=replace(READ[0].records, database=alone))
+    survey = survey_next_minor(ClusterRound(healthy(1)), [member])
+
+    report = UpgradeReport.outlook(replace(survey, has_store=True, coming=ComingEtcd((3, 7))), cluster="prod")
+
+    assert report.verdict is OutlookVerdict.SOUND
+
+
+UNKNOWN = {
+    "no member answers": silent(SOUND, *NAMES),
+    "nothing is known of what follows": all_bent(SOUND, status={"version": "3.7.4"}),
+    "there are backups alone": Observation(MORNING, ()),
+}
+
+
+@rows("seen", UNKNOWN)
+def test_nothing_is_said_where_no_next_minor_is_known(seen: Observation) -> None:
+    assert survey_next_minor(ClusterRound(seen), ()) is None

@@ -269,7 +269,7 @@ def test_downgrade_is_named_by_where_it_leads() -> None:
 
 
 def test_member_that_does_not_start_gets_its_old_program_first() -> None:
-    """With the very program that its node ran, where a kept snapshot tells it; members of the old release keep theirs."""
+    """The very one that its node ran, where a kept snapshot tells it; members of the old release keep theirs."""
     half = (member("m0", V36, V35), MemberVersions("m1"), member("m2", V35))
     steps = replace(SITUATIONS[0], members=half).ways(KEPT)[PROGRAM].steps
 

@@ -1,4 +1,4 @@
-"""When a snapshot of another tool was taken, by its name, its file and its database, and whose it is."""
+"""When another tool's backups were taken and whose they are, by their names, dates and databases."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ import pytest
 
 from etcd_dr.domain.protobuf import encoded_field as field
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
-from etcd_dr.domain.snapshots.manifest import TopologyMember
+from etcd_dr.domain.snapshots.manifest import TopologyMember, WatchedFile
+from etcd_dr.domain.watched.files import FoundFile, clusters_in, learned_interval, survey
 from etcd_dr.domain.watched.imported_time import TimeClues, imported_time
 from etcd_dr.domain.watched.names import NameFacts, half_date_in_name
 from etcd_dr.errors import SnapshotDamaged, TimeUnknown
@@ -139,7 +140,7 @@ def event(last: datetime) -> bytes:
     return stored(field(1, field(1, b"pod.1")) + field(3, b"Pulled") + field(7, field(1, int(last.timestamp()))))
 
 
-def written(directory: Path, *records: tuple[bytes, bytes], others: int = 50) -> Path:
+def database_with(directory: Path, *records: tuple[bytes, bytes], others: int = 50) -> Path:
     """Write a database with these records among others, in order."""
     database = EtcdDatabase.of_keys(others)
     for key, value in records:
@@ -161,21 +162,21 @@ RECORDS = {
 
 @rows("key, value", RECORDS)
 def test_time_is_told_by(tmp_path: Path, key: bytes, value: bytes) -> None:
-    assert newest_time_in(written(tmp_path, (key, value)), now=NOW) == TAKEN
+    assert newest_time_in(database_with(tmp_path, (key, value)), now=NOW) == TAKEN
 
 
 def test_what_does_not_parse_tells_nothing(tmp_path: Path) -> None:
     """An encrypted object, or one of another version, is passed over, among several levels of pages."""
     values = (b"", b"k8s\0", b"k8s\0\xff\xff", b"k8s:enc:aescbc:v1:key1:\1\2", stored(b""), stored(field(2, b"\xff")))
 
-    assert newest_time_in(written(tmp_path, *((LEASE, value) for value in values), others=3000), now=NOW) is None
+    assert newest_time_in(database_with(tmp_path, *((LEASE, value) for value in values), others=3000), now=NOW) is None
 
 
 def test_the_newest_time_counts_and_a_wrong_clock_does_not(tmp_path: Path) -> None:
     """One node that lives in 2036 does not make a backup new."""
     key = b"/registry/leases/kube-node-lease/cp%d"
     times = (moment("2020-10-15 15:30"), TAKEN, moment("2036-01-01"), moment("1970-01-02"))
-    path = written(tmp_path, *((key % number, lease(at)) for number, at in enumerate(times)))
+    path = database_with(tmp_path, *((key % number, lease(at)) for number, at in enumerate(times)))
 
     assert newest_time_in(path, now=NOW) == TAKEN
 
@@ -186,3 +187,101 @@ def test_a_damaged_database_is_damaged(tmp_path: Path) -> None:
 
     with pytest.raises(SnapshotDamaged):
         newest_time_in(path, now=NOW)
+
+
+HOUR = timedelta(hours=1)
+
+
+def watched(name: str, *, hours_ago: int, member: str = "srv-1") -> Snapshot:
+    """A good backup of a cluster with one member."""
+    found = snapshot(NOW - hours_ago * HOUR)
+    file = WatchedFile(store="s3://theirs/", name=name, size_bytes=9, modified_at=found.taken_at)
+    own = TopologyMember(id=f"{ord(member[0]):016x}", name=member, peer_urls=(f"https://{member}:1",), client_urls=())
+    return Snapshot(found.manifest.but(watched=file, topology=(own,)), found.proofs)
+
+
+@pytest.mark.parametrize(
+    ("name", "hour"),
+    [("etcd-2026-08-20.db", 3), ("etcd-2026-08-20T0100Z.db", 1), ("etcd-2026-08-19.db", 0), ("etcd-2026-08-21.db", 3)],
+)
+def test_day_in_a_name_goes_with_the_hour_at_which_the_file_was_written(name: str, hour: int) -> None:
+    """`etcd-$(date +%F).db` is not as old as its midnight, unless it is a copy; none is younger than its file."""
+    assert FoundFile(name, 9, moment("2026-08-20 03:00")).taken_at.hour == hour
+
+
+@pytest.mark.parametrize("hours_ahead", [-8, -2.5, 0, 1, 5.5, 13.75])
+@pytest.mark.parametrize("every_minutes", [10, 60, 24 * 60])
+def test_steady_distance_between_names_and_dates_is_a_time_zone(hours_ahead: float, every_minutes: int) -> None:
+    """`etcd-$(date +%F_%H%M).db`, also where the clocks went forward since: the newest alone tells that."""
+    summer = [each >= 1 for each in range(8)]
+    written = [NOW - timedelta(minutes=every_minutes) * each for each in range(8)]
+    named = [at + HOUR * (hours_ahead - was) for at, was in zip(written, summer, strict=True)]
+
+    assert taken(named, [at + timedelta(seconds=40) for at in written]) == written
+
+
+@pytest.mark.parametrize("name", ["etcd-{:%Y-%m-%d}.db", "{:%Y/%m/%d}/etcd-2100.db", "etcd_{:%d_%b_%Y}.db"])
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_evening_in_america_is_of_its_day(name: str, is_copy: bool) -> None:
+    """21:00 in Los Angeles is the next day in UTC, and that backup is no day old, unless all were copied at once."""
+    days = [moment("2026-08-30 00:00") + 24 * HOUR * each for each in range(4)]
+    dates = [(days[-1] if is_copy else day) + 29 * HOUR for day in days]
+    files = [FoundFile(name.format(day), 9, date) for day, date in zip(days, dates, strict=True)]
+
+    found = survey(files, known=(), strange=(), newest=99, now=None).to_read[::-1]
+
+    assert [file.taken_at for file in found] == (days if is_copy else dates)
+
+
+@pytest.mark.parametrize("hours_between_copies", [6, 1000])
+def test_copies_with_new_dates_tell_no_time_zone(hours_between_copies: int) -> None:
+    """Whoever copies all files, or the newest ones now and then, makes no backup younger."""
+    written = [NOW - HOUR * each for each in range(4, 40)]
+    copied = [NOW - HOUR * ((each - 4) // hours_between_copies * hours_between_copies) for each in range(4, 40)]
+
+    assert taken(written, copied) == written
+
+
+def test_single_file_that_was_copied_keeps_the_clock_of_its_neighbours() -> None:
+    written = [NOW - 24 * HOUR * each for each in range(6)]
+    dates = [NOW if number == 3 else at for number, at in enumerate(written)]
+
+    assert taken([at - 7 * HOUR for at in written], dates) == written
+
+
+def taken(named: list[datetime], dates: list[datetime]) -> list[datetime]:
+    """Return when files were taken whose names have a date and a time without a zone."""
+    files = [FoundFile(f"etcd-{at:%Y-%m-%d_%H%M}.db", 9, date) for at, date in zip(named, dates, strict=True)]
+    found = {file.name: file.taken_at for file in survey(files, known=(), strange=(), newest=99, now=None).to_read}
+    return [found[file.name] for file in files]
+
+
+def test_what_others_write_every_minute_hides_no_backup() -> None:
+    """Names that say nothing have a limit of their own."""
+    others = [FoundFile(f"orders/{minute}", 9, NOW - minute * HOUR / 60) for minute in range(30)]
+    backups = [FoundFile(f"etcd/{day}", 9, NOW - day * 24 * HOUR) for day in range(1, 5)]
+
+    found = survey([*others, *backups], known=(), strange=(), newest=3, now=None)
+
+    assert [file.name for file in found.to_read] == ["orders/0", "orders/1", "orders/2", "etcd/1", "etcd/2", "etcd/3"]
+    assert found.beyond_limit == 28
+
+
+def test_one_short_gap_makes_no_hourly_job() -> None:
+    """Of two gaps the longer one is what can be expected."""
+    files = [watched(f"{hours}.db", hours_ago=hours) for hours in (25, 24, 0)]
+
+    assert learned_interval(Catalogue("edge", tuple(files)), None) == 24 * HOUR
+
+
+def test_clusters_of_one_place_are_told_by_their_files() -> None:
+    """kops keeps those of two beside each other; the newest comes first."""
+    files = [
+        watched(f"backups/{kind}/2026-08-20T{12 - hours:02}:00:00Z-000001/etcd.backup.gz", hours_ago=hours, member=kind)
+        for hours in (3, 2, 1)
+        for kind in ("events", "main")
+    ]
+
+    found = clusters_in(Catalogue("edge", tuple(files)))
+
+    assert [(*each.members, each.files) for each in found] == [("main", "backups/main/"), ("events", "backups/events/")]
