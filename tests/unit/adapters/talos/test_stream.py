@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import ssl
 import sys
-import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -25,11 +24,13 @@ from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2
 from etcd_dr.adapters.talos.stream import BrokenFraming, MessageCutter, TalosStream, bulk_source, quick_turns
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError, MemberTimeout, StreamBroken
+from fakes.clock import FakeClock
+from fakes.until import until
 from real.peers.talos.pki import Authority
 from rows import rows
 
 SILENCE = None
-STALL_SECONDS = 3.0
+STALL_SECONDS = 20.0
 
 
 class ScriptedNode:
@@ -85,17 +86,35 @@ def connection(node: ScriptedNode, tmp_path: Path) -> Iterator[NodeConnection]:
     loop.stop()
 
 
-def stream_of(connection: NodeConnection, *, stall: float = 60.0, in_bulk: bool = True) -> TalosStream:
+@pytest.fixture(autouse=True)
+def clock(monkeypatch: pytest.MonkeyPatch) -> FakeClock:
+    """The deadlines of a stream are those of asyncio, whose time stands still here until a test moves it."""
+    clock = FakeClock()
+    monkeypatch.setattr(asyncio.BaseEventLoop, "time", lambda _: clock.monotonic())
+    return clock
+
+
+def outwait_a_stall(clock: FakeClock, connection: NodeConnection) -> None:
+    """Let two such periods pass, in steps after which the stream's loop does what is due."""
+    for _ in range(8):
+        clock.advance(STALL_SECONDS / 4)
+        connection.loop.run(asyncio.sleep(0), seconds=60)
+
+
+def stream_of(connection: NodeConnection, *, in_bulk: bool = True) -> TalosStream:
     request = machine_pb2.EtcdSnapshotRequest()
-    return TalosStream(connection, "EtcdSnapshot", request, stall_deadline=stall, total_deadline=120, in_bulk=in_bulk)
+    return TalosStream(
+        connection, "EtcdSnapshot", request, stall_deadline=STALL_SECONDS, total_deadline=120, in_bulk=in_bulk
+    )
 
 
-def drained(stream: TalosStream) -> tuple[int, EtcdDrError]:
+def drained(stream: TalosStream, *, after_each: Callable[[], object] = lambda: None) -> tuple[int, EtcdDrError]:
     """Read to the failure, and return what came before it."""
     received = 0
     try:
         for chunk in stream:
             received += len(chunk.blob)
+            after_each()
     except EtcdDrError as error:
         return received, error
     raise AssertionError("it ended well")
@@ -126,14 +145,17 @@ def test_installed_library_lets_us_read_in_bulk(node: ScriptedNode, connection: 
     assert connection.loop.run(look(), seconds=60) is not None
 
 
-def test_slow_consumer_is_no_stall_and_holds_the_node_back(node: ScriptedNode, connection: NodeConnection) -> None:
+def test_slow_consumer_is_no_stall_and_holds_the_node_back(
+    node: ScriptedNode, connection: NodeConnection, clock: FakeClock
+) -> None:
     """Only our own waiting counts; what is held meanwhile stays bounded."""
     node.script = [bytes(64 << 10)] * 640
 
-    with stream_of(connection, stall=STALL_SECONDS) as stream:
+    with stream_of(connection) as stream:
         chunks = iter(stream)
         received = len(next(chunks).blob)
-        time.sleep(1.5 * STALL_SECONDS)  # the stream's deadlines are those of asyncio, which takes no other clock
+        until(lambda: stream._handover.is_full)
+        outwait_a_stall(clock, connection)
         sent_meanwhile = node.sent_bytes
         received += sum(len(chunk.blob) for chunk in chunks)
 
@@ -158,12 +180,17 @@ BREAKS = {
 
 @rows("script, kind, context", BREAKS)
 def test_break_is_told_after_what_came_before_it(
-    node: ScriptedNode, connection: NodeConnection, script: list[Any], kind: type[EtcdError], context: dict[str, object]
+    node: ScriptedNode,
+    connection: NodeConnection,
+    clock: FakeClock,
+    script: list[Any],
+    kind: type[EtcdError],
+    context: dict[str, object],
 ) -> None:
     node.script = script
 
-    with stream_of(connection, stall=STALL_SECONDS if kind is MemberTimeout else 60.0) as stream:
-        received, error = drained(stream)
+    with stream_of(connection) as stream:
+        received, error = drained(stream, after_each=lambda: SILENCE in script and outwait_a_stall(clock, connection))
 
     assert received == sum(map(len, script[:-1]))
     assert isinstance(error, kind)
