@@ -25,6 +25,7 @@ from etcd_dr.errors import Cancelled, EtcdError, MemberTimeout, RevisionUnavaila
 from etcd_dr.ports.etcd import ChangeFeed, KeyHistory, ReceivedChanges
 from fakes.change_feed import FakeChangeFeeds
 from fakes.data_directory import FakeDataDirectory, opened
+from fakes.etcd import FakeCluster
 from fakes.etcd_section import etcd_section
 from fakes.objects import file_of
 from real.peers.local_cluster import LocalCluster, encoded
@@ -36,19 +37,27 @@ MEMBERS = 1
 """What is written is compared revision by revision, so nothing may have to be written twice."""
 
 
-class FakeRig(FakeChangeFeeds):
+class FakeRig:
+    def __init__(self) -> None:
+        self._cluster = FakeCluster.of_three()
+        self._cluster.hold(self._cluster.history)
+        self.write, self.compact = self._cluster.commit, self._cluster.compact
+
+    def lose_leader(self) -> None:
+        self._cluster.elect(None)
+
     def grant(self, seconds: int) -> int:
-        self.leases[7] = seconds
+        self._cluster.leases[7] = seconds
         return 7
 
     def revoke(self, lease: int) -> None:
-        del self.leases[lease]
+        del self._cluster.leases[lease]
 
     def feed(self, since: int | None = None) -> AbstractContextManager[ChangeFeed]:
-        return self.follow("m1", since=since, deadline=SECONDS)
+        return FakeChangeFeeds(self._cluster).follow(self._cluster["m1"].endpoint, since=since, deadline=SECONDS)
 
     def past(self) -> AbstractContextManager[KeyHistory]:
-        return boltdb.open_versions(file_of(self.history))
+        return boltdb.open_versions(file_of(self._cluster.history))
 
 
 class DirectoryRig(FakeDataDirectory):

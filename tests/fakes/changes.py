@@ -14,7 +14,6 @@ from itertools import groupby
 
 from etcd_dr.domain.changes.change_log import PreviousSegment, Segment
 from etcd_dr.domain.changes.payload import PayloadWriter
-from etcd_dr.domain.protobuf import encoded_field
 from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.ports.object_store import Encoder
@@ -22,8 +21,6 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.store import Recorded, store_segment
 from fakes.codec import FakeEncoder
 from fakes.etcd_database import EtcdDatabase
-
-_DELETION = 1
 
 
 class RecordedLog:
@@ -41,9 +38,9 @@ class RecordedLog:
 
     def follow(self, *, at: datetime) -> int:
         """Take in what was written to the database since the last time, and return its revision."""
-        new = sorted(row for row in self._database.records.items() if _main(row[0]) > self.revision)
-        for revision, found in groupby(new, key=lambda row: _main(row[0])):
-            events = [_event(place, record) for place, record in found]
+        new = [record for record in self._database.records if record.main > self.revision]
+        for revision, found in groupby(new, key=lambda record: record.main):
+            events = [record.event for record in found]
             self._writer.revision(events, received_ms=int(at.timestamp() * 1000))
             self.revision = revision
         return self.revision
@@ -62,14 +59,3 @@ class RecordedLog:
     def _begin(self) -> None:
         self._first = self.revision + 1
         self._writer = PayloadWriter()
-
-
-def _main(place: bytes) -> int:
-    return int.from_bytes(place[:8])
-
-
-def _event(place: bytes, record: bytes) -> bytes:
-    """Return the event of a stored record, as a watch sends it."""
-    if place.endswith(b"t") and len(place) == 18:
-        return encoded_field(1, _DELETION) + encoded_field(2, record + encoded_field(3, _main(place)))
-    return encoded_field(2, record)

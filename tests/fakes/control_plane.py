@@ -81,7 +81,6 @@ class FakeNode:
         self.abandoned: list[FakeData] = []
         self.held_open: FakeData | None = None
         self.is_running = True
-        self.process_is_unknown = False
         self.is_written_to = False
         """Its database changes while somebody looks, so that nothing can be read of it while etcd runs."""
         self.addresses = frozenset({"127.0.0.1"})
@@ -365,7 +364,7 @@ class FakeNode:
     def _look(self) -> NodeReport:
         return NodeReport(
             self._name,
-            is_running=None if self.process_is_unknown else self.is_running,
+            is_running=self.is_running,
             etcd=self.launch,
             data=self._data_sight() if self.launch is not None else None,
             disk=DiskRoom(self.free_bytes, self.free_bytes) if self.free_bytes is not None else None,

@@ -9,6 +9,8 @@ Rules this fake keeps:
   taken; give it the `advance` of a fake clock to see that time pass.
 - `FakeMember` is the server's side: tests change its fields at any time. `calls`, `open_connections` and
   `open_streams` tell what was asked and what was left behind.
+- It is the only etcd in memory. Its other sides hold no state of the cluster: `etcd_admin` (what changes it),
+  `change_feed` (its watch), `member_probe` (its pages over HTTP), `served_etcd` (all this behind a socket).
 
     cluster = FakeCluster.of_three(database=b"...")
     cluster["m2"].stop()                                  # connection refused from now on
@@ -40,6 +42,7 @@ from etcd_dr.errors import (
     TlsRefused,
 )
 from etcd_dr.ports.etcd import SnapshotChunk
+from fakes.etcd_history import EtcdHistory
 
 MESSAGE_BYTES = 32 * 1024
 _EMPTY_MESSAGE_SECONDS = 1 / 25_000
@@ -182,7 +185,8 @@ class FakeCluster:
     """Members that know one another. `leader` is a name or None; without quorum nobody knows a leader.
 
     `hash_of(revision, compact_revision)` is the true HashKV; give the hash of a real database file to prove it.
-    `live_keys` says how many keys there are under each prefix. `on_call` is told of each call before it is served.
+    `history` is the keyspace, and `leases` its granted seconds by id. `live_keys` says how many keys are counted under
+    each prefix, so that thousands come and go without being written. `on_call` is told of each call before it is served.
     """
 
     def __init__(
@@ -199,7 +203,12 @@ class FakeCluster:
         self.hash_of = hash_of or _made_up_hash
         self.advance = advance or _ignore_time
         self.raised_alarms: list[Alarm] = []
+        self.history = EtcdHistory()
+        self.leases: dict[int, int] = {}
         self.live_keys: dict[bytes, int] = {}
+        self.removed: set[int] = set()
+        self.changed = threading.Condition()
+        """Held while the keyspace or the leader changes, and notified afterwards: a watch waits for it."""
         self.on_call: Callable[[str, str], object] = lambda endpoint, method: None
         self.calls: list[tuple[str, str]] = []
         self._open: dict[str, Counter[str]] = {"connection": Counter(), "stream": Counter()}
@@ -238,6 +247,17 @@ class FakeCluster:
         """Return the member behind an endpoint, or None."""
         return next((m for m in self.members if m.endpoint == endpoint), None)
 
+    def reach(self, endpoint: str, deadline: float) -> FakeMember:
+        """Return the member that a connection leads to, or raise what keeps it from being made."""
+        member = self.at(endpoint)
+        if member is None or member.refuses:
+            raise MemberUnreachable("connection refused", subject=endpoint)
+        if member.tls_problem:
+            raise TlsRefused(member.tls_problem, subject=endpoint)
+        if member.hangs:
+            raise _timed_out(endpoint, deadline)
+        return member
+
     def add_learner(self, name: str) -> FakeMember:
         """Add a learner in the leader's state and return it."""
         model = self.members[0]
@@ -253,10 +273,39 @@ class FakeCluster:
             member.raft_index += revisions
             member.raft_applied_index += revisions
 
+    def commit(self, *operations: tuple[bytes, bytes | None], lease: int = 0) -> int:
+        """Put, or with None delete, several keys in one transaction; return the revision."""
+        with self.changed:
+            before = self.history.revision = self.revision
+            self.write(self.history.transact(list(operations), lease=lease) - before)
+            self.changed.notify_all()
+            return self.history.revision
+
+    def hold(self, history: EtcdHistory) -> None:
+        """Give every member a copy of this keyspace."""
+        with self.changed:
+            self.history = history.copy()
+            for member in self.members:
+                member.revision, member.compact_revision = history.revision, history.compact_revision
+            self.changed.notify_all()
+
+    @property
+    def revision(self) -> int:
+        """The newest one that was committed."""
+        return max(member.revision for member in self.members)
+
     def compact(self, revision: int) -> None:
         """Compact on every connected member."""
-        for member in self._connected():
-            member.compact_revision = max(member.compact_revision, revision)
+        with self.changed:
+            self.history.compact(max(revision, self.history.compact_revision))
+            for member in self._connected():
+                member.compact_revision = max(member.compact_revision, revision)
+
+    def elect(self, name: str | None) -> None:
+        """Let this member lead, or none; without a leader every watch ends."""
+        with self.changed:
+            self.leader = name
+            self.changed.notify_all()
 
     def raise_alarm(self, name: str, kind: str) -> None:
         """Raise NOSPACE or CORRUPT for a member."""
@@ -296,18 +345,63 @@ class FakeEtcdConnector:
         return FakeEtcdMember(self.cluster, endpoint)
 
 
-class FakeEtcdMember:
-    """The client's side of one member: implements ports.etcd.EtcdMember."""
+class FakeConnection:
+    """What every call to a member goes through, whatever it asks for."""
 
     def __init__(self, cluster: FakeCluster, endpoint: str) -> None:
         self._cluster = cluster
-        self._endpoint = endpoint
+        self.endpoint = endpoint
         self._is_open = True
         cluster.count("connection", endpoint, 1)
 
-    @property
-    def endpoint(self) -> str:
-        return self._endpoint
+    def close(self) -> None:
+        if self._is_open:
+            self._cluster.count("connection", self.endpoint, -1)
+        self._is_open = False
+
+    def _serve(self, method: str, deadline: float) -> FakeMember:
+        """Return the member for a call that it answers by itself, also as a learner."""
+        if not self._is_open:
+            raise EtcdError("the connection was closed", subject=self.endpoint, context={"reason": "closed"})
+        self._cluster.calls.append((self.endpoint, method))
+        self._cluster.on_call(self.endpoint, method)
+        try:
+            member = self._cluster.reach(self.endpoint, deadline)
+        except MemberTimeout:
+            self._cluster.advance(deadline)
+            raise
+        if member.denies:
+            raise AccessDenied("etcdserver: permission denied", subject=self.endpoint)
+        if method in member.errors:
+            raise member.errors[method]
+        return member
+
+    def _serve_voter(self, method: str, deadline: float, *, needs_quorum: bool = False) -> FakeMember:
+        member = self._serve(method, deadline)
+        if member.is_listed_learner:
+            raise self._refused("rpc not supported for learner", "learner")
+        if needs_quorum:
+            self._need_quorum(member, deadline)
+        return member
+
+    def _need_quorum(self, member: FakeMember, deadline: float) -> None:
+        if not self._cluster.leader_id(member):
+            self._cluster.advance(deadline)
+            raise _timed_out(self.endpoint, deadline)
+
+    def _refused(self, said: str, reason: str) -> EtcdError:
+        return EtcdError(f"etcdserver: {said}", subject=self.endpoint, context={"reason": reason})
+
+    def _unavailable(self, revision: int, reason: str) -> RevisionUnavailable:
+        return RevisionUnavailable(
+            f"revision {revision} is not available: {reason}",
+            subject=self.endpoint,
+            context={"reason": reason, "revision": revision},
+        )
+
+
+class FakeEtcdMember(FakeConnection):
+    """Implements ports.etcd.EtcdMember."""
 
     def status(self, *, deadline: float) -> MemberStatus:
         member = self._serve("status", deadline)
@@ -338,7 +432,7 @@ class FakeEtcdMember:
         return member.sees or MemberList(member.cluster_id or self._cluster.cluster_id, tuple(rows))
 
     def alarms(self, *, deadline: float) -> tuple[Alarm, ...]:
-        self._need_quorum(self._serve_voter("alarms", deadline), deadline)
+        self._serve_voter("alarms", deadline, needs_quorum=True)
         return tuple(self._cluster.raised_alarms)
 
     def hash_kv(self, *, revision: int, deadline: float) -> HashKv:
@@ -354,25 +448,22 @@ class FakeEtcdMember:
     def read(self, *, linearizable: bool, deadline: float) -> int:
         if not linearizable:
             return self._serve("read", deadline).revision
-        member = self._serve_voter("read", deadline)
-        self._need_quorum(member, deadline)
+        member = self._serve_voter("read", deadline, needs_quorum=True)
         if member.leader_changes:
             member.leader_changes -= 1
             raise MemberTimeout(
-                "etcdserver: leader changed", subject=self._endpoint, context={"reason": "leader-changed"}
+                "etcdserver: leader changed", subject=self.endpoint, context={"reason": "leader-changed"}
             )
-        return max(m.revision for m in self._cluster.members)
+        return self._cluster.revision
 
     def count_keys(self, *, prefix: bytes = b"", deadline: float) -> KeyCount:
-        member = self._serve_voter("count_keys", deadline)
-        self._need_quorum(member, deadline)
+        member = self._serve_voter("count_keys", deadline, needs_quorum=True)
         cluster = self._cluster
         keys = sum(count for under, count in cluster.live_keys.items() if under.startswith(prefix))
-        revision = max(m.revision for m in cluster.members)
-        return KeyCount(keys, revision, member.raft_term, member.cluster_id or cluster.cluster_id)
+        return KeyCount(keys, cluster.revision, member.raft_term, member.cluster_id or cluster.cluster_id)
 
     def first_key(self, *, since: bytes, deadline: float) -> bytes | None:
-        self._need_quorum(self._serve_voter("first_key", deadline), deadline)
+        self._serve_voter("first_key", deadline, needs_quorum=True)
         return min(
             (under for under, count in self._cluster.live_keys.items() if count and under >= since), default=None
         )
@@ -382,53 +473,7 @@ class FakeEtcdMember:
             return self._serve("snapshot", stall_deadline)
 
         return FakeSnapshotStream(
-            self._cluster, self._endpoint, serve, stall_deadline=stall_deadline, total_deadline=total_deadline
-        )
-
-    def close(self) -> None:
-        if self._is_open:
-            self._cluster.count("connection", self._endpoint, -1)
-        self._is_open = False
-
-    def _serve(self, method: str, deadline: float) -> FakeMember:
-        if not self._is_open:
-            raise EtcdError("the connection was closed", subject=self._endpoint)
-        self._cluster.calls.append((self._endpoint, method))
-        self._cluster.on_call(self._endpoint, method)
-        member = self._cluster.at(self._endpoint)
-        if member is None or member.refuses:
-            raise MemberUnreachable("connection refused", subject=self._endpoint)
-        if member.tls_problem:
-            raise TlsRefused(member.tls_problem, subject=self._endpoint)
-        if member.hangs:
-            raise self._timed_out(deadline)
-        if member.denies:
-            raise AccessDenied("etcdserver: permission denied", subject=self._endpoint)
-        if method in member.errors:
-            raise member.errors[method]
-        return member
-
-    def _serve_voter(self, method: str, deadline: float) -> FakeMember:
-        member = self._serve(method, deadline)
-        if member.is_listed_learner:
-            raise EtcdError(
-                "etcdserver: rpc not supported for learner", subject=self._endpoint, context={"reason": "learner"}
-            )
-        return member
-
-    def _need_quorum(self, member: FakeMember, deadline: float) -> None:
-        if not self._cluster.leader_id(member):
-            raise self._timed_out(deadline)
-
-    def _timed_out(self, deadline: float) -> MemberTimeout:
-        self._cluster.advance(deadline)
-        return MemberTimeout(f"no answer within {deadline:g} s", subject=self._endpoint)
-
-    def _unavailable(self, revision: int, reason: str) -> RevisionUnavailable:
-        return RevisionUnavailable(
-            f"revision {revision} is not available: {reason}",
-            subject=self._endpoint,
-            context={"reason": reason, "revision": revision},
+            self._cluster, self.endpoint, serve, stall_deadline=stall_deadline, total_deadline=total_deadline
         )
 
 
@@ -547,6 +592,10 @@ def _spoiled(chunk: SnapshotChunk, fault: StreamFault | None, *, offset: int, is
             return replace(chunk, remaining_bytes=(chunk.remaining_bytes or 0) + by)
         case _:
             return chunk
+
+
+def _timed_out(endpoint: str, deadline: float) -> MemberTimeout:
+    return MemberTimeout(f"no answer within {deadline:g} s", subject=endpoint)
 
 
 def _made_up_hash(revision: int, compact_revision: int) -> int:

@@ -1,8 +1,5 @@
 """The side of a fake cluster that changes it: members come and go, alarms are taken back, keys are written.
 
-It works on the same FakeCluster as `fakes.etcd`, so that what one changes the other one sees. Keys live in
-`cluster`-wide storage of the connector: `FakeAdminConnector(cluster).keys`.
-
 - `lagging` holds names of learners that are not in step yet: promoting them is refused, as etcd does.
 - `now` is the members' clock: its second goes into the ids of new members, as in etcd, and a removed id is refused.
 - `cut_off` names calls whose next one is done and then answered as an election does: timed out.
@@ -18,9 +15,10 @@ from datetime import datetime
 
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, RevisionUnavailable
+from etcd_dr.errors import MemberTimeout
 from fakes.clock import MORNING
-from fakes.etcd import FakeCluster, FakeEtcdConnector, FakeMember
+from fakes.etcd import FakeCluster, FakeConnection, FakeEtcdConnector, FakeMember
+from fakes.etcd_history import Record
 
 
 class FakeAdminConnector(FakeEtcdConnector):
@@ -29,14 +27,8 @@ class FakeAdminConnector(FakeEtcdConnector):
     def __init__(self, cluster: FakeCluster, *, now: Callable[[], datetime] = lambda: MORNING) -> None:
         super().__init__(cluster)
         self.now = now
-        self.keys: dict[bytes, bytes] = {}
-        self.written: dict[bytes, int] = {}
-        self.records: dict[bytes, bytes] = {}
-        """What `sample_keys` answers where a test wants certain bytes; otherwise it is made up from `keys`."""
-        self.calls: list[tuple[str, str]] = []
         self.lagging: set[int] = set()
         self.too_few_started = False
-        self.removed: set[int] = set()
         self.cut_off: set[str] = set()
         self.late: set[str] = set()
         self.under_way: dict[str, Callable[[], object]] = {}
@@ -45,18 +37,12 @@ class FakeAdminConnector(FakeEtcdConnector):
         return FakeEtcdAdmin(self, endpoint)
 
 
-class FakeEtcdAdmin:
+class FakeEtcdAdmin(FakeConnection):
     """Implements ports.etcd.EtcdAdmin over a FakeCluster."""
 
     def __init__(self, connector: FakeAdminConnector, endpoint: str) -> None:
+        super().__init__(connector.cluster, endpoint)
         self._connector = connector
-        self._cluster = connector.cluster
-        self._endpoint = endpoint
-        self._is_open = True
-
-    @property
-    def endpoint(self) -> str:
-        return self._endpoint
 
     def add_learner(self, peer_urls: Sequence[str], *, deadline: float) -> Member:
         self._with_quorum("add_learner", deadline)
@@ -73,7 +59,7 @@ class FakeEtcdAdmin:
             raise self._refused("too many learner members in cluster", "too-many-learners")
         host = peer_urls[0].partition("://")[2].rpartition(":")[0]
         new_id = zlib.crc32(f"{peer_urls[0]}{int(self._connector.now().timestamp())}".encode()) + 1
-        if new_id in self._connector.removed:
+        if new_id in self._cluster.removed:
             raise self._refused("member not found", "id-removed")
         learner = FakeMember("", new_id, f"https://{host}:2379", is_learner=True, peer_urls=tuple(peer_urls))
         learner.refuses = True  # nobody has started it yet
@@ -106,7 +92,7 @@ class FakeEtcdAdmin:
         if self._connector.too_few_started:
             raise self._refused("re-configuration failed due to not enough started members", "unhealthy")
         self._cluster.members.remove(member)
-        self._connector.removed.add(member_id)
+        self._cluster.removed.add(member_id)
 
     def update_member(self, member_id: int, peer_urls: Sequence[str], *, deadline: float) -> None:
         self._with_quorum("update_member", deadline)
@@ -123,7 +109,7 @@ class FakeEtcdAdmin:
     def compact(self, revision: int, *, deadline: float) -> None:
         member = self._with_quorum("compact", deadline)
         if revision > member.revision:
-            raise RevisionUnavailable("future revision", subject=self._endpoint, context={"reason": "future"})
+            raise self._unavailable(revision, "future")
         self._cluster.compact(revision)
         self._may_be_cut_off("compact")
 
@@ -132,68 +118,44 @@ class FakeEtcdAdmin:
         member.db_in_use_bytes = None
 
     def put(self, key: bytes, value: bytes, *, deadline: float) -> int:
-        member = self._with_quorum("put", deadline)
+        self._with_quorum("put", deadline)
         if any(alarm.kind == "NOSPACE" for alarm in self._cluster.raised_alarms):
             raise self._refused("mvcc: database space exceeded", "no-space")
-        self._cluster.write()
-        self._connector.keys[key] = value
-        self._connector.written[key] = member.revision
+        revision = self._cluster.commit((key, value))
         self._may_be_cut_off("put")
-        return member.revision
+        return revision
 
     def get(self, key: bytes, *, deadline: float) -> bytes | None:
         self._with_quorum("get", deadline)
-        return self._connector.keys.get(key)
+        record = self._cluster.history.living().get(key)
+        return None if record is None else KeyVersion.parse(record.stored).value
 
     def delete(self, key: bytes, *, deadline: float) -> None:
         self._with_quorum("delete", deadline)
-        if self._connector.keys.pop(key, None) is not None:
-            self._cluster.write()
+        self._cluster.commit((key, None))
 
     def delete_unchanged(self, key: bytes, revision: int, *, deadline: float) -> bool:
         self._with_quorum("delete_unchanged", deadline)
-        record = self._connector.records.get(key)
-        written_at = KeyVersion.parse(record).revision if record is not None else self._connector.written.get(key)
-        if written_at != revision:
+        record = self._cluster.history.living().get(key)
+        if record is None or record.main != revision:
             return False
-        for held in (self._connector.records, self._connector.keys, self._connector.written):
-            held.pop(key, None)
-        self._cluster.write()
+        self._cluster.commit((key, None))
         return True
 
     def count_keys(self, *, revision: int = 0, deadline: float) -> int:
-        member = self._serve("count_keys", deadline)
-        if revision > member.revision:
-            raise RevisionUnavailable("future revision", subject=self._endpoint, context={"reason": "future"})
-        return len(self._connector.keys)
+        return len(self._living("count_keys", revision, deadline))
 
     def sample_keys(self, keys: Sequence[bytes], *, revision: int = 0, deadline: float) -> dict[bytes, bytes]:
-        self._serve("sample_keys", deadline)
-        held = self._connector.keys
-        made_up = {key: b"\x0a" + bytes([len(key)]) + key + held[key] for key in keys if key in held}
-        return made_up | {key: self._connector.records[key] for key in keys if key in self._connector.records}
+        living = self._living("sample_keys", revision, deadline)
+        return {key: living[key].stored for key in keys if key in living}
 
-    def close(self) -> None:
-        self._is_open = False
-
-    def _serve(self, call: str, deadline: float) -> FakeMember:
-        if not self._is_open:
-            raise EtcdError("the connection was closed", subject=self._endpoint, context={"reason": "closed"})
-        self._connector.calls.append((self._endpoint, call))
-        member = self._cluster.at(self._endpoint)
-        if member is None or member.refuses:
-            raise MemberUnreachable("connection refused", subject=self._endpoint)
-        if member.hangs:
-            raise self._timed_out(deadline)
-        if call in member.errors:
-            raise member.errors[call]
-        return member
+    def _living(self, call: str, revision: int, deadline: float) -> dict[bytes, Record]:
+        if revision > self._serve(call, deadline).revision:
+            raise self._unavailable(revision, "future")
+        return self._cluster.history.living(revision)
 
     def _with_quorum(self, call: str, deadline: float) -> FakeMember:
-        member = self._serve(call, deadline)
-        if not self._cluster.leader_id(member):
-            raise self._timed_out(deadline)
-        return member
+        return self._serve_voter(call, deadline, needs_quorum=True)
 
     def _member(self, member_id: int) -> FakeMember:
         for member in self._cluster.members:
@@ -215,11 +177,4 @@ class FakeEtcdAdmin:
         self._connector.under_way.pop(call, lambda: None)()
 
     def _cut_off(self) -> MemberTimeout:
-        return MemberTimeout("etcdserver: request timed out", subject=self._endpoint, context={"reason": "no-quorum"})
-
-    def _refused(self, said: str, reason: str) -> EtcdError:
-        return EtcdError(f"etcdserver: {said}", subject=self._endpoint, context={"reason": reason})
-
-    def _timed_out(self, deadline: float) -> MemberTimeout:
-        self._cluster.advance(deadline)
-        return MemberTimeout(f"no answer within {deadline:g} s", subject=self._endpoint)
+        return MemberTimeout("etcdserver: request timed out", subject=self.endpoint, context={"reason": "no-quorum"})

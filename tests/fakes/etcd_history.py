@@ -4,20 +4,22 @@ Rules this fake keeps:
 - It is a model of mvcc, not of the reader: revisions, compactions and HashKV are written down here as etcd's sources
   have them (mvcc/kvstore.go, mvcc/key_index.go, mvcc/hash.go), one record at a time.
 - `buckets` gives the content that `fakes.bolt_file` lays out.
+- It is the only keyspace of the tests: a fake cluster holds one, and a fake database is one with members and users.
 """
 
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple, Self
 
 import crc32c
 
 MEMBER_ID = 0xA56A0106E4626082
+_DELETION = 1
 
 
-@dataclass(frozen=True, slots=True)
-class Record:
+class Record(NamedTuple):
     """One stored revision of one key."""
 
     main: int
@@ -30,6 +32,13 @@ class Record:
     def revision_key(self) -> bytes:
         return revision_key(self.main, self.sub) + (b"t" if self.is_deletion else b"")
 
+    @property
+    def event(self) -> bytes:
+        """The record as a watch sends it (mvccpb.Event)."""
+        if self.is_deletion:
+            return number_field(1, _DELETION) + text_field(2, self.stored + number_field(3, self.main))
+        return text_field(2, self.stored)
+
 
 @dataclass
 class EtcdHistory:
@@ -40,6 +49,10 @@ class EtcdHistory:
     finished: int | None = None
     records: list[Record] = field(default_factory=list)
     _lives: dict[bytes, tuple[int, int]] = field(default_factory=dict)
+
+    def copy(self, **changes: object) -> Self:
+        """Return a keyspace that goes on by itself from here."""
+        return replace(self, records=[*self.records], _lives={**self._lives}, **changes)
 
     def put(self, key: bytes, value: bytes = b"", *, lease: int = 0) -> int:
         """Write one key in a transaction of its own; return the revision."""
@@ -84,10 +97,20 @@ class EtcdHistory:
                 or (record.is_deletion and not (keeps_deletions and record.main == revision))
             )
         ]
-        for record in doomed if removes is None else doomed[:removes]:
-            self.records.remove(record)
+        gone = set(doomed[:removes])
+        self.records = [record for record in self.records if record not in gone]
         if removes is None:
             self.finished = revision
+
+    def raise_revision(self, by: int) -> None:
+        """Do what `--bump-revision --mark-compacted` does: an empty record there, and nothing is removed."""
+        self.revision = self.scheduled = self.finished = self.revision + by
+        self.records.append(Record(self.revision, 0, b"", is_deletion=False, stored=b""))
+
+    def living(self, revision: int = 0) -> dict[bytes, Record]:
+        """Return the newest record of each key that a Range at this revision has; 0: now."""
+        last = self._last_up_to(revision or self.revision)
+        return {key: record for key, record in last.items() if key and not record.is_deletion}
 
     def live_keys(self) -> set[bytes]:
         """Return the keys that a Range over everything has."""
@@ -113,6 +136,9 @@ class EtcdHistory:
 
     def buckets(self) -> dict[bytes, dict[bytes, bytes]]:
         """Return the content of the database file."""
+        return self._other_buckets() | {b"key": {record.revision_key: record.stored for record in self.records}}
+
+    def _other_buckets(self) -> dict[bytes, dict[bytes, bytes]]:
         meta = {b"consistent_index": (self.revision + 3).to_bytes(8), b"term": (2).to_bytes(8)}
         if self.scheduled is not None:
             meta[b"scheduledCompactRev"] = revision_key(self.scheduled, 0)
@@ -130,7 +156,6 @@ class EtcdHistory:
             b"cluster": {b"clusterVersion": b"3.5.0"},
             b"members": {b"%x" % MEMBER_ID: json.dumps(member).encode()},
             b"meta": meta,
-            b"key": {record.revision_key: record.stored for record in self.records},
         }
 
     def _last_up_to(self, revision: int) -> dict[bytes, Record]:
@@ -146,8 +171,14 @@ def key_value(
     key: bytes, *, create: int = 0, mod: int = 0, version: int = 0, value: bytes = b"", lease: int = 0
 ) -> bytes:
     """Return a mvccpb.KeyValue: ascending fields, those that are zero left out."""
-    out = _text(1, key) + _number(2, create) + _number(3, mod) + _number(4, version) + _text(5, value)
-    return out + _number(6, lease)
+    out = (
+        text_field(1, key)
+        + number_field(2, create)
+        + number_field(3, mod)
+        + number_field(4, version)
+        + text_field(5, value)
+    )
+    return out + number_field(6, lease)
 
 
 def varint(value: int) -> bytes:
@@ -170,9 +201,9 @@ def status_hash(buckets: dict[bytes, dict[bytes, bytes]]) -> int:
     return checksum
 
 
-def _text(number: int, value: bytes) -> bytes:
+def text_field(number: int, value: bytes) -> bytes:
     return bytes([number << 3 | 2]) + varint(len(value)) + value if value else b""
 
 
-def _number(number: int, value: int) -> bytes:
+def number_field(number: int, value: int) -> bytes:
     return bytes([number << 3]) + varint(value) if value else b""

@@ -29,7 +29,7 @@ from etcd_dr.domain.health.observation import (
     HttpProbe,
     MemberMetrics,
 )
-from etcd_dr.errors import Failure
+from etcd_dr.errors import EtcdError, Failure
 from fakes.clock import MORNING
 from fakes.etcd import FakeCluster, FakeMember
 
@@ -63,21 +63,17 @@ class FakeMemberProbe:
 
     def visit(self, url: str, *, deadline: float) -> HttpProbe:
         self._called("visit", url)
-        member = self._member(url)
-        failure = _failure(member, url, deadline)
-        shown = self._shown(url, CertificateRole.SERVER)
-        if member is None or failure is not None:
-            failed: Answer[Any] = Answer.failed(failure or Failure("etcd.unreachable", "connection refused"))
-            is_told = failure is not None and failure.code == "etcd.tls"
-            return HttpProbe(shown if is_told else failed, failed, failed, failed, failed, failed, failed)
-        return self._pages(member, shown)
+        failure, shown = self._failure(url, deadline), self._shown(url, CertificateRole.SERVER)
+        if failure is not None:
+            failed: Answer[Any] = Answer.failed(failure)
+            return HttpProbe(shown if failure.code == "etcd.tls" else failed, *[failed] * 6)
+        return self._pages(self._cluster.reach(self._endpoint(url), deadline), shown)
 
     def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> Answer[Certificate]:
         self._called("certificate", url)
         if not url.startswith("https://"):
             return NOT_ASKED if url.startswith("http://") else Answer.failed(_malformed(url))
-        member = self._member(url)
-        failure = _failure(member, url, deadline)
+        failure = self._failure(url, deadline)
         if failure is not None and failure.code != "etcd.tls":
             return Answer.failed(failure)
         return self._shown(url, role)
@@ -112,9 +108,19 @@ class FakeMemberProbe:
         base = replace(base, version=member.version, has_leader=has_leader, is_learner=member.is_learner)
         return replace(base, active_peers=base.active_peers or peers)
 
-    def _member(self, url: str) -> FakeMember | None:
+    def _endpoint(self, url: str) -> str:
+        """Return the endpoint of the member on this URL's host, whatever port it names."""
         host = urlsplit(url).hostname
-        return next((m for m in self._cluster.members if urlsplit(m.endpoint).hostname == host), None)
+        return next((each for each in self._cluster.endpoints if urlsplit(each).hostname == host), url)
+
+    def _failure(self, url: str, deadline: float) -> Failure | None:
+        if not url.startswith(("http://", "https://")):
+            return _malformed(url)
+        try:
+            self._cluster.reach(self._endpoint(url), deadline)
+        except EtcdError as error:
+            return Failure(error.code, error.message)
+        return None
 
     def _shown(self, url: str, role: CertificateRole) -> Answer[Certificate]:
         return Answer(self.certificates.get(url) or self._issued(role, url))
@@ -136,16 +142,6 @@ class FakeMemberProbe:
         self.calls.append((method, url))
         if url in self._held:
             self._held[url].wait(90)
-
-
-def _failure(member: FakeMember | None, url: str, deadline: float) -> Failure | None:
-    if not url.startswith(("http://", "https://")):
-        return _malformed(url)
-    if member is None or member.refuses:
-        return Failure("etcd.unreachable", "connection refused")
-    if member.hangs:
-        return Failure("etcd.timeout", f"no answer within {deadline:g} s")
-    return Failure("etcd.tls", member.tls_problem) if member.tls_problem else None
 
 
 def _malformed(url: str) -> Failure:

@@ -18,6 +18,7 @@ from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.machine import RunningMember
 from fakes.etcd import FakeCluster, FakeEtcdConnector, named_member
 from fakes.etcd_admin import FakeAdminConnector
+from fakes.etcd_history import Record
 
 
 class FakeMemberHost:
@@ -66,9 +67,12 @@ class FakeMemberHost:
         member.hash_flaw = self.hash_flaw
         cluster = FakeCluster(member, hash_of=lambda r, c: self._hash(database, r, c))
         admins = FakeAdminConnector(cluster)
-        admins.records = {key: value for key, value in living(database).items() if key not in self.missing_keys}
-        admins.records |= dict.fromkeys(self.changed_keys, b"\n\x01x")
-        admins.keys = dict.fromkeys(admins.records, b"")
+        cluster.history.records = [
+            record._replace(stored=b"\n\x01x") if record.key in self.changed_keys else record
+            for record in records_of(database)
+            if record.key not in self.missing_keys
+        ]
+        cluster.history.revision = member.revision
         self.connector = FakeEtcdConnector(cluster)
         return RunningMember(self.connector.connect(member.endpoint), admins.administer(member.endpoint), version)
 
@@ -79,11 +83,8 @@ class FakeMemberHost:
         return boltdb.hash_kv(database, revision=revision, compact_revision=compact_revision).hash
 
 
-def living(database: Path) -> dict[bytes, bytes]:
-    """Return the newest record of each key that is not deleted."""
-    found: dict[bytes, bytes] = {}
-    for name, value in boltdb.iter_records(database, b"key"):
-        found.pop(key_of(value), None)
-        if len(name) < 18:
-            found[key_of(value)] = value
-    return found
+def records_of(database: Path) -> list[Record]:
+    return [
+        Record(int.from_bytes(name[:8]), int.from_bytes(name[9:17]), key_of(value), len(name) == 18, bytes(value))
+        for name, value in boltdb.iter_records(database, b"key")
+    ]

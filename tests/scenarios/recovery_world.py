@@ -66,7 +66,7 @@ class TrueRestorer(FakeRestorer):
         (wal / "0000000000000000-0000000000000000.wal").write_bytes(wal_head(members[order.name], cluster_id))
         if order.bump_revision and order.database is None:
             by, other = order.bump_revision, self.restores
-            raised = _raised(by) if other is None else raise_revision(other, by)
+            raised = _raised(by) if other is None else raised_file(other, by)
             (order.data_dir / "member" / "snap" / "db").write_bytes(raised)
 
 
@@ -75,14 +75,13 @@ _KEYS = 200
 
 @cache
 def _raised(by: int) -> bytes:
-    return raise_revision(EtcdDatabase.of_keys(_KEYS), by)
+    return raised_file(EtcdDatabase.of_keys(_KEYS), by)
 
 
-def raise_revision(database: EtcdDatabase, by: int) -> bytes:
+def raised_file(database: EtcdDatabase, by: int) -> bytes:
     """Return the database as a restore that raises the revision leaves it."""
-    database = replace(database, records={**database.records})
-    database.records[struct.pack(">Q", database.revision + by) + b"_" + bytes(8)] = b""
-    database.compact_revision = database.revision + by
+    database = database.copy()
+    database.raise_revision(by)
     return database.to_bytes()
 
 

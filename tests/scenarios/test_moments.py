@@ -156,12 +156,12 @@ def test_moment_that_is_not_covered_is_answered(world: RecordedWorld, moment: st
 @pytest.mark.parametrize(("recorded", "result"), [(b"one", "passed"), (b"two", "failed")])
 def test_log_is_proven_to_lead_to_the_next_snapshot(world: RecordedWorld, recorded: bytes, result: str) -> None:
     """By HashKV. Where it leads elsewhere, both snapshots are sound all the same."""
-    place = world.database.put(b"/registry/configmaps/shop/other", b"one").to_bytes(8) + b"_" + bytes(8)
-    record = world.database.records[place]
-    world.database.records[place] = record.replace(b"one", recorded)
+    world.database.put(b"/registry/configmaps/shop/other", b"one")
+    record = world.database.records[-1]
+    world.database.records[-1] = record._replace(stored=record.stored.replace(b"one", recorded))
     world.log.follow(at=world.base.taken_at + 25 * SECOND)
     world.log.store(until=world.base.taken_at + 30 * SECOND)
-    world.database.records[place] = record
+    world.database.records[-1] = record
     world.share(world.database)
 
     done = world.run("snapshot", "verify", world.take().snapshot.id, "-o", "json")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator
-from copy import deepcopy
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -15,8 +14,6 @@ import pytest
 from etcd_dr.config.cluster import ChangesSection, RetentionSection
 from etcd_dr.domain.changes.change_log import ChangeLog
 from etcd_dr.domain.changes.payload import cut
-from etcd_dr.domain.cluster import parse_id_text
-from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.errors import StoreError
 from etcd_dr.operator import changes, jobs, segments
@@ -29,6 +26,7 @@ from etcd_dr.workflows.changes.read import read_change_log, read_segment
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from fakes.change_feed import FakeChangeFeeds
 from fakes.change_log import compared
+from fakes.etcd import FakeCluster
 from fakes.etcd_database import EtcdDatabase
 from fakes.leadership import FakeLeadership
 from rows import bend, rows
@@ -46,8 +44,6 @@ class RecordingWorld(OperatorWorld):
         self.share(EtcdDatabase.of_keys(200))
         self.base = self.take().snapshot
         self.scope.digests = self.digests = ChangeDigests()
-        self.feeds = FakeChangeFeeds(cluster_id=parse_id_text(self.base.manifest.source.cluster_id), raft_index=10_000)
-        self.feeds.history.revision = revision_of(self.base)
         self.record()
 
     def record(self) -> None:
@@ -57,10 +53,9 @@ class RecordingWorld(OperatorWorld):
         self.recording.start()
 
     def write(self, count: int = 1) -> int:
-        """Write to the database and to its watchers, and return the last revision."""
+        """Write so many revisions, and return the last revision."""
         for number in range(count):
             self.database.put(KEY, b"%d" % number)
-            self.feeds.write((KEY, b"%d" % number))
         self.share(self.database)
         return self.database.revision
 
@@ -102,7 +97,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Recording
 
 def test_what_is_stored_is_counted(world: RecordingWorld) -> None:
     """Each change once, also after this replica did not lead for a while."""
-    bend(world, "recording.stop; record").stored(world.feeds.write((KEY, b"1"), (KEY + b"b", b"x")))
+    bend(world, "recording.stop; record").stored(world.cluster.commit((KEY, b"1"), (KEY + b"b", b"x")))
     world.recording.stop()
 
     place = {"cluster": "prod", "store": world.scope.labels["store"]}
@@ -124,14 +119,12 @@ def test_a_log_that_a_snapshot_refutes_begins_anew_behind_it(world: RecordingWor
 def test_a_restored_cluster_carries_no_changes_of_the_time_before(world: RecordingWorld) -> None:
     """Its revisions were used before: a moment of then is built on a snapshot of then."""
     world.write(4)
-    before = deepcopy(world.database), deepcopy(world.feeds.history)
+    before = world.database.copy()
     last = world.stored(world.write(30))
-    bend(world, "feeds.lose_leader; wait_for_state failure")
+    bend(world, "cluster.elect None; wait_for_state failure")
 
-    world.database, world.feeds.history = before
-    world.database.restored_at, world.feeds.raft_index = world.database.revision - 3, 3
-    world.share(world.database)
-    world.feeds.fault = None
+    world.share(before.copy(restored_at=before.revision - 3))
+    world.cluster.elect("m1")
     world.wait_for(lambda: world.events.of("recording.gap"))
     world.write(3)
     world.wait_for(lambda: any(span.stretch != world.base.id for span in world.log.spans))
@@ -165,7 +158,7 @@ def test_changes_make_room_in_a_full_store(world: RecordingWorld) -> None:
 
 
 def test_a_member_without_a_leader_is_left_until_there_is_one(world: RecordingWorld) -> None:
-    bend(world, "feeds.lose_leader; wait_for_state failure; feeds.fault=None").stored(world.write())
+    bend(world, "cluster.elect None; wait_for_state failure; cluster.elect m1").stored(world.write())
 
     world.wait_for(lambda: world.scope.state.recording.failure is None)
     state = world.scope.state.recording
@@ -188,10 +181,9 @@ def test_without_leases_another_replica_records_once_the_log_stands_still(world:
 def test_a_revision_that_no_member_sends_is_a_gap(world: RecordingWorld) -> None:
     """Another try is made first; the event names the version, because old ones lose events."""
     first = world.database.revision
-    world.feeds.leave_out(first + 1)
+    world.feeds.left_out.add(first + 1)
 
-    for value in (b"lost", b"2"):
-        world.feeds.write((KEY, value))
+    world.write(2)
     world.wait_for(lambda: world.events.of("recording.gap"))
 
     missing, gap = world.events.of("recording.revision_missing"), world.events.of("recording.gap")[0]
@@ -202,8 +194,10 @@ def test_a_revision_that_no_member_sends_is_a_gap(world: RecordingWorld) -> None
 def test_a_snapshot_that_does_not_fit_is_not_followed_by_another_at_once(world: RecordingWorld) -> None:
     """Each reads a whole database: the endpoints of two clusters, mixed up, must not cost one every second."""
     world.recording.stop()
-    world.feeds.cluster_id += 1
-    bend(world, "record; write").wait_for(lambda: len(world.catalogue.snapshots) > 1)
+    world.feeds = FakeChangeFeeds(other := FakeCluster.of_three())
+    other.hold(world.database)
+    other.cluster_id += 1
+    bend(world, "record").wait_for(lambda: len(world.catalogue.snapshots) > 1)
 
     until = world.catalogue.newest.taken_at + timedelta(seconds=40)
     world.wait_for(lambda: world.clock.now() > until)
@@ -223,7 +217,7 @@ def test_a_log_whose_end_cannot_be_read_begins_anew(world: RecordingWorld, is_ar
 
     if is_archived:
         world.store.faults.on_chunk = refuse
-        world.feeds.compact(world.database.revision)
+        world.cluster.compact(world.database.revision)
     else:
         world.store.plant(f"{world.layout.stretch(newest.stretch)}{newest.name}", bytes(newest.size_bytes))
     world.record()

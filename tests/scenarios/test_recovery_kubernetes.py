@@ -128,14 +128,12 @@ def test_addresses_that_no_lease_removes_are_gone_before_an_api_server_starts(wo
     for key in (dead, alive):
         database.put(key, b"k8s")
     world.save(database)
-    later = EtcdDatabase(revision=1 << 40)
-    later.put(alive, b"k8s")
-    world.admins.records = {dead: [*database.records.values()][-2], alive: [*later.records.values()][-1]}
+    world.cluster.commit((alive, b"k8s"))
     plan = world.restore_plan()
 
     world.run(plan)
 
-    assert list(world.admins.records) == [alive]
+    assert {dead, alive} & world.cluster.history.live_keys() == {alive}
     order = [step.kind for step in plan.steps]
     assert order.index("verify-cluster") < order.index("remove-addresses") < order.index("start-ahead")
     assert "10.0.0.8" in plan.steps[order.index("remove-addresses")].title

@@ -30,7 +30,6 @@ from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
 from etcd_dr.ports.object_store import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.recovery.plan import LogReader, PlanAuthor, Survey, plan_recovery, propose_recovery, read_log
-from fakes.change_feed import FakeChangeFeeds
 from fakes.change_log import compared
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder
@@ -48,7 +47,7 @@ class RecordedDisaster(RecoveryWorld):
         self.began = self.snapshot.taken_at
         self.log = RecordedLog(self.archive, self.snapshot, self.database, encoder=self.encoder)
         self.written = self.write(SETTINGS, at=15)
-        self.as_written = replace(self.database, records={**self.database.records})
+        self.as_written = self.database.copy()
         self.write(b"/registry/leases/kube-system/scheduler", at=25)
         self.last = self.write(b"/registry/configmaps/shop/prices", at=35)
         self.restorer.restores = self.database
@@ -56,7 +55,6 @@ class RecordedDisaster(RecoveryWorld):
         self.quorum = QuorumStatus.LOST_FOR_GOOD
         self.survivors: dict[str, int] = {}
         self.find_key: Callable[[], Decoder] = lambda: self.decoder
-        self.feeds = FakeChangeFeeds()
 
     def write(self, key: bytes, *, at: float) -> int:
         """Write a key so many seconds after the snapshot, and store a segment five seconds later."""
@@ -257,13 +255,14 @@ def test_moment_behind_the_log_takes_the_last_one_before_it_and_a_time_to_come_i
 def test_what_members_wrote_after_the_end_of_the_log_is_in_the_list(world: RecordedDisaster) -> None:
     """Of what they have compacted nothing is known. For a deletion in one namespace a smaller way is offered."""
     world.quorum = QuorumStatus.HELD
-    for _ in range(world.last - 1):
-        world.feeds.write((SETTINGS, b"as before"))
-    world.feeds.write((SETTINGS, None))
+    for member in world.cluster.members:
+        member.start()
+    world.share(world.database)
+    world.cluster.commit((SETTINGS, None))
     asked = replace(world.back_to(20), roll_back=True)
 
     offered, listed = world.restore(world.back_to(20)).reasons, world.restore(asked).given_up
-    world.feeds.compact(world.feeds.write((b"/registry/pods/shop/newest", b"new")))
+    world.cluster.compact(world.cluster.commit((b"/registry/pods/shop/newest", b"new")))
     cut_short = world.restore(asked).given_up
 
     assert listed is not None

@@ -420,7 +420,7 @@ def test_survivor_that_was_set_aside_is_read_again_on_another_machine(world: Rec
 
     assert world.is_recovered()
     assert (node.aside, node.abandoned) == ({world.plan.recovery_id: before}, [])
-    assert not {"compact", "defragment"} & {method for _, method in world.admins.calls}
+    assert not {"compact", "defragment"} & {method for _, method in world.cluster.calls}
 
 
 # Aborted

@@ -140,7 +140,7 @@ def test_data_that_was_full_gets_room_before_it_is_written_to(world: RecoveryWor
     sizes = {member.endpoint: [500, 700, 900] for member in world.cluster.members}
 
     def compact_meanwhile(endpoint: str, method: str) -> None:
-        member, calls = world.cluster.at(endpoint), world.admins.calls
+        member, calls = world.cluster.at(endpoint), world.cluster.calls
         is_compacting = any(call == "compact" for _, call in calls) and (endpoint, "defragment") not in calls
         if member is not None and method == "status" and is_compacting and sizes[endpoint]:
             member.db_in_use_bytes = sizes[endpoint].pop()
@@ -150,7 +150,7 @@ def test_data_that_was_full_gets_room_before_it_is_written_to(world: RecoveryWor
 
     assert world.is_recovered()
     assert list(sizes.values()) == [[], [], []]
-    order = [call for _, call in world.admins.calls if call in ("compact", "defragment", "disarm", "put")]
+    order = [call for _, call in world.cluster.calls if call in ("compact", "defragment", "disarm", "put")]
     assert order == ["compact", *["defragment"] * 3, "disarm", *["put"] * 3]
 
 
@@ -234,7 +234,7 @@ def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryWorld, 
 
     assert carry_out(removal(gone), work) == {"was_there": True}
     assert gone not in world.cluster.members
-    assert [call for _, call in world.admins.calls].count("remove_member") == 1
+    assert [call for _, call in world.cluster.calls].count("remove_member") == 1
 
 
 def test_learner_is_taken_out_though_its_removal_is_cut_off(world: RecoveryWorld, work: Work) -> None:

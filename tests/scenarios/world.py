@@ -35,6 +35,7 @@ from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.stream import FetchedSnapshot, fetch_snapshot
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
+from fakes.change_feed import FakeChangeFeeds
 from fakes.clock import MORNING, CountingTokens, FakeClock
 from fakes.codec import FakeDecoder, FakeEncoder
 from fakes.etcd import FakeCluster, FakeEtcdConnector
@@ -99,6 +100,10 @@ class World:
     @cached_property
     def admins(self) -> FakeAdminConnector:
         return FakeAdminConnector(self.cluster, now=self.clock.now)
+
+    @cached_property
+    def feeds(self) -> FakeChangeFeeds:
+        return FakeChangeFeeds(self.cluster)
 
     @cached_property
     def probe(self) -> FakeMemberProbe:
@@ -189,10 +194,9 @@ class World:
 
 
 def _give(cluster: FakeCluster, database: EtcdDatabase) -> None:
-    cluster.live_keys = {b"/registry/pods/": database.live_keys}
-    body = database.to_bytes()
-    for member in cluster.members:
-        member.database = body
-        member.revision = database.revision
-        member.compact_revision = database.compact_revision
-        member.raft_index = member.raft_applied_index = database.entries
+    cluster.live_keys = {b"/registry/pods/": len(database.live_keys())}
+    with cluster.changed:
+        cluster.hold(database)
+        for member in cluster.members:
+            member.database = database.to_bytes()
+            member.raft_index = member.raft_applied_index = database.entries

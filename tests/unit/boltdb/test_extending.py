@@ -169,7 +169,7 @@ def test_no_branch_has_a_single_child(tmp_path: Path, keys: int) -> None:
     path.write_bytes(database.to_bytes())
     for _ in range(9):
         database.put(b"/registry/leases/one", b"x" * 300)
-    later = [(place, record) for place, record in sorted(database.records.items()) if int.from_bytes(place[:8]) > base]
+    later = [(record.revision_key, record.stored) for record in database.records if record.main > base]
 
     with NewRecords(tmp_path) as records:
         records.add(changes_of(later))

@@ -15,7 +15,7 @@ from etcd_dr.domain.database import HashKv
 from etcd_dr.errors import RevisionUnavailable
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_database import EtcdDatabase
-from fakes.etcd_history import EtcdHistory, revision_key
+from fakes.etcd_history import EtcdHistory
 from rows import bend, rows
 
 SMALL = Shape(leaf_records=3, branch_children=3)
@@ -132,11 +132,6 @@ def test_what_a_file_cannot_answer_is_refused(
 
 
 class Restored(EtcdDatabase):
-    def bump(self, by: int) -> None:
-        """Do what `etcdutl snapshot restore --bump-revision --mark-compacted` does."""
-        self.revision += by
-        self.records[revision_key(self.revision, 0)], self.compact_revision = b"", self.revision
-
     def write(self, *steps: str) -> None:
         for step in steps:
             self.delete(step[1:].encode()) if step[0] == "-" else self.put(step.encode(), b"value")
@@ -147,8 +142,8 @@ BEFORE_A_BUMP = {
     "a deletion is last": "write a b c a -b",
     "compacted, and a put is last": "write a b c a -b d; compact 5",
     "compacted, and a deletion is last": "write a b c a -b d; compact 5; write -c",
-    "recovered once already": "write a b c a -b; compact 5; bump 1000",
-    "recovered once, and written since": "write a b c a -b; bump 1000; write d e",
+    "recovered once already": "write a b c a -b; compact 5; raise_revision 1000",
+    "recovered once, and written since": "write a b c a -b; raise_revision 1000; write d e",
     "no key is alive, as only the empty one will be": "write a -a",
 }
 
@@ -161,7 +156,7 @@ def test_hash_after_a_restore_with_a_raised_revision_is_known_before(orders: str
     body, last = database.to_bytes(), database.revision
 
     status = examine(body, with_hash_kv=with_hash_kv, before_bump=True).status
-    database.bump(by)
+    database.raise_revision(by)
 
     assert bumped_hash_kv(status.hash_before_bump, last_revision=last, bump=by) == hash_kv(database.to_bytes())
     assert status.hash_kv == (hash_kv(body) if with_hash_kv else None)

@@ -1,4 +1,4 @@
-"""YAML that every reader takes for the same: here PyYAML, in real/test_objects_shown.py kubectl."""
+"""YAML that every reader takes for the same: here PyYAML, in real/test_objects_old_states.py kubectl."""
 
 from __future__ import annotations
 

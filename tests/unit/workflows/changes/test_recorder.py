@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
+from dataclasses import replace
 from datetime import timedelta
 from functools import cached_property
 from pathlib import Path
@@ -16,6 +18,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
 from etcd_dr.errors import LocalStorageFull, RevisionUnavailable, StoreDenied, StoreUnreachable
+from etcd_dr.ports.etcd import ChangeFeed
 from etcd_dr.workflows.changes import record
 from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.changes.read import read_change_log, read_first_line, read_segment
@@ -24,6 +27,7 @@ from etcd_dr.workflows.changes.store import Recorded, StretchWriter
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from fakes.change_feed import FakeChangeFeeds
 from fakes.clock import MORNING
+from fakes.etcd import FakeCluster, named_member
 from fakes.objects import message
 from rows import bend, rows
 from scenarios.world import World
@@ -33,18 +37,28 @@ KEY, EVENT, LEASE = b"/registry/configmaps/shop/a", b"/registry/events/shop/a", 
 STRETCH = SnapshotId.parse("20261222T063330Z-f374baa2da18")
 
 
+def empty_cluster(*, cluster_id: int = 0xCDF8, raft_index: int = 10) -> FakeCluster:
+    member = replace(named_member("m1"), revision=1, raft_index=raft_index)
+    return FakeCluster(member, cluster_id=cluster_id)
+
+
 class RecorderWorld(World):
     """The recorder knows a cluster at revision 2, pieces are stored from 11 on, and digests lie behind a snapshot."""
 
     def __init__(self, directory: Path | None = None) -> None:
         super().__init__(directory, keys=50)
-        self.feeds, self.added = FakeChangeFeeds(), (10, MORNING)
-        self.recorder = ChangeRecorder(RecordedEnd(self.feeds.write((KEY, b"0")), "cdf8"), since=None, clock=self.clock)
+        self.feeds, self.added = FakeChangeFeeds(empty_cluster()), (10, MORNING)
+        self.recorder = ChangeRecorder(
+            RecordedEnd(self.feeds.cluster.commit((KEY, b"0")), "cdf8"), since=None, clock=self.clock
+        )
         self.receive(is_new=True)
+
+    def follow(self) -> AbstractContextManager[ChangeFeed]:
+        return self.feeds.follow(self.feeds.cluster.endpoints[0], since=self.recorder.end.revision, deadline=1)
 
     def receive(self, *, is_new: bool = False) -> None:
         """Let what was written come, over an open feed or over a new one."""
-        with self.feeds.follow("m1", since=self.recorder.end.revision, deadline=1) as feed:
+        with self.follow() as feed:
             if is_new:
                 self.recorder.begin(feed.opened, at=self.clock.now(), overlaps=True)
             self.recorder.take_in(next(iter(feed)))
@@ -52,7 +66,7 @@ class RecorderWorld(World):
     def see(self, *writes: tuple[bytes, bytes | None], after: int = 0, lease: int = 0) -> None:
         """Write one revision so many seconds later, and receive it."""
         self.clock.advance(after)
-        self.feeds.write(*writes or [(KEY, b"1")], lease=lease)
+        self.feeds.cluster.commit(*writes or [(KEY, b"1")], lease=lease)
         self.receive()
 
     def pieces(self) -> list[Recorded]:
@@ -100,7 +114,7 @@ class RecorderWorld(World):
         first, payload = self.database.revision + 1, PayloadWriter()
         for key in keys:
             at = self.database.delete(key) if deletes else self.database.put(key, b"as it is")
-            record = self.database.records[at.to_bytes(8) + b"_" + bytes(8) + b"t" * deletes]
+            record = self.database.records[-1].stored
             event = message(_1=[1] * deletes, _2=record.replace(b"as it is", recorded_value))
             payload.revision([event], received_ms=at)
         self.digests.take_in(payload.payload(), first)
@@ -137,7 +151,7 @@ def test_a_piece_has_what_came_since_the_last_one(world: RecorderWorld) -> None:
 def test_what_was_missed_carries_the_moment_at_which_the_feed_was_opened(world: RecorderWorld) -> None:
     """The time before it is in no piece: nobody knows when in it a revision was written."""
     world.see(after=5)
-    world.feeds.write((KEY, b"2"))
+    world.feeds.cluster.commit((KEY, b"2"))
 
     pieces = bend(world, "clock.advance 60; receive is_new=True").pieces()
 
@@ -156,10 +170,11 @@ def test_a_quiet_time_is_known_when_the_cluster_was_asked(world: RecorderWorld) 
     """A piece without revisions says so; while something is on its way, nothing is said."""
     for said in ([(3, 2, 0, 0, 60)], []):
         world.clock.advance(60)
-        world.recorder.note_position(world.feeds.position(deadline=1), asked_at=world.clock.now())
+        with world.follow() as feed:
+            world.recorder.note_position(feed.position(deadline=1), asked_at=world.clock.now())
 
         assert spans(world.pieces()) == said
-        world.feeds.write((KEY, b"1"))
+        world.feeds.cluster.commit((KEY, b"1"))
 
 
 OTHER_HISTORY = {
@@ -172,9 +187,9 @@ OTHER_HISTORY = {
 @rows("key, cluster", OTHER_HISTORY)
 def test_another_history_is_refused(world: RecorderWorld, key: bytes, cluster: dict[str, int]) -> None:
     world.see()
-    world.feeds = FakeChangeFeeds(**{"raft_index": 100, **cluster})
-    world.feeds.write((KEY, b"0"))
-    world.feeds.write((key, b"1"))
+    world.feeds.cluster = empty_cluster(**{"raft_index": 100, **cluster})
+    world.feeds.cluster.commit((KEY, b"0"))
+    world.feeds.cluster.commit((key, b"1"))
 
     with pytest.raises(RevisionUnavailable) as refused:
         world.receive(is_new=True)
@@ -186,7 +201,7 @@ def test_a_piece_ends_before_it_is_large(world: RecorderWorld, monkeypatch: pyte
     """Never within a revision: one that is larger by itself is a piece of its own."""
     monkeypatch.setattr(record, "MOST_BYTES", 1000)
     for size in (400, 400, 400, 3000, 10):
-        world.feeds.write((KEY, bytes(size)))
+        world.feeds.cluster.commit((KEY, bytes(size)))
 
     assert [each[:2] for each in spans(bend(world, "receive").pieces())] == [(3, 4), (5, 5), (6, 6), (7, 7)]
 
@@ -205,19 +220,19 @@ def test_a_slow_disk_ends_the_feed_and_fills_no_memory(world: RecorderWorld, mon
     monkeypatch.setattr(record, "MOST_IN_MEMORY", 3000)
     is_cancelled, stored = Event(), list[Recorded]()
     for _ in range(9):
-        world.feeds.write((KEY, bytes(900)))
+        world.feeds.cluster.commit((KEY, bytes(900)))
 
     def put(piece: Recorded) -> None:
         assert is_cancelled.wait(60)
         stored.append(piece)
 
     reader = FeedReader(world.recorder, world.clock, SECOND, put=put, goes_on=lambda: True, wake=Event())
-    with world.feeds.follow("m1", since=world.recorder.end.revision, deadline=1) as feed:
+    with world.follow() as feed:
         cancel = feed.cancel
         monkeypatch.setattr(feed, "cancel", lambda: (cancel(), is_cancelled.set()))
         reader.read(feed)
 
-    assert stored[-1].last == world.recorder.end.revision == world.feeds.history.revision
+    assert stored[-1].last == world.recorder.end.revision == world.feeds.cluster.revision
 
 
 @rows("refusals, objects", {"the small ones go": (0, 2), "a bucket that refuses to delete has both": (100, 6)})
@@ -318,7 +333,7 @@ def test_a_record_that_only_the_log_has_is_found(world: RecorderWorld, is_compac
     bend(world, "digest").write(LEASE, KEY, LEASE)
     if is_compacted:
         world.database.compact(world.database.revision)
-    del world.database.records[(world.database.revision - 1).to_bytes(8) + b"_" + bytes(8)]
+    del world.database.records[-2]
 
     compared = world.compared()
 
