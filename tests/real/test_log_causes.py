@@ -158,6 +158,7 @@ def test_version_before_the_one_that_wrote_the_data(form: Form, etcd_binaries: E
     if not older:
         pytest.skip("no older minor version of etcd is at hand")
     member = form(durable=True).members[0]  # 3.4 has no flag for the opposite
+    member.stop()  # so that the database has the newer version for certain, and not only the log
     member.binaries = older[-1]
 
     assert start_in_vain(member) == wrong("downgrade"), member.log_tail(lines=12)

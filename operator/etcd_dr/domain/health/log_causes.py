@@ -267,10 +267,12 @@ CAUSES: tuple[LogCause, ...] = (
         next_step="Stop no other member: it would not start again, either. How the downgrade is ended, and this member started: "
         "etcd-dr docs EtcdDRFindingCritical",
         for_recovery=_WRONG_START),
-    # etcdserver/version, decideClusterVersion and mustDetectDowngrade
+    # etcdserver/version, decideClusterVersion and mustDetectDowngrade; storage/schema, schemaChangesForVersion: 3.6 on a
+    # database that 3.7 has written to
     LogCause("log.downgrade", "critical", "invalid downgrade; server version is lower than determined cluster version.",
         "Start the newer version again. etcd goes back by one minor version, and only by etcdctl downgrade.",
-        pattern=r"invalid downgrade(?!.*when downgrade is enabled)|cannot downgrade|server version is lower than determined cluster version",
+        pattern=r"invalid downgrade(?!.*when downgrade is enabled)|cannot downgrade|server version is lower than determined cluster version"
+        r"|version \\?\"\d+\.\d+\.\d+\\?\" is not supported",
         summary="its version is older than the cluster's",
         next_step="Start the version that it ran before; etcd goes back only by etcdctl downgrade. See the image or program: "
         "{flags}",
