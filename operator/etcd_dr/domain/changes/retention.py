@@ -64,7 +64,7 @@ def bases_to_keep(kept: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tz
     for span in kept.log.believing(snapshots).spans:
         bases = span.bases(snapshots)
         first = _first_base(span, bases, since)
-        if first is None or span.until <= since:
+        if first is None or span.until < since:
             continue
         for day, found in groupby(bases[bases.index(first) + 1 :], key=lambda each: _day(each, time_zone)):
             needed.setdefault(_best(list(found)).manifest.id, f"the changes of {day} and the day after go behind it")
@@ -90,7 +90,7 @@ def removable_segments(
         end, until, reason = span.last + 1, span.until, "older than changes.keep"
         if first is not None:
             end, until = revision_of(first), first.taken_at
-        if span.until <= since and span.last <= revision_of(newest):  # else a clock was behind when it was recorded
+        if span.until < since and span.last <= revision_of(newest):  # else a clock was behind when it was recorded
             end, until = span.last + 1, span.until
         elif first is None or span.came_by(revision_of(first)) > since:
             if any(name == str(span.stretch) or _is_within(name, span) for name in doubtful):

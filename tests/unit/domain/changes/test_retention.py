@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Segment, SegmentName
@@ -153,6 +153,9 @@ POLICIES = st.builds(RetentionPolicy, keep_last=st.integers(0, 2), keep_daily=st
 
 
 @given(SNAPSHOTS, RECORDINGS, POLICIES)
+@example(  # the log ends in the very second in which the kept time begins
+    dict.fromkeys([3, 5, 32], ("proven", 0)), [Recording(0, 102, 12, 0)], RetentionPolicy(keep_last=1)
+)
 def test_a_moment_that_could_be_had_can_be_had_after(
     taken: dict[int, tuple[State, int]], recordings: list[Recording], policy: RetentionPolicy
 ) -> None:
