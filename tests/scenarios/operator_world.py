@@ -77,7 +77,7 @@ def scrape(scope: ClusterScope, series: Iterable[str]) -> dict[str, float | None
 class OperatorWorld(World):
     """`controller` works as `target` says; `looks` are the moments at which it wanted to look again."""
 
-    def __init__(self, directory: Path, *, keys: int = 2000, **retention: Any) -> None:
+    def __init__(self, directory: Path, *, keys: int = 200, **retention: Any) -> None:
         super().__init__(directory, keys=keys)
         self.looks: list[datetime] = []
         self.target = prod_target(

@@ -51,12 +51,12 @@ ALICE = "age1alice"
 
 
 class World:
-    """`directory` is needed only by stories that use files. The database has `keys` keys; 2,000 are about 400 kB."""
+    """`directory` is needed only by stories that use files. The database has `keys` keys; a snapshot costs by them."""
 
     layout = ClusterLayout(prefix="backups", cluster="prod")
     limits = SnapshotLimits()
 
-    def __init__(self, directory: Path | None = None, *, keys: int = 2000, now: datetime = MORNING) -> None:
+    def __init__(self, directory: Path | None = None, *, keys: int = 200, now: datetime = MORNING) -> None:
         self._directory, self._keys = directory, keys
         self.clock = FakeClock(now)
         self.tokens = CountingTokens()

@@ -31,7 +31,7 @@ class TcpProxy:
         self._flows.set()
         self._ends = threading.Event()
         self._refuses = False
-        self._limit: tuple[int, str] | None = None
+        self._limit: int | None = None
         self._lock = threading.Lock()
         self._open: set[socket.socket] = set()
         self._threads = [threading.Thread(target=self._accept, name="proxy-accept", daemon=True)]
@@ -65,7 +65,7 @@ class TcpProxy:
     def stall_after(self, byte_count: int) -> None:
         """Stall once this many more bytes have gone to clients."""
         with self._lock:
-            self._limit = (self.bytes_to_client + byte_count, "stall")
+            self._limit = self.bytes_to_client + byte_count
 
     def cut(self) -> None:
         """Reset every open connection; new ones are served."""
@@ -82,11 +82,6 @@ class TcpProxy:
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
                 connection.shutdown(socket.SHUT_RD)  # wakes the pump; the kernel resets once nobody uses the socket
             connection.close()
-
-    def cut_after(self, byte_count: int) -> None:
-        """Cut once this many more bytes have gone to clients."""
-        with self._lock:
-            self._limit = (self.bytes_to_client + byte_count, "cut")
 
     def refuse(self) -> None:
         """Cut, and reset every new connection at once."""
@@ -143,13 +138,9 @@ class TcpProxy:
     def _count(self, byte_count: int) -> None:
         with self._lock:
             self.bytes_to_client += byte_count
-            if self._limit is None or self.bytes_to_client < self._limit[0]:
-                return
-            fault, self._limit = self._limit[1], None
-            if fault == "stall":  # in the lock: after a `heal` that comes now it would stand still for good
-                self.stall()
-        if fault == "cut":
-            self.cut()
+            if self._limit is not None and self.bytes_to_client >= self._limit:
+                self._limit = None
+                self.stall()  # in the lock: after a `heal` that comes now it would stand still for good
 
     def _reset(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):
