@@ -45,6 +45,7 @@ class Look:
         self.world, self.survey = world, world.assess()
         self.seen = self.survey.assessment
         self.ways = world.propose(self.survey)
+        self.has_asked = world.options != DEFAULT_OPTIONS or world.tools is not None
         self.commands = [way.command.removeprefix("etcd-dr recover plan ") for way in self.ways if way.command]
         self.possible = [way.way for way in self.ways if way.is_possible]
         self.history_text = history_text(self.seen)
@@ -52,7 +53,8 @@ class Look:
 
     @cached_property
     def recommended(self) -> Candidate | None:
-        found = [way for way in propose_recovery(self.survey) if way.is_recommended]
+        ways = propose_recovery(self.survey) if self.has_asked else self.ways
+        found = [way for way in ways if way.is_recommended]
         assert len(found) <= 1
         return found[0] if found else None
 
@@ -158,7 +160,7 @@ class Row:
         assert all(node.calls == ["look"] for node in world.plane.nodes)
         assert {key: world.store.body(key) for key in world.store.keys} == stored
         assert world.cluster.open_connections.total() == 0
-        if world.options != DEFAULT_OPTIONS or world.tools is not None:
+        if look.has_asked:
             return
         if look.recommended is None:
             assert look.refusal.next_step

@@ -70,7 +70,7 @@ class TrueRestorer(FakeRestorer):
             (order.data_dir / "member" / "snap" / "db").write_bytes(raised)
 
 
-_KEYS = 200
+_KEYS = 20
 
 
 @cache

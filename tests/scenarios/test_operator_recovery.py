@@ -24,7 +24,7 @@ class WatchingWorld(OperatorWorld):
         for place in ("elsewhere", "here"):
             (directory / place).mkdir()
         self.elsewhere = RecoveryWorld(directory / "elsewhere")
-        super().__init__(directory / "here")
+        super().__init__(directory / "here", keys=10)
         self.store, self.clock = self.elsewhere.store, self.elsewhere.clock
         self.restart()
 

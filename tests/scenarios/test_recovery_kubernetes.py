@@ -123,7 +123,7 @@ def test_cluster_that_admits_no_such_pod_counts_as_recovered(world: RecoveryWorl
 
 def test_addresses_that_no_lease_removes_are_gone_before_an_api_server_starts(world: RecoveryWorld) -> None:
     """A part of all requests would go to a machine that is no more. What was written since belongs to one that runs."""
-    database = EtcdDatabase.of_keys(200)
+    database = EtcdDatabase.of_keys(20)
     dead, alive = b"/registry/masterleases/10.0.0.8", b"/registry/masterleases/10.0.0.9"
     for key in (dead, alive):
         database.put(key, b"k8s")

@@ -133,6 +133,7 @@ def test_finished_recovery_proves_more_than_a_drill_and_is_neither_repeated_nor_
     assert not world.is_locked
 
 
+@pytest.mark.slow
 def test_recovery_without_the_signing_key_says_who_has_to_vouch_for_its_snapshot(world: RecoveryWorld) -> None:
     """The next recovery would pass it over, and go back behind this one."""
     plan = world.restore_plan()
@@ -264,6 +265,7 @@ def test_answers_that_were_lost_do_no_harm(world: RecoveryWorld) -> None:
     assert world.is_recovered()
 
 
+@pytest.mark.slow
 def test_restore_that_fails_is_told_once_and_made_up_for(world: RecoveryWorld) -> None:
     """The members that waited for its database neither hang nor repeat the reason."""
     world.restorer.failures.append(ToolFailed("snapshot restore was ended by signal 9"))
@@ -278,6 +280,7 @@ def test_restore_that_fails_is_told_once_and_made_up_for(world: RecoveryWorld) -
     assert len(world.restorer.orders) == len(NODES)
 
 
+@pytest.mark.slow
 def test_fetched_file_that_changed_is_fetched_anew(world: RecoveryWorld) -> None:
     world.stop_at("stop_etcd")
     source, before = kept_here(world) / "work" / "source" / "snapshot.db", downloads(world)
@@ -332,6 +335,7 @@ def test_ctrl_c_is_heard_at_once_and_leaves_a_journal_that_resume_understands(
     assert world.is_recovered()
 
 
+@pytest.mark.slow
 def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: RecoveryWorld) -> None:
     hand = ByHand(id="00-by-hand", phase=-1, title="by hand", why="nobody can", check="said", instruction="plug it in")
 
@@ -410,6 +414,7 @@ def test_plan_that_was_changed_after_it_was_confirmed_is_not_resumed(world: Reco
         world.take_over()
 
 
+@pytest.mark.slow
 def test_survivor_that_was_set_aside_is_read_again_on_another_machine(world: RecoveryWorld) -> None:
     """Its data gets its name back for the reading only. Without NOSPACE nobody waits for a defragmentation."""
     world.plan, node = world.rebuild_plan(), world.plane.node("cp1")

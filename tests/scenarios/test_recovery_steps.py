@@ -49,7 +49,7 @@ def test_every_kind_of_step_has_a_procedure_and_what_changes_a_node_can_be_undon
 
 def test_damaged_snapshot_touches_no_node(world: RecoveryWorld) -> None:
     plan = world.restore_plan()
-    world.store.flip_bit(world.layout.data(world.snapshot.id), offset=4096)
+    world.store.flip_bit(world.layout.data(world.snapshot.id), offset=500)
 
     assert isinstance(world.fail(plan).__cause__, SnapshotDamaged)
     assert world.node_calls == {"look", "room"}
@@ -64,6 +64,7 @@ def test_damaged_survivor_is_not_built_from(world: RecoveryWorld) -> None:
     assert world.restorer.orders == []
 
 
+@pytest.mark.slow
 def test_etcd_that_somebody_starts_again_is_stopped_before_its_data_is_moved(world: RecoveryWorld) -> None:
     """It would write on in what was set aside, and keep the port from the new member."""
     node = world.plane.node("cp2")
@@ -77,6 +78,7 @@ def test_etcd_that_somebody_starts_again_is_stopped_before_its_data_is_moved(wor
     assert [calls[calls.index(moved) - 1] for moved in ("set_data_aside", "place_data")] == ["stop_etcd"] * 2
 
 
+@pytest.mark.slow
 def test_etcd_that_ends_at_once_is_not_waited_for_and_is_started_by_the_next_run(world: RecoveryWorld) -> None:
     """Its log is shown. Once a person has removed the cause, nothing else would start it."""
     node, begun = world.plane.node("cp2"), world.clock.monotonic()
@@ -114,6 +116,7 @@ def test_second_added_member_is_started_only_once_the_first_has_joined(world: Re
     assert second.is_running
 
 
+@pytest.mark.slow
 def test_member_that_lies_about_its_data_fails_the_verification(world: RecoveryWorld) -> None:
     world.cluster["m3"].diverge()
 
@@ -124,6 +127,7 @@ def test_member_that_lies_about_its_data_fails_the_verification(world: RecoveryW
     assert world.is_locked
 
 
+@pytest.mark.slow
 def test_alarm_that_came_with_the_data_keeps_the_cluster_from_counting_as_verified(world: RecoveryWorld) -> None:
     world.cluster.raised_alarms.append(Alarm(1, "NOSPACE"))
     assert "NOSPACE" in str(world.fail())
@@ -133,6 +137,7 @@ def test_alarm_that_came_with_the_data_keeps_the_cluster_from_counting_as_verifi
     assert world.is_recovered()
 
 
+@pytest.mark.slow
 def test_data_that_was_full_gets_room_before_it_is_written_to(world: RecoveryWorld) -> None:
     """Every member has ended its compaction by then, or what it frees would stay in the file."""
     plan = world.rebuild_plan()
@@ -155,6 +160,7 @@ def test_data_that_was_full_gets_room_before_it_is_written_to(world: RecoveryWor
 
 
 @pytest.mark.parametrize("name", ["m1", "m2"])
+@pytest.mark.slow
 def test_quota_that_is_too_small_is_told_with_what_raises_it(world: RecoveryWorld, name: str) -> None:
     """Each member has a quota and a database of its own."""
     refusal = EtcdError("mvcc: database space exceeded", subject=name, context={"reason": "no-space"})

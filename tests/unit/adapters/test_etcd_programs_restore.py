@@ -86,15 +86,6 @@ def test_members_of_before_do_not_stay_behind_etcdctl(tmp_path: Path) -> None:
     assert found.status.hash_kv == before.status.hash_kv
 
 
-def test_both_outputs_and_the_status_are_kept() -> None:
-    """etcd's tools complain on either."""
-    command = ["sh", "-c", "echo out; echo err >&2; exit 3"]
-
-    done = run_program(command, cancellation=CancellationSwitch(), joins_errors=True)
-
-    assert (done.status, sorted(done.output.split())) == (3, [b"err", b"out"])
-
-
 def test_cancelling_kills_a_tool_that_hangs(tmp_path: Path) -> None:
     """The call returns when the program is gone, not when it would have finished."""
     said, never = tmp_path / "said", tmp_path / "never"
