@@ -109,7 +109,7 @@ class EtcdHistory:
 
     def living(self, revision: int = 0) -> dict[bytes, Record]:
         """Return the newest record of each key that a Range at this revision has; 0: now."""
-        last = self._last_up_to(revision or self.revision)
+        last = self._last_up_to(revision) if revision else {record.key: record for record in self.records}
         return {key: record for key, record in last.items() if key and not record.is_deletion}
 
     def live_keys(self) -> set[bytes]:

@@ -72,7 +72,6 @@ class FakeMemberHost:
             for record in records_of(database)
             if record.key not in self.missing_keys
         ]
-        cluster.history.revision = member.revision
         self.connector = FakeEtcdConnector(cluster)
         return RunningMember(self.connector.connect(member.endpoint), admins.administer(member.endpoint), version)
 

@@ -128,7 +128,8 @@ def test_addresses_that_no_lease_removes_are_gone_before_an_api_server_starts(wo
     for key in (dead, alive):
         database.put(key, b"k8s")
     world.save(database)
-    world.cluster.commit((alive, b"k8s"))
+    world.cluster.history.revision = 1 << 40  # beyond the raised one
+    world.cluster.history.put(alive, b"k8s")
     plan = world.restore_plan()
 
     world.run(plan)
