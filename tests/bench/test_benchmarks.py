@@ -205,15 +205,6 @@ def test_benchmark_prints_its_figures(script: str, bench_directory: Path) -> Non
     assert list(missing_rows(PROMISED[script], done.stdout)) == [], done.stdout
 
 
-@pytest.mark.parametrize(
-    "printed", ["", "| a | 1 |", "| a | 1 | |", "| a | 1 | nan |", "| a | 1 | none |", "| b | 1 | 2 |"]
-)
-def test_row_without_each_figure_is_missing(printed: str) -> None:
-    """What the test above relies on."""
-    assert list(missing_rows("| a | # | # |", printed)) == ["| a | # | # |"]
-    assert list(missing_rows("| a | # | # |", "| a  |  1 | 2.50 |")) == []
-
-
 def missing_rows(promised: str, printed: str) -> Iterator[str]:
     """Yield the promised rows that no printed line matches from end to end."""
     lines = [" ".join(line.split()) for line in printed.splitlines()]

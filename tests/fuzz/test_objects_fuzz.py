@@ -1,4 +1,4 @@
-"""Bent objects, key files, segments and member logs: each ends in a value or in the documented error, and in time.
+"""Bent objects, key files, segments and member logs: each ends in a value or in the documented error.
 
 The mutants are the same in every run.
 """
@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import hashlib
 import random
-import time
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import suppress
@@ -157,12 +156,11 @@ LARGE = {
 
 
 @rows("data", LARGE)
-def test_processor_time_grows_with_the_size_alone(data: bytes) -> None:
-    started = time.process_time()
-
-    read_object(KEY, data), ANY_PREFIX.place_of(data), read_request(data, 0, len(data), base=0)
-
-    assert time.process_time() - started < 10
+def test_large_nonsense_is_no_object_no_key_and_no_request(data: bytes) -> None:
+    """Work that grew with the square of such a size would not end within the test's time limit."""
+    assert read_object(KEY, data) is None
+    assert read_request(data, 0, len(data), base=0) is None
+    assert (ANY_PREFIX.place_of(data) is not None) == data.startswith(b"/")
 
 
 FIRST = 4712

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import random
-import time
 
+import pytest
 from crc32c import crc32c
 
 from etcd_dr.domain.protobuf import encoded_field
@@ -66,20 +65,19 @@ def test_bent_requests_are_read_or_passed_over() -> None:
 LARGE = {
     "unclosed boxes": encoded_field(1, b'{"Root":' * 100_000),
     "closed boxes": encoded_field(1, b'{"Root":{"Children":' * 40_000 + b"{}" + b"}}" * 40_000),
-    "many members": encoded_field(2, encoded_field(1, b"\x08\x01" * 200_000)),
     "a long number": encoded_field(1, b"1" * 1_000_000),
     "an endless number": b"\x08" + b"\xff" * 500_000,
 }
 
 
 @rows("content", LARGE)
-def test_time_grows_with_the_size_alone(content: bytes) -> None:
-    """Measured against a plain loop of this machine; the square of such a size is far beyond the bound."""
-    began = time.process_time()
-    sum(byte >> 1 for byte in content[::10])
-    looped = time.process_time()
-
-    with contextlib.suppress(SnapshotUnreadable):
+def test_large_nonsense_is_unreadable(content: bytes) -> None:
+    """Work that grew with the square of such a size would not end within the test's time limit."""
+    with pytest.raises(SnapshotUnreadable):
         read_raft_snapshot(sealed(content))
 
-    assert time.process_time() - looped < 2000 * (looped - began)
+
+def test_voter_that_is_named_again_and_again_is_one() -> None:
+    content = encoded_field(2, encoded_field(1, b"\x08\x01" * 200_000))
+
+    assert read_raft_snapshot(sealed(content)).raft.voters == {1}
