@@ -38,6 +38,12 @@ _EMPTY_HERE = {
     "etcd-dr-snapshots: Throughput",
     "etcd-dr-snapshots: Time in each phase of a run",
     "etcd-dr-snapshots: Verified again",
+    # It records no changes.
+    "etcd-dr-snapshots: Gaps",
+    "etcd-dr-snapshots: How old its end is",
+    "etcd-dr-snapshots: Recorded changes",
+    "etcd-dr-snapshots: Snapshots agree with it",
+    "etcd-dr-snapshots: Waiting for the store",
 }
 
 

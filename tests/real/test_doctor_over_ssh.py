@@ -48,7 +48,7 @@ class Doctor:
     def found(self, *codes: str, alone: bool = False) -> dict[str, dict[str, Any]]:
         """Return the first look that saw these: elections pass, and an etcd that ends again and again runs between."""
         ends = time.monotonic() + 90
-        while not (set(found := self.look()) == set(codes) if alone else set(found) >= set(codes)):
+        while (found := self.look()).keys() != set(codes) and (alone or not found.keys() >= set(codes)):
             assert time.monotonic() < ends, self.findings
         return found
 
