@@ -177,32 +177,28 @@ def test_every_benchmark_promises_its_rows() -> None:
     assert sorted(PROMISED) == SCRIPTS
 
 
-_LONG = {
-    "bench_kubeadm",
-    "bench_leases",
-    "bench_objects_restore",
-    "bench_recovery",
-    "bench_talos",
-    "bench_talos_recovery",
-}
-
-
 @pytest.mark.slow
+def test_benchmarks_find_what_they_import() -> None:
+    """A name that has changed in the source or in a rig is how they mostly rot."""
+    subprocess.run([sys.executable, "-c", f"import {', '.join(SCRIPTS)}"], check=True, cwd=HERE, env=_environment())
+
+
+@pytest.mark.matrix
 @pytest.mark.usefixtures("needed_programs")
-@pytest.mark.parametrize("script", [pytest.param(s, marks=pytest.mark.matrix if s in _LONG else ()) for s in SCRIPTS])
+@pytest.mark.parametrize("script", SCRIPTS)
 def test_benchmark_prints_its_figures(script: str, bench_directory: Path) -> None:
     """Each script ends well, as `make bench` starts it, and no row or figure is missing."""
     command = [sys.executable, HERE / f"{script}.py", "--smallest"]
-    environ = {
-        **os.environ,
-        "PYTHONPATH": f"{HERE.parent}:{HERE.parents[1]}",
-        "ETCD_DR_TEST_BENCH_DIR": str(bench_directory),
-    }
+    environ = _environment() | {"ETCD_DR_TEST_BENCH_DIR": str(bench_directory)}
 
     done = subprocess.run(command, check=False, env=environ, capture_output=True, text=True)
 
     assert done.returncode == 0, done.stderr
     assert list(missing_rows(PROMISED[script], done.stdout)) == [], done.stdout
+
+
+def _environment() -> dict[str, str]:
+    return {**os.environ, "PYTHONPATH": f"{HERE.parent}:{HERE.parents[1]}"}
 
 
 def missing_rows(promised: str, printed: str) -> Iterator[str]:
