@@ -13,14 +13,8 @@ from pathlib import PurePosixPath
 
 import pytest
 
-BUDGET = {
-    "tests/unit": 120,
-    "tests/scenarios": 90,
-    "tests/contract": 40,
-    "tests/real": 45,
-    "tests/fuzz": 10,
-}
-"""What each folder may take in `make test`, in seconds of processor time (README.md beside this file)."""
+BUDGET = {"tests/scenarios": 75, "tests/unit": 60, "tests/real": 30, "tests/contract": 20, "tests/fuzz": 5}
+"""Seconds of processor time for each folder in `make test`; with collecting they fill two minutes of two processors."""
 
 _SHORT_RUN_SECONDS = 60.0
 _FILES = 10
