@@ -17,6 +17,7 @@ import pexpect
 from etcd_dr.adapters.programs import find_process, runs_etcd_on
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
+from real.slow_machine import PATIENT
 from scenarios.command_line import CommandLine
 
 _PROGRAM = (sys.executable, "-m", "etcd_dr.cli")
@@ -76,7 +77,7 @@ class Nodes:
         etcd = {"endpoints": list(cluster.endpoints), **login}
         nodes = {"platform": "local", "local": {"root": str(cluster.describe_nodes(directory / "nodes"))}}
         self.document: dict[str, Any] = {
-            "clusters": [{"name": "prod", "store": "here", "etcd": etcd, "control_plane": nodes}],
+            "clusters": [{"name": "prod", "store": "here", "etcd": etcd, "control_plane": nodes, "health": PATIENT}],
             "stores": [{"name": "here", "directory": {"path": str(directory / "store")}}],
             "encryption": encryption or {"enabled": False},
             "tools": {"directories": [str(cluster.binaries.etcd.parent)]},

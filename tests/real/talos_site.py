@@ -18,6 +18,7 @@ from etcd_dr.domain.nodes.report import TalosObservation
 from real.operator_process import OperatorUnderTest
 from real.peers.talos import Machine, TalosDouble
 from real.peers.talos.roles import ETCD_BACKUP, READER
+from real.slow_machine import PATIENT
 from scenarios.command_line import CommandLine, Done
 
 T = TypeVar("T")
@@ -41,6 +42,7 @@ class Site:
         self.cluster = {
             "name": "prod",
             "store": "here",
+            "health": PATIENT,
             "talos": {"config_file": str(config), "nodes": list(self.double.addresses)},
         } | self.cluster
         self.tools = self.tools or Path(self.double.settings.binaries.etcdutl or "").parent

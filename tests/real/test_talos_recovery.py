@@ -24,7 +24,6 @@ from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER
 from real.talos_site import TREASURE, MakeDouble, Site, kinds, settled, verification
 
 BUMP = 1_000_000
-PATIENT = {"health": {"timeout": "20s"}}
 """A member that a busy machine keeps silent for some seconds would be left out of the plan."""
 
 
@@ -137,7 +136,7 @@ def test_cluster_that_serves_is_never_wiped_and_a_restore_outlasts_what_goes_wro
 ) -> None:
     """An expired certificate, a role that is too small, a broken upload, a full disk, the loss of our own machine."""
     double = talos_double(nodes=1, release="1.12.0")  # where a service that is bootstrapped ends as Failed first
-    site, [machine] = Site(double, tmp_path, PATIENT), double.machines
+    site, [machine] = Site(double, tmp_path), double.machines
     site.save()
     by_wish = site("recover", "plan", "--way", "restore", "--roll-back")
     assert by_wish.status != 0
@@ -246,7 +245,7 @@ def _turn_back(site: Site, machine: Machine, fault: str, *, at: str) -> None:
 def test_lost_member_is_replaced_while_the_others_serve(talos_double: MakeDouble, tmp_path: Path) -> None:
     """Its old id is removed through the others, and the wiped node joins by itself and votes."""
     double = talos_double()
-    site = Site(double, tmp_path, PATIENT)
+    site = Site(double, tmp_path)
     site.save()
     lost = double.machines[2]
     lost.faults.never_joins = True  # until the old member is gone, so that the plan stays true
@@ -322,7 +321,7 @@ def test_container_is_restarted_from_outside(talos_double: MakeDouble, tmp_path:
 def test_forced_new_cluster_and_a_worker_are_named(talos_double: MakeDouble, tmp_path: Path) -> None:
     """The flag was put into the machine configuration in an old rescue; the next boot would end all other members."""
     double = talos_double(nodes=2, machine_types={1: "worker"}, etcd_flags=("--force-new-cluster=true",))
-    site = Site(double, tmp_path, PATIENT)
+    site = Site(double, tmp_path)
     site.save()
 
     serving = site("recover", "plan")
@@ -339,7 +338,7 @@ def test_full_database_gets_room_as_far_as_role_and_certificates_reach(
 ) -> None:
     """Talos cannot compact, and an alarm that the next write would raise again is not taken back."""
     double = talos_double(nodes=1, etcd_flags=("--quota-backend-bytes=2000000",))
-    site = Site(double, tmp_path, PATIENT)
+    site = Site(double, tmp_path)
     site.save()
     with pytest.raises(GRPCError, match="space exceeded"):
         double.run(_write_history(double.machines[0]))
