@@ -215,7 +215,7 @@ def test_cause_in_the_log_of_a_silent_member_is_told_beside_its_silence(
 
 def test_cause_is_told_on_talos(talos_double: Callable[..., TalosDouble], tmp_path: Path) -> None:
     double = talos_double()
-    site = Site(double, tmp_path)
+    site = Site(double, tmp_path, {"health": {}})  # one member is silent on purpose, and is asked until it shows
     machine = double.machines[2]
     machine.faults.etcd_crashes_with = "flag provided but not defined: -wrong"
     double.reboot(machine)
