@@ -4,6 +4,7 @@
 - `now` is the members' clock: its second goes into the ids of new members, as in etcd, and a removed id is refused.
 - `cut_off` names calls whose next one is done and then answered as an election does: timed out.
 - `late` names calls whose next one is answered so too, and is done only as the same is asked once more.
+- `has_users`: a follower's promotion times out, because it reaches the leader without the login.
 - `too_few_started` makes removing a member refused, as etcd does where too few started members would be left.
 """
 
@@ -28,7 +29,7 @@ class FakeAdminConnector(FakeEtcdConnector):
         super().__init__(cluster)
         self.now = now
         self.lagging: set[int] = set()
-        self.too_few_started = False
+        self.too_few_started = self.has_users = False
         self.cut_off: set[str] = set()
         self.late: set[str] = set()
         self.under_way: dict[str, Callable[[], object]] = {}
@@ -68,7 +69,8 @@ class FakeEtcdAdmin(FakeConnection):
         return learner
 
     def promote(self, member_id: int, *, deadline: float) -> None:
-        self._with_quorum("promote", deadline)
+        if self._with_quorum("promote", deadline).name != self._cluster.leader and self._connector.has_users:
+            raise self._cut_off()
         self._may_be_late("promote", lambda: self._promote(member_id))
         self._promote(member_id)
         self._may_be_cut_off("promote")

@@ -234,6 +234,17 @@ def test_addition_and_promotion_that_were_cut_off_are_not_asked_for_again(world:
     assert (learners(world), len(world.cluster.members)) == ([], 4)
 
 
+@pytest.mark.parametrize("leader", ["m1", "m3"])
+def test_learner_is_promoted_by_the_leader_where_etcd_has_users(world: RecoveryWorld, work: Work, leader: str) -> None:
+    world.admins.has_users, world.cluster.leader = True, leader
+    carry_out(ADD, work)
+    world.admins.lagging.clear()
+
+    carry_out(PROMOTE, work)
+
+    assert (learners(world), len(world.cluster.members)) == ([], 4)
+
+
 def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryWorld, work: Work) -> None:
     gone = world.cluster["m3"]
     world.admins.cut_off.add("remove_member")

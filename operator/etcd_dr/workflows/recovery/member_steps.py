@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import ClassVar
 
@@ -254,11 +254,26 @@ def promote_learner(step: steps.PromoteLearner, work: Work) -> Facts:
                 raise _not_listed(step.member, work)
             if found.is_learner:
                 joining.demand_running()
-                with work.admin(asked.place) as admin:
+                with work.admin(_leader_of(asked, work)) as admin:
                     admin.promote(found.id, deadline=work.limits.change_deadline)
             return {"member_id": id_text(found.id)}
 
     return work.retry(promote, refusals=PASSES, seconds=step.deadline_seconds)
+
+
+def _leader_of(asked: MemberAccess, work: Work) -> str:
+    """Return the configured endpoint of this member's leader; its own where none answers as that.
+
+    A follower passes a promotion on without the login of a client certificate, and in older releases without any
+    (etcd-io/etcd#20757): where etcd has users, it is then never done.
+    """
+    deadline = work.limits.call_deadline
+    leader_id = asked.status(deadline=deadline).leader_id
+    for endpoint in dict.fromkeys((asked.place, *work.ports.connector.endpoints)):
+        with suppress(EtcdError), work.member(endpoint) as member:
+            if member.status(deadline=deadline).member_id == leader_id:
+                return endpoint
+    return asked.place
 
 
 def remove_promoted(step: steps.PromoteLearner, work: Work) -> Facts:
