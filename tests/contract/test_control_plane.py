@@ -205,6 +205,7 @@ class PodsRig:
         return (self.data / "member" / "snap" / "db").read_bytes()
 
     def wipe(self) -> None:
+        (self.data / "member.etcd-dr-earlier").mkdir(exist_ok=True)  # as a recovery leaves it
         for part in ("member", "wal"):
             (self.data / part).rename(self.data.parent / part)
 

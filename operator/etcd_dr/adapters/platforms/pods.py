@@ -164,7 +164,7 @@ class PodNode(FetchingPod):
     def export_data(self, write: Write, *, deadline: float) -> None:
         """A mount point is there also where its data is gone, and an empty archive would be taken for a copy."""
         data = self.look(deadline=deadline).data
-        if data is not None and data.is_empty and not data.set_aside:
+        if data is not None and data.is_empty and not data.moved_by_people:  # what recoveries keep is not copied
             next_step = "See what is left: etcd-dr recover assess"
             raise NodeFault(f"{data.directory} has no data to copy", subject=self.name, next_step=next_step)
         super().export_data(write, deadline=deadline)
