@@ -154,6 +154,10 @@ ADVICE = {
         f"{ONE}reserve etcd-1",
         {"steps": "stop-etcd etcd-1, bind-volume etcd-1, check-volumes, start-etcd etcd-1, await-cluster, verify..."},
     ),
+    "a command for a person names namespace and pod": Row(
+        "plane.platform=pods; silence etcd-1",
+        more={"start.effects.0.effect": "...by hand (kubectl -n shop delete pod etcd-1)"},
+    ),
     "before a survivor": Row(
         "save; lose 0 1", "lost, ...: reserve etcd-0,etcd-1", {"rebuild.reasons.0": "pv-0, pv-1..."}
     ),

@@ -303,3 +303,8 @@ class StatefulSetReport:
     def kubectl(self, *words: str) -> str:
         """Return a command for the set's namespace that can be pasted."""
         return shlex.join(["kubectl", "-n", self.namespace, *words])
+
+    def named_in(self, advice: str, *, pod: str, serving: str) -> str:
+        """Return advice whose commands stood for any set (`platforms.Pods`) for this one. etcdctl runs in `serving`."""
+        advice = advice.replace("-n NAMESPACE exec POD", f"-n NAMESPACE exec {serving}")
+        return re.sub(r"\bPOD\b", pod, advice.replace("-n NAMESPACE", f"-n {self.namespace}"))

@@ -277,6 +277,15 @@ class Assessment:
         states = (member.node_state.value for member in self.members)
         return next((state.owners for state in states if state is not None and state.owners), ())
 
+    def pasted(self, command: str, member: MemberAssessment) -> str:
+        """Return a command of the platform on this member, with the names of namespace and pods where it has such."""
+        states = (each.node_state.value for each in self.members)
+        pods = next((state.pods for state in states if state is not None and state.pods is not None), None)
+        serving = next(
+            (each.node for each in self.members if each.verdict is MemberVerdict.HEALTHY and each.node), "POD"
+        )
+        return pods.named_in(command, pod=member.node or "POD", serving=serving) if pods is not None else command
+
     @property
     def two_clusters(self) -> str:
         """Why the nodes may be two clusters, by the member lists that Talos shows on each; empty: these agree."""

@@ -155,7 +155,7 @@ def _rebuild(case: Situation, choice: SurvivorChoice, stored: SnapshotChoice) ->
     if survivor is None:
         stop = platform_named(assessment.platform).stop_etcd
         stopping = (
-            f"stop etcd on {m.node} ({stop}), and make the plan again: while it runs its data cannot be read, and it may have more than any snapshot"
+            f"stop etcd on {m.node} ({assessment.pasted(stop, m)}), and make the plan again: while it runs its data cannot be read, and it may have more than any snapshot"
             for m in choice.unread
             if m.data is None or not m.data.lives_in_process
         )

@@ -140,8 +140,8 @@ def _by_hand(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...
     )
     return (
         (
-            f"if {member.name} never comes back: {remove}; then put a new node in its place, name it in the configuration, "
-            "and make a plan again"
+            f"if {member.name} never comes back: {assessment.pasted(remove, member)}; then put a new node in its place, "
+            "name it in the configuration, and make a plan again"
         ),
     )
 
@@ -186,9 +186,10 @@ def _no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment
         promote = f"start {name}, and then {promote}"
     is_hopeless = learner.verdict.answers and learner.cause is Cause.LEARNER_STUCK
     wanted = "" if learner.verdict.is_lost_for_good or is_hopeless else f"{promote}; or, if it is not wanted, "
+    by_hand = f"{wanted}remove {name}: {platform.remove_member(learner_id)}. Then make a plan again"
     return Terms(
         f"{name} is a learner, and etcd adds no other one beside it: see to that one first",
-        hands=(f"{wanted}remove {name}: {platform.remove_member(learner_id)}. Then make a plan again",),
+        hands=(assessment.pasted(by_hand, learner),),
     )
 
 
@@ -249,7 +250,7 @@ def _for_a_new_machine(assessment: Assessment, member: MemberAssessment) -> str:
     """Return what a person does with a machine that has no etcd yet, as sentences without the last full stop."""
     platform = platform_named(assessment.platform)
     remove = f"Remove its old member first: {platform.remove_member(id_text(member.id))}. " if member.id else ""
-    return f"{remove}{platform.join_anew()}"
+    return assessment.pasted(f"{remove}{platform.join_anew()}", member)
 
 
 def _too_old(assessment: Assessment, member: MemberAssessment) -> str:

@@ -94,7 +94,7 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
         expected_seconds=rates.serve_seconds(keys=None),
         effects=(
             *(NodeEffect(node=m.node, effect=f"etcd is stopped: {_WHY_NO_VOTE}") for m in _forgetful(assessment)),
-            *(NodeEffect(node=m.node, effect=_start_effect(m, assessment.platform)) for m in members),
+            *(NodeEffect(node=m.node, effect=_start_effect(assessment, m)) for m in members),
         ),
         manual_steps=tuple(
             _start_added(assessment, m, is_only_one=len(added) == 1)
@@ -110,7 +110,7 @@ def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_on
     turn = "" if is_only_one else ". Start no other one to join before this one has: each would wait for the other"
     if assessment.is_held:
         remove = platform_named(assessment.platform).remove_member(id_text(member.id or 0))
-        if_mistyped = f"remove the member: {remove}"
+        if_mistyped = f"remove the member: {assessment.pasted(remove, member)}"
     else:
         voters = assessment.voters
         left = [m for m in voters if m is not member and not m.verdict.is_lost_for_good]
@@ -178,13 +178,13 @@ def _held_back(assessment: Assessment) -> list[MemberAssessment]:
     ]
 
 
-def _start_effect(member: MemberAssessment, platform: str) -> str:
+def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
     if member.verdict is MemberVerdict.NEVER_STARTED:
         return "etcd is started for the first time, to join the others, and receives all data from them"
     if member.is_silent:
         return (
             "its process runs and does not answer; it is waited for. Alone it waits for a majority; if it hangs all the same, "
-            f"restart it by hand ({platform_named(platform).restart_etcd})"
+            f"restart it by hand ({assessment.pasted(platform_named(assessment.platform).restart_etcd, member)})"
         )
     return "etcd is started; its data is not touched"
 

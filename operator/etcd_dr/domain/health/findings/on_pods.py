@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import math
 import posixpath
-import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
@@ -82,10 +81,7 @@ def in_words_of_pods(
             elif not data.is_whole:
                 text = _FILES_GONE
         next_step = text.format_map(_commands(report, node, found)) if text else found.next_step
-        # The platform's own commands stand for any set. etcdctl needs a pod that runs.
-        next_step = next_step.replace("-n NAMESPACE exec POD", f"-n NAMESPACE exec {running}")
-        next_step = re.sub(r"\bPOD\b", pod, next_step.replace("-n NAMESPACE", f"-n {report.namespace}"))
-        yield replace(found, summary=summary, next_step=next_step)
+        yield replace(found, summary=summary, next_step=report.named_in(next_step, pod=pod, serving=running))
 
 
 def _commands(report: StatefulSetReport, node: NodeReport, found: Finding) -> dict[str, str]:
