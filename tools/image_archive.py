@@ -21,7 +21,7 @@ import shutil
 import sys
 import tarfile
 import tempfile
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import zstandard
@@ -97,8 +97,8 @@ def build(dist: Path, environ: Mapping[str, str], *, name: str) -> Path:
     return target
 
 
-def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str]) -> Path:
-    """Write an image for tests, without etcd's programs; a minute or more where the libraries are not there yet."""
+def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], etcd: Sequence[Path] = ()) -> Path:
+    """Write an image for tests, with only these programs of etcd; a minute or more where the libraries are not there yet."""
     parts = _parts(environ)
     [packages] = (parts / "python").glob("lib/python3*/site-packages")
     inside = f"{_HOME}/{packages.relative_to(parts / 'python')}/etcd_dr"
@@ -106,6 +106,7 @@ def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str]) 
         _HOME: parts / "python",
         inside: _PROJECT / "operator" / "etcd_dr",
         f"{inside}/manual": _PROJECT / "docs",
+        **{f"/usr/bin/{each.name}": each.resolve() for each in etcd},
     }
     # Files keep their times, by which Python tells whether its byte code is theirs.
     return pack(target, name=name, layers=[{"/": parts / "base"}, program], config=read_config({}), time=None)

@@ -21,8 +21,6 @@ from real.kubeadm.machines import Network
 from real.kubeadm.pods import EtcdSet, node_for_pods
 from real.kubeadm.store import WeedBeside
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
-from real.peers.s3_server import ADMIN
-from real.store_settings import key_files
 from tools import container_image, image_archive, kubeadm
 
 OURS, BY_HAND = "rig.invalid/etcd-dr:bench", "rig.invalid/etcdutl:bench"
@@ -76,11 +74,7 @@ class LargeSet(EtcdSet):
 
 def measure(etcd: LargeSet, store: WeedBeside, programs: EtcdBinaries, *, megabytes: int, ways: list[str]) -> None:
     shape = Shape(f"{megabytes}MB", 100 * megabytes, 10_000, make_value=lambda r, n: r.randbytes(n // 2).hex().encode())
-    file, root, config = snapshot_file(shape, etcd=programs.etcd.parent), etcd.directory, etcd.configuration()
-    s3 = {"bucket": store.make_bucket("backups"), "endpoint": store.endpoint, **key_files(root, ADMIN)}
-    keys = {"recipients": etcd.dr("keygen", "--to", "key").split()[:1], "identity_files": [root / "key"]}
-    config |= {"stores": [{"name": "s", "s3": s3}], "encryption": keys, "state_dir": root / "state"}
-    etcd.config.write_text(json.dumps(config, default=str))
+    file, root, config = snapshot_file(shape, etcd=programs.etcd.parent), etcd.directory, etcd.use_bucket(store)
     etcd.dr("snapshot", "import", file, "--taken-at", time.strftime("%FT%TZ", time.gmtime()))
     print("| way | MB | seconds | of them, data to the claims |", "| --- | ---: | ---: | ---: |", sep="\n")
     for way in ways:

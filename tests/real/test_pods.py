@@ -8,18 +8,25 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import signal
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import datetime
+from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
+from real.chart_rig import CHART, PODS
 from real.kubeadm.machines import CommandFailed, wait_for
 from real.kubeadm.pods import EtcdSet
+from real.kubeadm.store import WeedBeside
 from real.recovery_parts import DYING
 from rows import bend, rows
+from tools.image_archive import build_from_checkout
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -228,3 +235,66 @@ def test_deleted_namespace_comes_back_on_its_volumes(story: Callable[..., Story]
     told.etcd.install()
 
     told.is_whole()
+
+
+@contextlib.contextmanager
+def operator_for(etcd: EtcdSet, helm: Path) -> Iterator[Callable[..., str]]:
+    """Install the chart's example for this set and the laptop's bucket; lend kubectl for its namespace."""
+    cluster, image, own = etcd.cluster, "rig.invalid/etcd-dr", etcd.directory
+    values, laptop = yaml.safe_load(PODS.read_text()), json.loads(etcd.config.read_text())
+    config, [ours] = values["config"], laptop["clusters"]
+    ours["control_plane"]["pods"] = {"statefulset": f"{etcd.namespace}/etcd", "job_from_bytes": 0}
+    config["clusters"][0] |= ours | {"store": "backups", "schedule": {"cron": "@yearly"}}
+    config["stores"][0] |= {"prefix": ""}
+    config["stores"][0]["s3"] |= {"bucket": "backups", "endpoint": laptop["stores"][0]["s3"]["endpoint"]}
+    config["encryption"]["recipients"] = laptop["encryption"]["recipients"]
+    values["statefulSets"]["secrets"] = ["etcd-client-tls", "etcd-server-tls"]
+    values["recovery"] |= {"bind": True, "identitySecretName": "etcd-dr-store"}
+    values["recovery"] |= {"volume": {"size": "1Gi", "storageClassName": etcd.namespace}}
+    (own / "values.json").write_text(json.dumps(values | {"image": {"repository": image, "tag": "test"}}))
+    files = {"access-key": "access-key", "secret-key": "secret-key", "identity.txt": "key"}
+    cluster.make_secret("etcd-dr-store", {name: (own / file).read_bytes() for name, file in files.items()})
+    built = build_from_checkout(
+        own / "ours.tar", name=f"{image}:test", environ=os.environ, etcd=[etcd.programs.etcdutl]
+    )
+    cluster.import_image("cp1", built)
+    release = partial(cluster.network.run, helm, "--namespace=kube-system", "--kubeconfig", cluster.kubeconfig())
+    try:
+        release("install", "etcd-dr", CHART, "--values", own / "values.json", "--wait", "--timeout=5m")
+        yield partial(cluster.kubectl, "--namespace=kube-system", seconds=900)
+    finally:
+        release("uninstall", "etcd-dr")
+
+
+@pytest.mark.matrix
+def test_operator_in_a_pod_restores_what_was_approved_though_its_pod_is_deleted(
+    pods_set: Callable[..., EtcdSet], stock_program: Callable[[str], Path]
+) -> None:
+    """It has the chart's rights, dials the members, and its own image is that of keepers and Jobs."""
+    etcd = pods_set(reclaim="Delete")
+    with WeedBeside(etcd.directory / "weed", etcd.cluster.network) as store:
+        etcd.use_bucket(store)
+        told = Story(etcd)
+        with operator_for(etcd, stock_program("helm")) as kubectl:
+
+            def has(**wanted: str) -> Any:
+                status = json.loads(kubectl("get", "erec/night", "-o", "json")).get("status", {})
+                assert status.get("phase") not in ("Blocked", "Failed", "Refused"), json.dumps(status)
+                return wanted.items() <= status.items() and status
+
+            bend(told, _ALL_LOST)
+            night = {"apiVersion": "etcd-dr.io/v1alpha1", "kind": "EtcdRecovery", "metadata": {"name": "night"}}
+            kubectl(
+                "create", "-f-", said=json.dumps(night | {"spec": {"cluster": "shop", "hold": True, "rollBack": True}})
+            )
+            wait_for("a plan", lambda: has(phase="AwaitingApproval"), seconds=600, every=1)
+            approval = json.dumps({"spec": {"approved": has()["plan"]["digest"]}})
+            kubectl("patch", "erec/night", "--type=merge", "--patch", approval)
+            wait_for("a Job that fetches", lambda: has() and etcd.get("jobs")["items"], seconds=600, every=0.5)
+            assert "deleted" in kubectl(
+                "delete", "pods", "--selector=app.kubernetes.io/name=etcd-dr", "--grace-period=1"
+            )
+            wait_for("its end", lambda: has(phase="Completed"), seconds=900, every=2)
+
+            told.kept, told.client.pauses = told.saved, False
+            told.is_whole()

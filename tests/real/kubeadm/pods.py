@@ -30,8 +30,11 @@ import yaml
 
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import Network, finished, wait_for
+from real.kubeadm.store import WeedBeside
 from real.peers.local_cluster import EtcdBinaries, encoded
+from real.peers.s3_server import ADMIN
 from real.slow_machine import PATIENT, SLOWNESS_IS_NO_FINDING
+from real.store_settings import key_files
 from tools.container_image import pack_programs
 from tools.kubeadm import Kit
 from tools.node_disk import REGISTRY
@@ -136,7 +139,7 @@ class EtcdSet:
         self.namespace = f"{PREFIX}-{secrets.token_hex(2)}"
         self.pods = tuple(f"etcd-{number}" for number in range(size))
         self.config, self.kubeconfig = directory / "etcd-dr.yaml", directory / "kubeconfig"
-        self._etcd, self._policy, self._reclaim = etcd, policy, reclaim
+        self.programs, self._policy, self._reclaim = etcd, policy, reclaim
         self._disks = cluster.machines["cp1"].disk / "var/lib/volumes" / self.namespace
         peers = ",".join(f"{pod}=https://{pod}.$(SERVICE):2380" for pod in self.pods)
         self._words = {"NS": self.namespace, "IMAGE": f"{REGISTRY}/etcd:{etcd.version}", "PEERS": peers}
@@ -206,9 +209,18 @@ class EtcdSet:
         (self.directory / "store").mkdir(exist_ok=True)
         return {"clusters": [cluster], "stores": [store], "encryption": {"enabled": False}}
 
+    def use_bucket(self, store: WeedBeside) -> dict[str, Any]:
+        """Let the laptop encrypt into a bucket from now on; return its configuration."""
+        root, config = self.directory, self.configuration()
+        s3 = {"bucket": store.make_bucket("backups"), "endpoint": store.endpoint, **key_files(root, ADMIN)}
+        keys = {"recipients": self.run("keygen", "--to", "key").stdout.split()[:1], "identity_files": [root / "key"]}
+        config |= {"stores": [{"name": "s", "s3": s3}], "encryption": keys, "state_dir": root / "state"}
+        self.config.write_text(json.dumps(config, default=str))
+        return config
+
     def run(self, *words: str | Path, program: Sequence[str] = ()) -> subprocess.CompletedProcess[str]:
         """Run our command beside the node, whatever comes of it; or a `program` that stands in for it."""
-        environ = {"PATH": f"{self._etcd.etcd.parent}:{os.environ['PATH']}", "HOME": str(self.directory)}
+        environ = {"PATH": f"{self.programs.etcd.parent}:{os.environ['PATH']}", "HOME": str(self.directory)}
         environ |= {"KUBECONFIG": str(self.kubeconfig), "ETCD_DR_CONFIG": str(self.config)}
         command = [*self.cluster.network.enter, *(program or [Path(sys.prefix) / "bin" / "etcd-dr"]), *words]
         return subprocess.run(command, env=environ, cwd=self.directory, capture_output=True, text=True, check=False)
