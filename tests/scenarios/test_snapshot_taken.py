@@ -173,7 +173,13 @@ def test_slow_store_does_not_hold_the_stream_open(world: SnapshotWorld) -> None:
 
 def test_compaction_below_the_files_revision_is_followed(world: SnapshotWorld) -> None:
     """The file is hashed with the compact revision that the member answers with."""
-    world.when("read", f"cluster.compact {world.database.revision - 50}")
+
+    class Compacting(FakeEtcdMember):
+        def hash_kv(self, *, revision: int, deadline: float) -> HashKv:
+            world.cluster.compact(world.database.revision - 50)
+            return super().hash_kv(revision=revision, deadline=deadline)
+
+    world.answer_as(Compacting)
 
     proof = consistent(world.take())
 
