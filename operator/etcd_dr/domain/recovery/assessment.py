@@ -27,6 +27,7 @@ from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.nodes.owners import Owner
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.raised_revisions import Written, revisions_between
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
@@ -277,14 +278,18 @@ class Assessment:
         states = (member.node_state.value for member in self.members)
         return next((state.owners for state in states if state is not None and state.owners), ())
 
+    @property
+    def pods(self) -> StatefulSetReport | None:
+        """The StatefulSet that the members run in."""
+        states = (member.node_state.value for member in self.members)
+        return next((state.pods for state in states if state is not None and state.pods is not None), None)
+
     def pasted(self, command: str, member: MemberAssessment) -> str:
         """Return a command of the platform on this member, with the names of namespace and pods where it has such."""
-        states = (each.node_state.value for each in self.members)
-        pods = next((state.pods for state in states if state is not None and state.pods is not None), None)
-        serving = next(
-            (each.node for each in self.members if each.verdict is MemberVerdict.HEALTHY and each.node), "POD"
-        )
-        return pods.named_in(command, pod=member.node or "POD", serving=serving) if pods is not None else command
+        if self.pods is None:
+            return command
+        serving = (each.node for each in self.members if each.verdict is MemberVerdict.HEALTHY and each.node)
+        return self.pods.named_in(command, pod=member.node or "POD", serving=next(serving, "POD"))
 
     @property
     def two_clusters(self) -> str:

@@ -22,7 +22,7 @@ from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.statefulset import Document, StatefulSetReport
 from etcd_dr.domain.raised_revisions import revision_of, written_by
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.recovery.assessment import MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, Terms, Way
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.new_cluster import member_id
@@ -81,11 +81,6 @@ def _bound_to(report: StatefulSetReport, claim: str) -> str:
     return str(report.claims[claim]["spec"].get("volumeName") or "") if claim in report.claims else ""
 
 
-def _report(assessment: Assessment) -> StatefulSetReport | None:
-    states = (member.node_state.value for member in assessment.members)
-    return next((state.pods for state in states if state is not None and state.pods is not None), None)
-
-
 def _old_volumes(report: StatefulSetReport) -> tuple[OldVolume, ...]:
     """Return the volumes that the set's pods had before, the one that was released last first."""
     found = []
@@ -135,7 +130,7 @@ class Reservation:
     @classmethod
     def of(cls, case: Situation) -> Reservation | None:
         """Return None where the members are no pods of a StatefulSet."""
-        report = _report(case.assessment)
+        report = case.assessment.pods
         return cls(case, report) if report is not None else None
 
     # What there is
