@@ -32,7 +32,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
 from functools import partial
-from itertools import pairwise
+from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TextIO
 
 from etcd_dr.domain.text import duration, plain, rate, size
@@ -57,6 +57,8 @@ STYLE_OF = {word: style for style, words in _JUDGED.items() for word in words.sp
 _USUAL_COLUMNS = 80
 _ANY_WIDTH = 1 << 30
 _GAP = 2
+_ROWS_AT_ONCE = 1000
+"""A long table or list is measured and written in parts: as one text it would be larger than the database."""
 _COMFORTABLE_COLUMNS = 16
 _BEARABLE_COLUMNS = 10
 _WORD = re.compile(r"\S+")
@@ -163,6 +165,26 @@ def document_text(output: Output, document: Document) -> str:
     from etcd_dr.domain.yaml_text import yaml_text
 
     return yaml_text(dict(document))
+
+
+def long_document_text(
+    output: Output, document: Document, key: str, items: Iterable[object], *, at_once: int = _ROWS_AT_ONCE
+) -> Iterator[str]:
+    """Yield in pieces what `document_text` returns for the document with these items as its list `key`."""
+
+    def text(some: list[object]) -> str:
+        return document_text(output, {**document, key: some})
+
+    # A mark stands for the items that follow, and tells what comes before and behind a part of the list.
+    mark = "and-more-items"
+    marked = text([mark])
+    head = marked.rindex("\n", 0, marked.rindex(mark)) + 1
+    rest, begin = iter(items), 0
+    part = list(islice(rest, at_once))
+    while following := list(islice(rest, at_once)):
+        yield text([*part, mark])[begin : head - len(marked)]
+        part, begin = following, head
+    yield text(part)[begin:]
 
 
 def stream_text(output: Output, document: Document) -> str:
@@ -347,7 +369,8 @@ Cell = str | int | Word | None
 class Table:
     """Rows below headings; the columns named in `right` are numbers. Without headings, names and values in two columns."""
 
-    rows: Sequence[Sequence[Word]]
+    rows: Iterable[Sequence[Word]]
+    """They are gone through more than once."""
     headings: Sequence[str] = ()
     right: Sequence[str] = ()
 
@@ -364,6 +387,18 @@ def table(
     return Table([[_word(unknown if cell is None else cell) for cell in row] for row in rows], headings, right)
 
 
+def long_table(
+    headings: Sequence[str], rows: Callable[[], Iterable[Sequence[str]]], *, right: Sequence[str] = ()
+) -> Table:
+    """Return the same for rows that are too many to keep: `rows` is called to measure them, and again to write them."""
+
+    class Words:
+        def __iter__(self) -> Iterator[list[Word]]:
+            return ([(plain(text), "") for text in row] for row in rows())
+
+    return Table(Words(), headings, right)
+
+
 def facts(pairs: Iterable[tuple[Cell, Cell]]) -> Table:
     """Return names and values in two columns."""
     return Table([[_word(name), _word(value)] for name, value in pairs])
@@ -376,30 +411,34 @@ def _word(cell: Cell) -> Word:
 
 def draw(screen: Screen, *parts: Part, indent: int = 0) -> None:
     """Write a page to the screen."""
-    screen.write(rendered(screen, *parts, indent=indent))
+    lines = _shown_lines(screen, parts, indent=indent, is_redrawn=False)
+    while text := "".join(islice(lines, _ROWS_AT_ONCE)):
+        screen.write(text)
 
 
 def rendered(screen: Screen, *parts: Part, indent: int = 0, is_redrawn: bool = False) -> str:
     """Return what `draw` would write. `is_redrawn`: no line may be longer than the screen is wide, whatever is lost by it."""
+    return "".join(_shown_lines(screen, parts, indent=indent, is_redrawn=is_redrawn))
+
+
+def _shown_lines(screen: Screen, parts: Sequence[Part], *, indent: int, is_redrawn: bool) -> Iterator[str]:
     room = (screen.width or _ANY_WIDTH) - indent
     wants_colours = screen.can_redraw or any(os.environ.get(name) for name in ("FORCE_COLOR", "TTY_COMPATIBLE"))
     codes = _CODES if wants_colours and os.environ.get("TERM") != "dumb" else {}
     if os.environ.get("NO_COLOR"):
         codes = {style: code[:1] for style, code in codes.items() if code[:1] in "12"}
-    text = ""
     for line in _lines([*parts], room, folds_all=is_redrawn or screen.folds_all):
         left, shown = room if is_redrawn else _ANY_WIDTH, " " * indent
         for word, style in line:
             piece, left = word[: max(left, 0)], left - len(word)
             shown += f"\x1b[{codes[style]}m{piece}\x1b[0m" if style in codes and piece else piece
-        text += f"{shown.rstrip()}\n"
-    return text
+        yield f"{shown.rstrip()}\n"
 
 
 def _lines(part: Part, room: int, *, folds_all: bool) -> Iterator[list[Word]]:
     """Yield the lines of a page, each as its words."""
     if isinstance(part, Table):
-        yield from _table_lines(part, room) if part.headings else _pair_lines(part.rows, room, folds_all=folds_all)
+        yield from _table_lines(part, room) if part.headings else _pair_lines([*part.rows], room, folds_all=folds_all)
     elif part is None or isinstance(part, str | int | tuple):
         text, style = _word(part)
         is_whole = not folds_all and (style == "whole" or _HAS_A_COMMAND.search(text) is not None)
@@ -411,6 +450,8 @@ def _lines(part: Part, room: int, *, folds_all: bool) -> Iterator[list[Word]]:
 
 def folded(text: str, width: int) -> list[str]:
     """Return the lines of a text, folded between words; a longer word has a line of its own."""
+    if len(text) <= width:
+        return [text.rstrip()]
     breaks = [0]
     for word in _WORD.finditer(text):
         if word.end() - breaks[-1] > width and word.start() > breaks[-1]:
@@ -419,20 +460,21 @@ def folded(text: str, width: int) -> list[str]:
 
 
 def _table_lines(table: Table, room: int) -> Iterator[list[Word]]:
-    lines = [[(heading, "strong") for heading in table.headings], *table.rows]
-    columns = [[text for text, _ in column] for column in zip(*lines, strict=True)]
-    natural = [max(map(_width, column)) for column in columns]
+    headings = [(heading, "strong") for heading in table.headings]
+    natural, longest_words = _measured(chain([headings], table.rows), columns=len(headings))
     for comfort in (_COMFORTABLE_COLUMNS, _BEARABLE_COLUMNS):
-        widths = _fitted(natural, [_least(column, comfort=comfort) for column in columns], room=room)
+        # Longer texts get `comfort`, so that they do not become a tower of single words.
+        least = [max(word, min(text, comfort)) for text, word in zip(natural, longest_words, strict=True)]
+        widths = _fitted(natural, least, room=room)
         if widths is not None:
             break
     if widths is None:
         for number, row in enumerate(table.rows):
             yield from [[("", "")]] * bool(number)
-            pairs = zip(lines[0], row, strict=True)
+            pairs = zip(headings, row, strict=True)
             yield from _pair_lines([pair for pair in pairs if pair[1][0]], room)
         return
-    for line in lines:
+    for line in chain([headings], table.rows):
         cells = [folded(text, width) for (text, _), width in zip(line, widths, strict=True)]
         for number in range(max(map(len, cells))):
             words: list[Word] = []
@@ -457,10 +499,15 @@ def _fitted(natural: Sequence[int], least: Sequence[int], *, room: int) -> list[
     return widths
 
 
-def _least(cells: Sequence[str], *, comfort: int) -> int:
-    """Return the longest word; longer texts get `comfort`, so that they do not become a tower of single words."""
-    longest_word = max((_width(word) for text in cells for word in text.split()), default=0)
-    return max(longest_word, min(max(map(_width, cells)), comfort))
+def _measured(rows: Iterator[Sequence[Word]], *, columns: int) -> tuple[list[int], list[int]]:
+    """Return the width of the longest text of each column, and that of its longest word."""
+    texts, words = [0] * columns, [0] * columns
+    while part := list(islice(rows, _ROWS_AT_ONCE)):
+        for number, column in enumerate(zip(*part, strict=True)):
+            cells = {text for text, _ in column}
+            texts[number] = max(texts[number], *map(_width, cells))
+            words[number] = max([words[number], *map(_width, " ".join(cells).split())])
+    return texts, words
 
 
 def _pair_lines(pairs: Sequence[Sequence[Word]], room: int, *, folds_all: bool = False) -> Iterator[list[Word]]:

@@ -126,6 +126,8 @@ def plain(text: str) -> str:
 
     Names from a bucket, a member or a database file may hold terminal sequences that rewrite what a person reads.
     """
+    if text.isprintable():
+        return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode("ascii") for c in text)
 
 

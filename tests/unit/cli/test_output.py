@@ -19,14 +19,18 @@ from etcd_dr.cli.output import (
     STYLE_OF,
     FailureReport,
     NoProgress,
+    Output,
     Part,
     ProgressBar,
     ProgressLines,
     ReaderGone,
     Screen,
     bug,
+    document_text,
     draw,
     facts,
+    long_document_text,
+    long_table,
     progress_on,
     rendered,
     status_of_code,
@@ -73,6 +77,28 @@ def test_text_that_the_encoding_lacks_is_escaped() -> None:
 def test_pipe_gets_every_row_in_one_line() -> None:
     """So that grep and awk see what belongs together."""
     assert rendered(Screen(Stream()), table(("ID", "DETAIL"), [("a", LONG)])) == f"ID  DETAIL\na   {LONG}\n"
+
+
+def test_long_table_is_as_wide_as_its_last_row_needs() -> None:
+    """It is measured and written in parts."""
+    stream, cells = Stream(), [*[("a", "\x1b")] * 1500, ("longer", "b")]
+
+    draw(Screen(stream), long_table(("ID", "NAME"), lambda: iter(cells)))
+
+    assert stream.getvalue() == "ID      NAME\n" + "a       \\x1b\n" * 1500 + "longer  b\n"
+
+
+@pytest.mark.parametrize("output", [Output.JSON, Output.YAML])
+@pytest.mark.parametrize("key", ["first", "last"])
+@pytest.mark.parametrize("count", [0, 1, 4, 5])
+def test_long_list_is_the_same_text_in_pieces(output: Output, key: str, count: int) -> None:
+    """Also where a part ends with a block of YAML that keeps its empty lines."""
+    document = {"source": "and-more-items", "first": [], "last": []}
+    items = [{"number": number, "text": "ö\n\n"} for number in range(count)]
+
+    pieces = long_document_text(output, document, key, iter(items), at_once=2)
+
+    assert "".join(pieces) == document_text(output, {**document, key: items})
 
 
 def test_output_that_cannot_be_kept_is_an_error() -> None:
