@@ -81,6 +81,7 @@ PROMISED = {
         Ratio: #; target #. Memory target: # MB.
         """,
     "bench_objects": """
+        | -A -o json | # | # | # |
         | etcd-dr objects list, # MB | # | # | # | # |
         | restore, start, count keys | # | # | # | |
         # s, # MB private: …

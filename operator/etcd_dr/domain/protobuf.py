@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from operator import itemgetter
 
 MAX_VARINT_BYTES = 10
 _FIXED_BYTES = {1: 8, 5: 4}  # by wire type
+_NUMBER_AND_VALUE = itemgetter(0, 1)
 
 
 class Malformed(ValueError):
@@ -20,14 +22,12 @@ class Malformed(ValueError):
 
 def varint(raw: bytes | memoryview, at: int) -> tuple[int, int]:
     """Return an unsigned varint and the offset behind it."""
-    value = 0
-    for index in range(MAX_VARINT_BYTES):
-        if at + index >= len(raw):
-            break
-        byte = raw[at + index]
-        value |= (byte & 0x7F) << (7 * index)
+    value = shift = 0
+    for byte in raw[at : at + MAX_VARINT_BYTES]:
+        value |= (byte & 0x7F) << shift
+        shift += 7
         if byte < 0x80:
-            return value & 0xFFFF_FFFF_FFFF_FFFF, at + index + 1
+            return value & 0xFFFF_FFFF_FFFF_FFFF, at + shift // 7
     raise Malformed(f"a number at byte {at} does not end")
 
 
@@ -56,7 +56,7 @@ def message_of(raw: bytes | memoryview) -> Message:
 
 def fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes]]:
     """Yield field number and value of each field: integers for varints, bytes for the rest."""
-    return ((number, value) for number, value, _, _ in _placed_fields(raw))
+    return map(_NUMBER_AND_VALUE, _placed_fields(raw))
 
 
 def _placed_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, int, int]]:

@@ -15,7 +15,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from functools import cache
+from functools import lru_cache
 
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.objects.keys import (
@@ -38,6 +38,9 @@ NOISE = frozenset({"events", "leases", "endpointslices", "tokenreviews"})
 BY_THEMSELVES = NOISE | {"pods", "replicasets", "controllerrevisions", "jobs", "endpoints"}
 """What controllers make and remove all day: hardly ever the deletion that somebody looks for."""
 DEFINITIONS = "customresourcedefinitions"
+_KEYS_REMEMBERED = 20_000
+_Told = tuple[int, datetime, bool]
+"""A revision, the moment that it tells, and whether that may be an old one."""
 _TIMED_DELETIONS = ("namespaces", DEFINITIONS, "persistentvolumeclaims")
 """Their deletionTimestamp is when that was asked for. A pod's is when it must be over."""
 
@@ -91,14 +94,13 @@ def recent_deletions(changes: Iterable[KeyVersion], *, keys: ClusterKeys = ANY_P
     """Return what was deleted and is not there now, among the objects of these keys. `changes` come newest first."""
     lives: dict[bytes, ObjectDeletion] = {}
     over: set[bytes] = set()
-    times: list[tuple[int, datetime, bool]] = []
-    place_of = cache(keys.place_of)
+    times: list[_Told] = []
+    place_of = lru_cache(_KEYS_REMEMBERED)(keys.place_of)
     for change in changes:
         key = change.key
         if (place := place_of(key)) is None:
             continue
-        if (moment := _time_in(change, place)) is not None:
-            times.append((change.revision, moment, change.version > 1 and place.own_resource in _TIMED_DELETIONS))
+        times += _told_by(change, place)
         if place.own_resource not in NOISE and key not in over:
             known = lives.get(key) or ObjectDeletion(key, 0, 0)
             lives[key] = life = _with_earlier(known, change)
@@ -111,6 +113,13 @@ def recent_deletions(changes: Iterable[KeyVersion], *, keys: ClusterKeys = ANY_P
         if life.begun
     }
     return Recent(_gone_together(found, keys), clock)
+
+
+def revision_times(changes: Iterable[KeyVersion], *, keys: ClusterKeys) -> RevisionTimes:
+    """Return the clock of `recent_deletions` alone, which takes no memory for each key."""
+    place_of = lru_cache(_KEYS_REMEMBERED)(keys.place_of)
+    times = [told for each in changes if (place := place_of(each.key)) for told in _told_by(each, place)]
+    return _clock(reversed(times))
 
 
 def _with_earlier(life: ObjectDeletion, change: KeyVersion) -> ObjectDeletion:
@@ -129,8 +138,8 @@ def _with_earlier(life: ObjectDeletion, change: KeyVersion) -> ObjectDeletion:
     return life if life.is_back else replace(life, is_back=True)
 
 
-def _clock(times: Iterable[tuple[int, datetime, bool]]) -> RevisionTimes:
-    """Return the clock of revisions and moments in order; the third is whether a moment may be an old one.
+def _clock(times: Iterable[_Told]) -> RevisionTimes:
+    """Return the clock of revisions and moments in order.
 
     A namespace that hangs in its deletion is written again and again, and goes on saying when that was asked for.
     """
@@ -139,6 +148,11 @@ def _clock(times: Iterable[tuple[int, datetime, bool]]) -> RevisionTimes:
         if not may_be_old or not kept or moment >= kept[-1][1]:
             kept.append((revision, moment))
     return RevisionTimes([revision for revision, _ in kept], [moment for _, moment in kept])
+
+
+def _told_by(change: KeyVersion, place: KeyPlace) -> Iterator[_Told]:
+    if (moment := _time_in(change, place)) is not None:
+        yield change.revision, moment, change.version > 1 and place.own_resource in _TIMED_DELETIONS
 
 
 def _time_in(change: KeyVersion, place: KeyPlace) -> datetime | None:

@@ -11,9 +11,10 @@ before, and what may be gone from the world when it wakes up.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
+from itertools import chain
 from typing import NamedTuple
 
 from etcd_dr.domain.database import KeyVersion
@@ -23,7 +24,6 @@ from etcd_dr.domain.objects.keys import (
     ANY_PREFIX,
     MARKS,
     USUAL_PREFIX,
-    ClusterKeys,
     is_own_group,
     is_usual,
     keys_of_each,
@@ -32,6 +32,7 @@ from etcd_dr.domain.objects.keys import (
 )
 from etcd_dr.domain.objects.stored import STATUS, Body, Step, StoredObject, is_mark, read_object, sealed_object
 from etcd_dr.domain.objects.wanted import kind_names
+from etcd_dr.domain.packed import PackedRows
 from etcd_dr.domain.protobuf import Malformed, message_of
 from etcd_dr.domain.snapshots.usage import UsageTable
 
@@ -81,54 +82,54 @@ class Collection(NamedTuple):
 Counts = Mapping[Collection, int]
 
 
-def count_objects(live: Iterable[tuple[bytes, memoryview]], *, unread: list[bytes] | None = None) -> Counts:
-    """Count objects by their keys, which are given with their records. One of each collection is read to know its kind.
+def count_objects(live: Iterable[tuple[bytes, memoryview]]) -> Counts:
+    """Count objects by their keys, which are given with their records, as `count_folders` does."""
+    counted: Counter[Collection] = Counter()
+    for collection, number in count_folders(live):
+        counted[collection] += number
+    return counted
 
-    `unread` gets keys of objects that cannot be read: a collection of which that is so of all that were tried is not counted. Nothing is
-    counted where etcd serves something else than Kubernetes.
+
+def count_folders(
+    live: Iterable[tuple[bytes, memoryview]], *, unread: Callable[[bytes], object] = lambda _: None
+) -> Iterator[tuple[Collection, int]]:
+    """Yield the collection of each folder of keys, and how many objects are in it. One of each is read to know its kind.
+
+    `unread` is given keys of objects that cannot be read: a folder of which that is so of all that were tried is not counted.
+    Nothing is counted where etcd serves something else than Kubernetes.
     """
     numbers: dict[bytes, int] = {}
-    samples: dict[bytes, tuple[bytes, StoredObject]] = {}
+    samples = PackedRows[tuple[bytes, str, str, str, str]]()
     marks: list[bytes] = []
     closed: dict[bytes, list[bytes]] = {}
     for key, record in live:
         if key.endswith(MARKS) and is_mark(key, KeyVersion.parse(record).value or b""):
             marks.append(key)
         folder = key[: key.rfind(b"/")]
-        numbers[folder] = numbers.get(folder, 0) + 1
-        if folder in samples or len(closed.get(folder, ())) == _MOST_TRIED:
+        before = numbers.get(folder, 0)
+        numbers[folder] = before + 1
+        if before >= _MOST_TRIED or before > len(closed.get(folder, ())):  # else none before it could be read
             continue
         if len(numbers) > _FOLDERS_WITHOUT_OBJECTS and not samples:
-            return {}
+            return
         if (found := read_object(key, KeyVersion.parse(record).value or b"")) is not None:
-            samples[folder] = key, found.without_body()
+            samples.append((key, found.namespace, found.kind, found.group, found.encrypted))
         else:
             closed.setdefault(folder, []).append(key)
     clusters = keys_of_each(prefixes_among(marks))
-    if unread is not None:
-        unread += [
-            key
-            for keys in closed.values()
-            for key in keys
-            if is_usual(key) or any(each.place_of(key) for each in clusters)
-        ]
-    counted: Counter[Collection] = Counter()
-    for folder, (key, found) in samples.items():
-        if (collection := _collection(key, found, clusters)) is not None:
-            counted[collection] += numbers[folder]
-    return counted
-
-
-def _collection(key: bytes, found: StoredObject, clusters: Iterable[ClusterKeys]) -> Collection | None:
-    """Return where an object belongs, of which all but the kind is told by its key; None: it is no object after all."""
-    keys = next((each for each in clusters if each.place_of(key) is not None), ANY_PREFIX)
-    place = keys.place_of(key)
-    if place is None:
-        return None
-    prefix = likely_prefix(key) if keys.prefix is None else keys.prefix
-    if found.encrypted:
-        found = sealed_object(place, found.encrypted)
-    return Collection(found.namespace, place.resource, found.kind, found.group, prefix)
+    for key in chain.from_iterable(closed.values()):
+        if is_usual(key) or any(each.place_of(key) for each in clusters):
+            unread(key)
+    for key, namespace, kind, group, encrypted in samples:
+        keys = next((each for each in clusters if each.place_of(key) is not None), ANY_PREFIX)
+        if (place := keys.place_of(key)) is None:  # no object after all
+            continue
+        prefix = likely_prefix(key) if keys.prefix is None else keys.prefix
+        collection = Collection(namespace, place.resource, kind, group, prefix)
+        if encrypted:  # all that is known of it is told by its key, below the right prefix
+            found = sealed_object(place, encrypted)
+            collection = Collection(found.namespace, place.resource, found.kind, found.group, prefix)
+        yield collection, numbers.pop(key[: key.rfind(b"/")])
 
 
 @dataclass(frozen=True, slots=True)

@@ -105,6 +105,8 @@ ANY_PREFIX = ClusterKeys()
 
 
 def _end_of_prefix(words: list[str]) -> int:
+    if words[0] in _ROOTS:
+        return 1
     # A namespace may be called `registry`, too, but then only a name follows.
     return next((number for number, word in enumerate(words[:-2]) if word in _ROOTS), 0) + 1
 
@@ -119,10 +121,9 @@ def likely_prefix(key: bytes) -> str:
 def _place(words: list[str]) -> KeyPlace | None:
     if len(words) < 2 or words[0] in _NO_OBJECTS:
         return None
-    for said, meant in _RESOURCES.items():
-        if tuple(words[: len(said)]) == said:
-            words = [*meant, *words[len(said) :]]
-            break
+    said = (words[0],) if (words[0],) in _RESOURCES else (words[0], words[1])
+    if said in _RESOURCES:
+        words = [*_RESOURCES[said], *words[len(said) :]]
     group = ""
     if "." in words[0] and len(words) > 2:
         group, *words = words

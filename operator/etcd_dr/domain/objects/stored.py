@@ -350,10 +350,6 @@ class StoredObject:
     def with_body(self, body: Body) -> StoredObject:
         return replace(self, body=body)
 
-    def without_body(self) -> StoredObject:
-        """Return what is known of it without its body, which may be a megabyte."""
-        return replace(self, body=Body({}), place=(self.namespace, self.name))
-
     def encoded(self, *, api_version: str = "") -> bytes:
         """Return what the API takes: the bytes as they were stored, with another version in them where one is named."""
         version = api_version or self.api_version

@@ -14,7 +14,7 @@ import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Self, TypeVar
 
 from etcd_dr.domain.database import KeyVersion
@@ -25,6 +25,7 @@ from etcd_dr.domain.objects.deletions import (
     RevisionTimes,
     holders_among,
     recent_deletions,
+    revision_times,
     taken_along_by,
 )
 from etcd_dr.domain.objects.keys import (
@@ -53,6 +54,8 @@ OpenValue = Callable[[bytes, bytes], bytes]
 
 _MOST_PREFIXES = 300
 _MOST_NAMED = 5
+_MOST_PICKED = 100_000
+"""So many records wait until the clusters are known; each takes 350 bytes."""
 _SUPPORT = ("namespaces", DEFINITIONS)
 _SUPPORT_FOLDERS = tuple(f"/{resource}/".encode() for resource in _SUPPORT)
 
@@ -190,21 +193,24 @@ class ClusterChoice:
         *,
         which: Callable[[bytes], bool] = lambda _: True,
         unread: Callable[[bytes], object] = lambda _: None,
+        most_picked: int = _MOST_PICKED,
     ) -> Iterator[tuple[ObjectDatabase, StoredObject]]:
         """Yield the living objects that `which` picks by their keys, each with its cluster, of the same clusters.
 
-        `unread` is given the key of each that cannot be read. The database is gone through once, for the clusters and the objects.
+        `unread` is given the key of each that cannot be read. The database is gone through once, for the clusters and the objects;
+        where more than `most_picked` are picked, a second time for these.
         """
         marks: dict[bytes, KeyVersion] = {}
-        picked: list[tuple[bytes, memoryview]] = []
+        picked: list[tuple[bytes, memoryview]] | None = []
         for key, record in source.live():
             if key.endswith(MARKS):
                 marks[key] = KeyVersion.parse(record)
-            if which(key):
+            if picked is not None and which(key):
                 picked.append((key, record))
+                picked = picked if len(picked) <= most_picked else None
         whole = ObjectDatabase(source, self.open_value)
         clusters = self._listed(whole, whole.clusters_of(marks))
-        for key, record in picked:
+        for key, record in (each for each in source.live() if which(each[0])) if picked is None else picked:
             objects = next((each for each in clusters if each.place_of(key) is not None), None)
             if objects is None:
                 continue
@@ -303,7 +309,7 @@ def find_deleted(history: ObjectHistory, wanted: Wanted) -> FoundObjects:
 def find_at(history: ObjectHistory, wanted: Wanted, revision: int) -> FoundObjects:
     """Return the objects as they were at a revision that the history covers. Raises RevisionUnavailable where a compaction came
     in between."""
-    keys = {*history.source.keys(), *(change.key for change in history.source.changes())}
+    keys = chain(history.source.keys(), (change.key for change in history.source.changes()))
     asked = {key: revision for key in keys if wanted.may_have(key) or _is_support(history, key)}
     found = [each for _, each in history.at(asked)]
     return FoundObjects(
@@ -361,17 +367,24 @@ def versions_of(history: ObjectHistory, wanted: Wanted) -> dict[bytes, list[Vers
     Raises RevisionUnavailable where a compaction came in between.
     """
     source = history.source
-    changes = list(source.changes())
-    clock = recent_deletions(changes, keys=history.keys).clock
-    keys = {
-        key
-        for key in (*source.keys(), *(change.key for change in changes))
-        if wanted.may_have(key) and history.place_of(key) is not None
-    }
+    changes: list[KeyVersion] = []
+
+    def is_meant(key: bytes) -> bool:
+        return wanted.may_have(key) and history.place_of(key) is not None
+
+    def keeping_meant() -> Iterator[KeyVersion]:
+        """All changes tell the time; kept, they would be as large as a database that was never compacted."""
+        for change in source.changes():
+            if is_meant(change.key):
+                changes.append(change)
+            yield change
+
+    clock = revision_times(keeping_meant(), keys=history.keys)
+    keys = {*filter(is_meant, source.keys()), *(change.key for change in changes)}
     at_compaction = source.at(dict.fromkeys(keys, source.compact_revision)) if source.compact_revision else {}
     found: dict[bytes, list[VersionOf]] = {}
     for change in (*changes, *at_compaction.values()):
-        if change.key in keys and (version := _version(change, wanted, clock, history)) is not None:
+        if (version := _version(change, wanted, clock, history)) is not None:
             found.setdefault(change.key, []).append(version)
     return {key: versions for key, versions in found.items() if any(each.found for each in versions)}
 

@@ -209,6 +209,7 @@ def test_nothing_is_chosen_where_it_is_not_clear_which_is_meant(shared: FileVers
     assert [each.keys.prefix for each in ClusterChoice().databases(shared)] == list(PREFIXES)
     living = [document_of(each)["data"]["x"] for _, each in ClusterChoice().living(shared) if CONFIGS.has(each)]
     assert sorted(living) == list(PREFIXES)
+    assert list(ClusterChoice().living(shared, most_picked=1)) == list(ClusterChoice().living(shared))
 
 
 def test_a_member_shows_the_clusters_that_write_and_others_can_be_named(shared: FileVersions) -> None:
