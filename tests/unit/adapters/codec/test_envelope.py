@@ -214,3 +214,19 @@ def test_every_damaged_bit_is_found() -> None:
         spoiled[place] ^= 0x10
         with pytest.raises((SnapshotDamaged, DecryptionFailed, UnsupportedFormat)):
             unpacked("age", bytes(spoiled))
+
+
+@pytest.mark.parametrize("more_bytes", [0, 1], ids=["last chunk full", "last chunk of one byte"])
+def test_large_file_is_opened_and_refused_as_a_small_one_is(more_bytes: int) -> None:
+    """It is decrypted without the library. A changed stanza of another recipient shows in the header's MAC alone."""
+    plain, bob = BLOCK + bytes(more_bytes), pyrage.x25519.Identity.generate().to_public()
+    body = pyrage.encrypt(plain, [bob, ALICE.to_public()])
+    places = (10, 40, body.index(b"\n--- ") + 9, body.index(b"\n--- ") + 50, 500_000, len(body) - 1)
+    changed = [body[:at] + (b"B" if body[at] == ord("A") else b"A") + body[at + 1 :] for at in places]
+
+    assert unpacked("age", body) == unpacked("age", _armored(body)) == plain
+    for spoiled in (*changed, body[:-1], body[:-17], body + b"x"):
+        with pytest.raises((SnapshotDamaged, UnsupportedFormat)):
+            unpacked("age", spoiled)
+    with pytest.raises(DecryptionFailed):
+        unpacked("age", pyrage.encrypt(plain, [bob]))
