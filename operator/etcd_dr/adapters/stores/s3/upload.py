@@ -9,6 +9,7 @@
   the first 5,000 parts have the configured size (8 MiB: 39 GiB, which is beyond any etcd), and then the size doubles
   every 500 parts: 10,000 parts reach 4 TiB.
 - Memory is the part that is being filled and, in flight, `upload_threads` parts of the first size or one larger part.
+  The buffer of a part that has arrived is filled again: fresh memory costs a page fault for every 4 KiB.
 """
 
 from __future__ import annotations
@@ -61,21 +62,28 @@ class PartSender:
         self._send = send
         self._budget_bytes = budget_bytes
         self._threads = ThreadPoolExecutor(max_workers=threads, thread_name_prefix="s3-part")
-        self._in_flight: dict[Future[Parameters], int] = {}
+        self._in_flight: dict[Future[Parameters], bytearray] = {}
+        self._spare: list[bytearray] = []
         self._sent: list[Parameters] = []
 
     def submit(self, number: int, body: bytearray) -> None:
         """Send a part; `body` belongs to the sender from now on. Blocks while the budget is used up."""
         self._collect(timeout=0)
-        while self._in_flight and sum(self._in_flight.values()) + len(body) > self._budget_bytes:
+        while self._in_flight and sum(map(len, self._in_flight.values())) + len(body) > self._budget_bytes:
             self._collect(timeout=None)
-        self._in_flight[self._threads.submit(self._send, number, body)] = len(body)
+        self._in_flight[self._threads.submit(self._send, number, body)] = body
+
+    def buffer(self, size_bytes: int) -> bytearray:
+        """Return a buffer to fill with a part of this size: one whose part has arrived, or else an empty one."""
+        self._spare = [spare for spare in self._spare if len(spare) == size_bytes]
+        return self._spare.pop() if self._spare else bytearray()
 
     def finish(self) -> list[Parameters]:
         """Return all parts in order when the last one has arrived."""
         while self._in_flight:
             self._collect(timeout=None)
         self._threads.shutdown()
+        self._spare.clear()
         return sorted(self._sent, key=lambda part: int(part["PartNumber"]))
 
     def stop(self, *, grace_seconds: float) -> None:
@@ -83,11 +91,12 @@ class PartSender:
         self._threads.shutdown(wait=False, cancel_futures=True)
         wait(self._in_flight, timeout=grace_seconds)
         self._in_flight.clear()
+        self._spare.clear()
 
     def _collect(self, *, timeout: float | None) -> None:
         done, _ = wait(self._in_flight, timeout=timeout, return_when=FIRST_COMPLETED)
         for future in done:
-            del self._in_flight[future]
+            self._spare.append(self._in_flight.pop(future))
             self._sent.append(future.result())
 
 
@@ -97,6 +106,7 @@ class S3Upload:
     def __init__(self, store: S3ObjectStore, key: str) -> None:
         self._store, self._key = store, key
         self._filling = bytearray()
+        self._filled_bytes = 0
         self._number = 1
         self._size_bytes = 0
         self._sender: PartSender | None = None
@@ -110,10 +120,16 @@ class S3Upload:
         left = memoryview(data).cast("B")
         while left:
             part_bytes = part_size_bytes(self._number, first_bytes=self._store.section.part_size_bytes)
-            room = part_bytes - len(self._filling)
-            self._filling += left[:room]
-            left = left[room:]
-            if len(self._filling) == part_bytes:
+            start = self._filled_bytes
+            if not start and self._sender is not None:
+                self._filling = self._sender.buffer(part_bytes)
+            piece, left = left[: part_bytes - start], left[part_bytes - start :]
+            self._filled_bytes += len(piece)
+            if start < len(self._filling):
+                memoryview(self._filling)[start : self._filled_bytes] = piece  # a bytearray would copy it twice
+            else:
+                self._filling += piece
+            if self._filled_bytes == part_bytes:
                 self._send_filled()
 
     def commit(self) -> StoreEntry:
@@ -121,7 +137,8 @@ class S3Upload:
         if self._sender is None:
             stored = self._store.put(self._key, self._filling, if_absent=True)
         else:
-            if self._filling:
+            if self._filled_bytes:
+                self._filling = self._filling[: self._filled_bytes]
                 self._send_filled()
             stored = self._complete(self._sender.finish())
             self._upload_id = ""
@@ -152,7 +169,7 @@ class S3Upload:
                 next_step="Set part_size_bytes of this store to a larger value; in a URL: part_size_bytes=67108864",
             )
         sender = self._sender or self._begin()
-        body, self._filling = self._filling, bytearray()
+        body, self._filling, self._filled_bytes = self._filling, bytearray(), 0
         self._size_bytes += len(body)
         sender.submit(self._number, body)
         self._number += 1
