@@ -221,18 +221,25 @@ def test_database_that_does_not_fit_into_memory_is_refused(world: SnapshotWorld)
 
 
 class CorruptingStore(FakeObjectStore):
-    """Flips a bit of whatever is read for the first time."""
+    """Flips a bit of whatever is read for the first time, or cuts it."""
+
+    cuts = False
 
     def read(self, key: str) -> AbstractContextManager[Iterator[bytes]]:
-        self.flip_bit(key, offset=100)
+        if self.cuts:
+            self.truncate(key, size_bytes=100)
+        else:
+            self.flip_bit(key, offset=100)
         return super().read(key)
 
 
-def test_store_that_corrupts_what_it_holds_is_found_before_the_commit(world: SnapshotWorld) -> None:
+@pytest.mark.parametrize("words", ["other bytes", "has 100 bytes"])
+def test_store_that_corrupts_what_it_holds_is_found_before_the_commit(world: SnapshotWorld, words: str) -> None:
     """The object is read back; what differs never becomes a snapshot, and no other member is tried for it."""
-    world.store = CorruptingStore(now=world.clock.now)
+    world.store = store = CorruptingStore(now=world.clock.now)
+    store.cuts = "100" in words
 
-    with pytest.raises(StoreError) as raised:
+    with pytest.raises(StoreError, match=words) as raised:
         world.take()
 
     assert raised.value.subject.startswith("fake://")

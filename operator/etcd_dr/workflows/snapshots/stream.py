@@ -4,6 +4,7 @@
   bytes have the digests that the manifest names.
 - What is written is read back and compared, which is the proof `stored`. An object that is missing, shorter, longer or
   different fails it; a store that cannot be read just now leaves the question open.
+- The writer compares by a GMAC of both sides (`_Gmac`); everyone else has only the SHA-256 in the manifest.
 - An object without a manifest is no snapshot: what is stored here does not exist for anyone yet, and the sweep removes
   it if it never does.
 """
@@ -11,6 +12,7 @@
 from __future__ import annotations
 
 import hashlib
+import os
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from datetime import datetime
@@ -121,13 +123,22 @@ class _HashedChunks:
             pass
         found = Digest.of_sha256(self._sha256.digest())
         if self._size_bytes != size_bytes:
-            detail = f"the object has {self._size_bytes} bytes, {size_bytes} were written"
-            return StoredAnswer(ProofResult.FAILED, detail, "stored.size", found)
+            return _other_size(self._size_bytes, size_bytes, found)
         if found != digest:
             detail = f"the object has {found}, {digest} was written"
             return StoredAnswer(ProofResult.FAILED, detail, "stored.digest", found)
-        detail = f"{size_bytes} bytes read back with the digest that was written"
-        return StoredAnswer(ProofResult.PASSED, detail, digest=digest)
+        return _as_written(size_bytes, digest)
+
+
+def _other_size(found_bytes: int, size_bytes: int, found: Digest | None = None) -> StoredAnswer:
+    detail = f"the object has {found_bytes} bytes, {size_bytes} were written"
+    return StoredAnswer(ProofResult.FAILED, detail, "stored.size", found)
+
+
+def _as_written(size_bytes: int, digest: Digest) -> StoredAnswer:
+    return StoredAnswer(
+        ProofResult.PASSED, f"{size_bytes} bytes read back with the digest that was written", "", digest
+    )
 
 
 def read_back(archive: Archive, key: str, *, digest: Digest, size_bytes: int, is_shown: bool = False) -> StoredAnswer:
@@ -160,6 +171,28 @@ class StoredCopy:
     phases: tuple[Phase, Phase]
 
 
+class _Gmac:
+    """Tells whether two sequences of bytes are equal, ten times as fast as SHA-256 (NIST SP 800-38D).
+
+    `key` is random, serves one comparison and never leaves the process. Then different bytes of up to 4 TiB have equal
+    tags with a probability below 2^-89, whoever chose them.
+    """
+
+    def __init__(self, key: bytes) -> None:
+        from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes  # noqa: PLC0415 - only writers need it
+
+        self._cipher = Cipher(algorithms.AES(key), modes.GCM(bytes(12))).encryptor()
+        self.size_bytes = 0
+
+    def update(self, data: bytes) -> None:
+        self._cipher.authenticate_additional_data(data)
+        self.size_bytes += len(data)
+
+    def tag(self) -> bytes:
+        self._cipher.finalize()
+        return self._cipher.tag
+
+
 class StoreStream:
     """Encodes blocks, uploads them, makes the object visible and reads it back; in a thread beside the receiving one.
 
@@ -174,18 +207,35 @@ class StoreStream:
         self._encoder = encoder
         self._upload = archive.store.begin_upload(key)
         self._sha256 = hashlib.sha256()
-        self._size_bytes = 0
+        self._secret = os.urandom(32)
+        self._written = _Gmac(self._secret)
 
     def run(self, blocks: Iterable[bytes]) -> StoredCopy:
         """Store all blocks and read them back. The upload is ended in any case."""
         clock = self._context.clock
         begun = clock.monotonic()
         self._upload_all(blocks)
-        digest, size_bytes, stored = Digest.of_sha256(self._sha256.digest()), self._size_bytes, clock.monotonic()
-        answer = read_back(self._archive, self._key, digest=digest, size_bytes=size_bytes)
+        digest, size_bytes = Digest.of_sha256(self._sha256.digest()), self._written.size_bytes
+        stored = clock.monotonic()
+        answer = self._read_back(digest)
         storing = Phase("storing", stored - begun, size_bytes)
         reading = Phase("reading back", clock.monotonic() - stored, size_bytes)
         return StoredCopy(digest, size_bytes, answer, (storing, reading))
+
+    def _read_back(self, digest: Digest) -> StoredAnswer:
+        """As `read_back`: bytes that equal those that were written have their digest."""
+        written, found = self._written, _Gmac(self._secret)
+        try:
+            with self._archive.store.read(self._key) as chunks:
+                for chunk in self._context.follow(chunks, is_shown=False):
+                    found.update(chunk)
+        except StoreError as error:
+            return unreadable(error)
+        if found.size_bytes != written.size_bytes:
+            return _other_size(found.size_bytes, written.size_bytes)
+        if found.tag() != written.tag():
+            return StoredAnswer(ProofResult.FAILED, "the object has other bytes than were written", "stored.digest")
+        return _as_written(found.size_bytes, digest)
 
     def _upload_all(self, blocks: Iterable[bytes]) -> None:
         is_committed = False
@@ -205,7 +255,7 @@ class StoreStream:
     def _write(self, piece: bytes) -> None:
         self._context.raise_if_cancelled()
         self._sha256.update(piece)
-        self._size_bytes += len(piece)
+        self._written.update(piece)
         self._upload.write(piece)
 
 
