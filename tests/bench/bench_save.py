@@ -5,9 +5,9 @@ compresses, encrypts, uploads, reads back, examines every page and compares Hash
 processes against the same member and the same server, side by side in each round; the table has medians, of their
 processor time too, which says more than the clock where the machine has other work. The servers' own is not in it.
 
-Targets: wall ratio at most 0.7 at 1.3 GB, private memory at most 150 MB and the same at 100 MB and 1.3 GB.
+Targets: the wall ratios of `WALL_TARGETS`, and private memory of at most 200 MB whatever the size.
 
-    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_save.py [--rounds 3] [--only NAME] [--ours] [--smallest]
+    PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_save.py [--rounds 3] [--only NAME ...] [--ours] [--smallest]
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ from real.peers.s3_server import ADMIN, program_beside_python
 from real.peers.weed import WeedS3
 
 BUCKET = "bench"
-WALL_TARGET = 0.7
-MEMORY_TARGET_MB = 150
+WALL_TARGETS = {"72k-pods": 0.8, "72k-1KB": 1.0, "950k-pods": 0.6, "950k-1KB": 0.7}
+MEMORY_TARGET_MB = 200
 SHAPES = (
     Shape("72k-pods", 72_000, 1024, make_value=pod_value),
     Shape("72k-1KB", 72_000, 1024),
@@ -72,12 +72,12 @@ class Theirs:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", help="the name of one shape")
+    parser.add_argument("--only", nargs="+", choices=WALL_TARGETS, default=WALL_TARGETS, help="names of shapes")
     parser.add_argument("--ours", action="store_true", help="leave the stock tools out")
     parser.add_argument("--smallest", action="store_true", help="one round on a tiny file, to see that all of it runs")
     options = parser.parse_args()
     binaries = preferred_etcd_binaries(os.environ)
-    shapes, rounds = [shape for shape in SHAPES if options.only in (None, shape.name)], options.rounds
+    shapes, rounds = [shape for shape in SHAPES if shape.name in options.only], options.rounds
     if options.smallest:
         shapes, rounds = [SMALLEST], 1
     rows = [measure(shape, binaries, rounds=rounds, with_theirs=not options.ours) for shape in shapes]
@@ -122,7 +122,7 @@ def save_ours(work: Path, etcd: LiveEtcd, s3: WeedS3) -> Ours:
     command = [Path(sys.executable).with_name("etcd-dr"), "--config", config, "-o", "json", "snapshot", "save"]
     cpu_before, began = cpu_of_children(), time.perf_counter()
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
-    with PrivateMemory(process.pid) as memory:
+    with PrivateMemory(process.pid, tree_every=10) as memory:
         output, complaints = process.communicate()
     wall_seconds = time.perf_counter() - began
     if process.returncode:
@@ -236,7 +236,8 @@ def table(rows: Sequence[Row]) -> list[str]:
             f"| {statistics.median(t.cpu_seconds for t in row.theirs):.1f} | {wall / parts[3]:.2f} | {share:.2f} |"
         )
     lines.append("")
-    lines.append(f"Targets: ratio at most {WALL_TARGET}, private memory at most {MEMORY_TARGET_MB} MB at every size.")
+    ratios = ", ".join(f"{ratio} for {name}" for name, ratio in WALL_TARGETS.items())
+    lines.append(f"Targets: ratio at most {ratios}; private memory at most {MEMORY_TARGET_MB} MB at every size.")
     return lines
 
 

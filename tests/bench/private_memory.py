@@ -3,14 +3,13 @@
 Private means anonymous: pages of a mapped file are the kernel's to take back. By default it is RssAnon of
 /proc/PID/status, where children that share pages after a fork are counted in full, so the sum is never too small.
 `shared_once` is Pss_Anon of /proc/PID/smaps_rollup: a page of two processes counts half for each. It is exact, and slow
-to read where much is mapped.
+to read where much is mapped. Looking for children takes most of a sample: `tree_every` samples share one look.
 """
 
 from __future__ import annotations
 
 import re
 import threading
-import time
 from pathlib import Path
 
 _ANONYMOUS = re.compile(rb"(?:RssAnon|Pss_Anon):\s+(\d+) kB")
@@ -19,9 +18,11 @@ _ANONYMOUS = re.compile(rb"(?:RssAnon|Pss_Anon):\s+(\d+) kB")
 class PrivateMemory:
     """Samples from `with` to its end; `peak_bytes` is the largest sum over the process tree."""
 
-    def __init__(self, pid: int, *, every_seconds: float = 0.02, shared_once: bool = False) -> None:
+    def __init__(
+        self, pid: int, *, every_seconds: float = 0.02, shared_once: bool = False, tree_every: int = 1
+    ) -> None:
         self.peak_bytes = 0
-        self._pid = pid
+        self._pid, self._tree_every = pid, tree_every
         self._table = "smaps_rollup" if shared_once else "status"
         self._every_seconds = every_seconds
         self._stopped = threading.Event()
@@ -37,8 +38,11 @@ class PrivateMemory:
 
     def _sample(self) -> None:
         while not self._stopped.is_set():
-            self.peak_bytes = max(self.peak_bytes, sum(self._anonymous_bytes(pid) for pid in _tree(self._pid)))
-            time.sleep(self._every_seconds)
+            tree = _tree(self._pid)
+            for _ in range(self._tree_every):
+                self.peak_bytes = max(self.peak_bytes, sum(map(self._anonymous_bytes, tree)))
+                if self._stopped.wait(self._every_seconds):
+                    return
 
     def _anonymous_bytes(self, pid: int) -> int:
         try:
