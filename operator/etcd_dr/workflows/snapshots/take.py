@@ -51,7 +51,6 @@ from etcd_dr.ports.context import Phase
 from etcd_dr.ports.machine import GatheredFiles
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
-from etcd_dr.workflows.nodes.compare import describe_companions
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, Attempt, Received, SnapshotHooks
 from etcd_dr.workflows.snapshots.claim import Claim, claim_for, meant_clusters
 from etcd_dr.workflows.snapshots.commit import (
@@ -430,6 +429,8 @@ class _Run:
         """Return what the world has to be like where this snapshot wakes up; None: nothing is known of it."""
         if self.gathered is None:
             return self.expects
+        from etcd_dr.workflows.nodes.compare import describe_companions  # noqa: PLC0415 - loads all about nodes
+
         nodes = describe_companions(self.gathered.files, self.ports.context)
         return (self.expects or Expectations()).but(nodes=nodes)
 
