@@ -22,8 +22,8 @@ from etcd_dr.operator.status import StatusBoard
 from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.operator import Leadership
 from etcd_dr.workflows.health.check_health import HealthWatch
+from etcd_dr.workflows.health.count_keys import KeyCounter
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
-from etcd_dr.workflows.health.observe_members import KeyCounter
 from fakes.clock import UnhurriedClock
 from fakes.codec import FakeDecoder
 from fakes.restorer import FakeRestorer

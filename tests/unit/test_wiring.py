@@ -46,7 +46,11 @@ from etcd_dr.adapters.connections import read_tls_material
 from etcd_dr.config.connections import EtcdSection
 read_tls_material(EtcdSection(endpoints=('http://10.0.0.1:2379',)))
 """
-LEAN = {DIRECTORY: "boto3 botocore urllib3 crc32c", PLAIN_MEMBER: "cryptography"}
+LEAN = {
+    DIRECTORY: "boto3 botocore urllib3 crc32c",
+    PLAIN_MEMBER: "cryptography dns",
+    "import etcd_dr.cli.snapshots.save\n": "etcd_dr.domain.health.report etcd_dr.domain.nodes.report etcd_dr.domain.watched",
+}
 
 
 def test_store_is_of_the_configured_kind(tmp_path: Path) -> None:

@@ -14,13 +14,16 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.errors import ConfigError, NodeError, NodeUnreachable
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
-from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.machine import GatheredFiles
+
+if TYPE_CHECKING:  # most snapshots are taken without a look at the nodes
+    from etcd_dr.ports.control_plane import ControlPlane, Node
 
 _MAGIC = frozenset("*?[")
 _SECONDS_A_FILE = 30.0

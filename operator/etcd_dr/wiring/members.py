@@ -17,9 +17,6 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.config import Target
 from etcd_dr.config.connections import EtcdSection, NodeSection, TalosSection
-from etcd_dr.domain.health.report import Thresholds
-from etcd_dr.domain.nodes.talos import TalosRole
-from etcd_dr.domain.snapshots.tripwire import TripwireTerms
 from etcd_dr.errors import EtcdError, FileUnreadable, MemberTimeout, MemberUnreachable, UnsupportedFormat
 from etcd_dr.ports.context import Clock, Context
 
@@ -33,6 +30,7 @@ if TYPE_CHECKING:  # a command about snapshots loads nothing of nodes and recove
     from etcd_dr.domain.nodes.report import HostsObservation, TalosObservation
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
     from etcd_dr.domain.snapshots.facts import SnapshotFacts
+    from etcd_dr.domain.snapshots.tripwire import TripwireTerms
     from etcd_dr.domain.upgrades.member_records import MemberRecords
     from etcd_dr.domain.upgrades.survey import SurveyedMember
     from etcd_dr.ports.control_plane import ControlPlane, MemberFiles, TalosNode
@@ -40,8 +38,8 @@ if TYPE_CHECKING:  # a command about snapshots loads nothing of nodes and recove
     from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
     from etcd_dr.ports.machine import ScratchSpace
     from etcd_dr.workflows.health.check_health import HealthWatch
+    from etcd_dr.workflows.health.count_keys import KeyCounter
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver
-    from etcd_dr.workflows.health.observe_members import KeyCounter
     from etcd_dr.workflows.health.observe_pods import PodsObserver
     from etcd_dr.workflows.nodes.examine import EtcdLook
 
@@ -165,6 +163,7 @@ def patience(target: Target, section: Section, key: str) -> float:
 
 def health_watch(target: Target, context: Context, *, cluster: str) -> HealthWatch:
     """Return what checks this cluster round after round."""
+    from etcd_dr.domain.health.report import Thresholds
     from etcd_dr.workflows.health.check_health import HealthWatch
 
     is_unasked = target.watch is not None and not target.has_members
@@ -196,6 +195,8 @@ def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
 
 def tripwire_terms(target: Target) -> TripwireTerms | None:
     """Return when the tripwire for mass deletion trips; None: it is off, or another tool takes the snapshots."""
+    from etcd_dr.domain.snapshots.tripwire import TripwireTerms
+
     section = target.tripwire
     if not section.enabled or target.watch is not None:
         return None
@@ -204,7 +205,7 @@ def tripwire_terms(target: Target) -> TripwireTerms | None:
 
 def key_counter(target: Target, context: Context) -> KeyCounter | None:
     """Return what counts this cluster's keys; None where only Talos is configured, which does not pass a count on."""
-    from etcd_dr.workflows.health.observe_members import KeyCounter
+    from etcd_dr.workflows.health.count_keys import KeyCounter
 
     if target.etcd is None:
         return None
@@ -219,6 +220,7 @@ def key_counter(target: Target, context: Context) -> KeyCounter | None:
 def with_machine_configs(target: Target, context: Context) -> Target:
     """Return the target of a command that a user runs: machine configurations are stored where role and encryption allow."""
     from etcd_dr.adapters.talos.talosconfig import own_certificate
+    from etcd_dr.domain.nodes.talos import TalosRole
 
     section = target.talos
     if section is None or section.machine_configs is not None or not target.encryption.enabled:
@@ -325,6 +327,7 @@ def _etcd_look(
 ) -> EtcdLook:
     """Return how members are asked: each for `seconds` at most, and all before the doctor's own deadline."""
     from etcd_dr.adapters.context import CancellablePause
+    from etcd_dr.domain.health.report import Thresholds
     from etcd_dr.workflows.nodes.examine import EtcdLook
 
     total = _ROUND_SHARE * deadline

@@ -20,7 +20,6 @@ from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.errors import ConfigError, FileUnreadable
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
-from etcd_dr.ports.kubernetes import ValueKeys
 from etcd_dr.ports.machine import CompanionSource, EtcdPrograms, MemberHost
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring.members import (
@@ -36,6 +35,7 @@ if TYPE_CHECKING:
     from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.ports.control_plane import TalosFleet
     from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
+    from etcd_dr.ports.kubernetes import ValueKeys
     from etcd_dr.ports.machine import FileSink, Restorer, ScratchDirectories, ScratchSpace
     from etcd_dr.ports.object_store import Decoder, Encoder
     from etcd_dr.workflows.archive import Archive

@@ -32,8 +32,6 @@ from typing import Any, Self
 
 import bcrypt
 import grpc
-from dns.exception import DNSException
-from dns.resolver import NXDOMAIN, NoAnswer, resolve
 
 from etcd_dr.adapters.connections import as_now, members_in_pods, password_of
 from etcd_dr.adapters.etcd.changes import MAX_ANSWER_BYTES, MAX_HISTORY_BYTES, GrpcChangeFeed, MemberHistory
@@ -477,6 +475,9 @@ class Watchdog:
 def discover_endpoints(discovery: Discovery) -> tuple[str, ...]:
     """Return the members' URLs, those with TLS first. Raises ConfigError where DNS knows none,
     MemberUnreachable where it does not answer."""
+    from dns.exception import DNSException  # noqa: PLC0415 - takes as long to load as gRPC, and few use it
+    from dns.resolver import NXDOMAIN, NoAnswer, resolve  # noqa: PLC0415
+
     asked, found = [], []
     for scheme, service in (("https", "etcd-client-ssl"), ("http", "etcd-client")):
         if scheme == "http" and not discovery.takes_plain:

@@ -1,4 +1,4 @@
-"""`etcd-dr snapshot save` and `import`: take a snapshot, or those of other tools, into the store.
+"""`etcd-dr snapshot save`: take a snapshot into the store.
 
 - `save FILE` writes one plain file, as etcdctl does. It is a snapshot like any other, taken and proven through a store of its
   own: a hidden directory beside the file, so that a full disk shows before anything is replaced. That is removed whatever
@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import shlex
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 
 from etcd_dr.cli.output import Cell, Page, facts
@@ -21,33 +21,22 @@ from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, open_place
 from etcd_dr.cli.snapshots.fetch import check_file, fetch_file
 from etcd_dr.cli.snapshots.show import proof_table, proven_word, size_words
-from etcd_dr.commands import SnapshotImport, SnapshotSave
+from etcd_dr.commands import SnapshotSave
 from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores import parse_store_url
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import SourceFacts
-from etcd_dr.domain.snapshots.selection import parse_moment
-from etcd_dr.domain.text import duration, moment, size
-from etcd_dr.domain.watched.files import FoundFile, with_clocks
-from etcd_dr.errors import EtcdDrError, FileExists, FileUnreadable, ProofFailed, StoreFull, TimeUnknown, UsageError
+from etcd_dr.domain.text import duration, size
+from etcd_dr.errors import FileExists, FileUnreadable, ProofFailed, StoreFull, UsageError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import check_can_store
-from etcd_dr.workflows.snapshots.disaster_copy import best_copy
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
-from etcd_dr.workflows.watched.import_file import (
-    NOT_A_SNAPSHOT,
-    ImportOrder,
-    ImportOutcome,
-    foreign_objects,
-    import_file,
-    import_object,
-)
 
 _SAID_IN_ANSWER = (
     "snapshot.warning",
@@ -108,6 +97,9 @@ def _save_disaster_copy(
     run: Run, file: Path | None, *, node: str | None, labels: Mapping[str, str], overwrite: bool
 ) -> None:
     """Store the best copy that the nodes give, and answer with what each of them gave. Raises as `best_copy`."""
+    from etcd_dr.workflows.snapshots.disaster_copy import best_copy
+    from etcd_dr.workflows.watched.import_file import ImportOrder, import_file
+
     with stopped_by_signals() as switch:
         shared = run.context(switch, is_awaited=False)
         with _destination(run, shared, file, overwrite=overwrite) as (place, finish):
@@ -245,88 +237,3 @@ def parse_labels(words: Sequence[str]) -> dict[str, str]:
             raise UsageError("is not KEY=VALUE", subject=f"--label {word}", next_step="Such as: --label change=4711")
         labels[key] = value
     return labels
-
-
-def import_(run: Run, options: SnapshotImport) -> int:
-    if not options.files and not options.stored_object:
-        raise UsageError("no file is named", next_step="Such as: etcd-dr snapshot import ./snapshot.db")
-    when = parse_moment(options.taken_at).moment if options.taken_at is not None else None
-    labels = parse_labels(options.label)
-    with stopped_by_signals() as switch, open_place(run, run.context(switch, is_awaited=False)) as place:
-        labels = {**place.target.labels, **labels}
-        order = ImportOrder(whoami(), taken_at=when, platform=options.platform, labels=labels)
-        outcomes, refused = _import(place, order, options.files or (), options.stored_object or ())
-    document = {
-        "cluster": place.cluster,
-        "imported": [{"file": name, **as_document(outcome)} for name, outcome in outcomes],
-        "refused": [{"file": name, "code": error.code, "message": error.message} for name, error in refused],
-    }
-
-    def page() -> Page:
-        for number, (name, outcome) in enumerate(outcomes):
-            if number:
-                yield ""
-            yield facts(_facts(name, outcome))
-            for warning in outcome.warnings:
-                yield f"warning: {warning}"
-        for name, error in refused:
-            yield f"not imported: {name}: {error.message}"
-            if isinstance(error, TimeUnknown):
-                yield f"  next: {run.paste.completed(error.next_step)}"
-
-    run.answer(document, page)
-    return refused[0][1].exit_status if refused else 0
-
-
-def _import(
-    place: Place, order: ImportOrder, files: Iterable[Path], keys: Iterable[str]
-) -> tuple[list[tuple[str, ImportOutcome]], list[tuple[str, EtcdDrError]]]:
-    """Return what was imported and what was refused: among several, what is no snapshot does not end the rest."""
-    ports = place.ports.with_identities()
-    check_can_store(ports)  # what speaks against all files is said once, and not of each
-    outcomes: list[tuple[str, ImportOutcome]] = []
-    refused: list[tuple[str, EtcdDrError]] = []
-    several = [*files]
-    orders = _dated(order, _found(several))
-    for file in several:
-        catalogue = read_catalogue(place.archive)
-        try:
-            outcome = import_file(file, orders.get(str(file), order), catalogue, ports=ports)
-            outcomes.append((str(file), outcome))
-        except (*NOT_A_SNAPSHOT, FileUnreadable) as error:
-            if len(several) == 1:
-                raise
-            refused.append((str(file), error))
-    for key in keys:
-        stored = [*foreign_objects(place.store, key, layout=place.layout)] if key.endswith("/") else []
-        orders = _dated(order, (FoundFile(each.key, each.size_bytes, each.modified_at) for each in stored))
-        for each in [each.key for each in stored] if key.endswith("/") else [key]:
-            catalogue = read_catalogue(place.archive)
-            try:
-                outcomes.append((each, import_object(each, orders.get(each, order), catalogue, ports=ports)))
-            except NOT_A_SNAPSHOT as error:
-                if each == key:
-                    raise
-                refused.append((each, error))
-    return outcomes, refused
-
-
-def _found(files: Iterable[Path]) -> Iterator[FoundFile]:
-    for file in files:
-        with suppress(OSError, ValueError):  # importing it says what is wrong
-            facts = file.stat()
-            yield FoundFile(str(file), facts.st_size, datetime.fromtimestamp(facts.st_mtime, UTC))
-
-
-def _dated(order: ImportOrder, files: Iterable[FoundFile]) -> dict[str, ImportOrder]:
-    """Return the order for each file, with the clock that gave its name: several files together tell a time zone."""
-    return {file.name: replace(order, clock=file.clock) for file in with_clocks(files)}
-
-
-def _facts(name: str, outcome: ImportOutcome) -> Iterator[tuple[str, Cell]]:
-    manifest, database = outcome.snapshot.manifest, outcome.snapshot.manifest.database
-    yield "file", f"{name}, {' in '.join(reversed(outcome.layers))}" if outcome.layers else name
-    yield "snapshot", manifest.id if outcome.is_new else f"{manifest.id}, which was in the store already"
-    yield "taken", moment(manifest.taken_at)
-    yield "revision", f"{database.revision}, {database.live_keys} live keys, {size(database.size_bytes)}"
-    yield "proven", proven_word(outcome.snapshot)

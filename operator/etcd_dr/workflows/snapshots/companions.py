@@ -20,6 +20,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.domain.layout import SnapshotId
@@ -38,11 +39,13 @@ from etcd_dr.domain.snapshots.manifest import CompanionsFacts, MissingCompanion
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.errors import ConfigError, FileUnreadable, NodeError, NodeFault, SnapshotDamaged, StoreError, UsageError
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.machine import CompanionSource, FileSink, GatheredFiles, check_new_directory, whole_file
 from etcd_dr.ports.object_store import Decoder, Encoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.stream import StoredAnswer, read_back
+
+if TYPE_CHECKING:  # most snapshots are taken without a look at the nodes
+    from etcd_dr.ports.control_plane import ControlPlane, Node
 
 ALL = "all"
 _MANIFESTS = "/manifests/"

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
@@ -39,10 +39,12 @@ from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdLogin
-from etcd_dr.ports.kubernetes import ReadKeys, ValueKeys
 from etcd_dr.ports.machine import CompanionSource, GatheredFiles
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.snapshots.companions import read_companions
+
+if TYPE_CHECKING:
+    from etcd_dr.ports.kubernetes import ReadKeys, ValueKeys
 
 T = TypeVar("T")
 _EVENTS = b"/events/"
