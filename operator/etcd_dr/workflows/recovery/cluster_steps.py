@@ -8,8 +8,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -36,7 +37,7 @@ from etcd_dr.workflows.recovery.member_steps import PASSES, member_at
 from etcd_dr.workflows.recovery.node_steps import has_ended, look_if_ended
 from etcd_dr.workflows.recovery.source_data import old_passwords, predicted_hash, save_snapshot
 from etcd_dr.workflows.recovery.talos_steps import look_at_node
-from etcd_dr.workflows.recovery.work import NotYet, Work
+from etcd_dr.workflows.recovery.work import Answer, NotYet, Work
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
 
@@ -161,7 +162,7 @@ class _ProcessWatch:
         if clock.monotonic() < self._next_look:
             return
         for name in self._nodes:
-            node_state = look_if_ended(name, self._work)
+            node_state = None if self._runs(name) else look_if_ended(name, self._work)
             if node_state is None:
                 self._ended.discard(name)
             elif name in self._ended:
@@ -171,6 +172,13 @@ class _ProcessWatch:
             else:
                 self._ended.add(name)
         self._next_look = clock.monotonic() + _LOOK_AT_PROCESSES_EVERY
+
+    def _runs(self, name: str) -> bool:
+        """Ask for the process alone: a whole look reads logs and pages, on a node that is busy starting etcd."""
+        try:
+            return self._work.node(name).etcd_runs(deadline=self._work.limits.node_deadline)
+        except NodeError:
+            return True
 
 
 class _PromotionWatch:
@@ -316,15 +324,14 @@ def _agreement(step: steps.VerifyCluster, work: Work, differing: set[str]) -> Fa
     Lists that differ at two looks in a row are no change under way but two clusters; `differing` remembers the first
     look.
     """
-    lists: dict[str, tuple[int, ...]] = {}
-    statuses: dict[str, MemberStatus] = {}
-    voters = 0
-    for place in step.places:
+
+    def ask(place: str) -> tuple[Sequence[Member], MemberStatus]:
         with member_at(place, step, work) as member:
-            listed = member.members()
-            voters = sum(not each.is_learner for each in listed)
-            statuses[place] = member.status(deadline=work.limits.call_deadline)
-        lists[place] = tuple(sorted(each.id for each in listed))
+            return member.members(), member.status(deadline=work.limits.call_deadline)
+
+    answers = _side_by_side(ask, step.places)
+    lists = {place: tuple(sorted(each.id for each in listed)) for place, (listed, _) in answers.items()}
+    statuses = {place: status for place, (_, status) in answers.items()}
     if len(set(lists.values())) != 1:
         told = "; ".join(f"{place} lists {', '.join(map(id_text, ids))}" for place, ids in lists.items())
         if told in differing:
@@ -340,6 +347,7 @@ def _agreement(step: steps.VerifyCluster, work: Work, differing: set[str]) -> Fa
         raise NotYet(f"{', '.join(missing)}: not in its own list")
     check_unity(statuses)
     leader = next((place for place, status in statuses.items() if status.is_leader), "")
+    voters = sum(not each.is_learner for each in answers[step.places[-1]][0])
     return {"members": len(lists), "voters": voters, "leader": leader}
 
 
@@ -373,9 +381,9 @@ def _ask_all(endpoints: Sequence[str], work: Work, *, revision: int | None) -> d
         first, *others = endpoints
         if revision is None:
             asked = {first: _ask(first, work, revision=None)}
-            asked |= _ask_together(others, work, revision=asked[first].revision)
+            asked |= _side_by_side(partial(_ask, work=work, revision=asked[first].revision), others)
         else:
-            asked = _ask_together(endpoints, work, revision=revision)
+            asked = _side_by_side(partial(_ask, work=work, revision=revision), endpoints)
         if len({(answer.revision, answer.compact_revision) for answer in asked.values()}) == 1:
             return asked
         if revision is None:
@@ -389,10 +397,10 @@ def _ask_all(endpoints: Sequence[str], work: Work, *, revision: int | None) -> d
     )
 
 
-def _ask_together(endpoints: Sequence[str], work: Work, *, revision: int) -> dict[str, HashKv]:
-    with ThreadPoolExecutor(max(1, len(endpoints)), thread_name_prefix="hash") as pool:
-        answers = pool.map(lambda endpoint: _ask(endpoint, work, revision=revision), endpoints)
-        return dict(zip(endpoints, answers, strict=True))
+def _side_by_side(ask: Callable[[str], Answer], places: Sequence[str]) -> dict[str, Answer]:
+    """Ask all at once. Raises what the first of them in this order has raised."""
+    with ThreadPoolExecutor(max(1, len(places)), thread_name_prefix="verify") as pool:
+        return dict(zip(places, pool.map(ask, places), strict=True))
 
 
 def _ask(endpoint: str, work: Work, *, revision: int | None) -> HashKv:
@@ -507,24 +515,22 @@ def _write_and_read(endpoints: Sequence[str], work: Work) -> int:
     """
     key, deadline = f"etcd-dr/recovery-check/{work.recovery_id}".encode(), work.limits.change_deadline
     revision = 0
-    for endpoint, other in zip(endpoints, (*endpoints[1:], endpoints[0]), strict=True):
-        value = work.context.tokens.token().encode()
-        with work.admin(endpoint) as admin:
+    with ExitStack() as stack:
+        admins = {endpoint: stack.enter_context(work.admin(endpoint)) for endpoint in endpoints}
+        for endpoint, other in zip(endpoints, (*endpoints[1:], endpoints[0]), strict=True):
+            value = work.context.tokens.token().encode()
             try:
-                revision = admin.put(key, value, deadline=deadline)
+                revision = admins[endpoint].put(key, value, deadline=deadline)
             except EtcdError as error:
                 if error.context.get("reason") != "no-space":
                     raise
                 raise _no_room(endpoint, work) from error
-        with work.admin(other) as admin:
-            found = admin.get(key, deadline=deadline)
-        if found != value:
-            raise VerificationFailed(
-                f"a key that was written through {endpoint} reads differently through {other}",
-                subject=work.plan.cluster,
-            )
-    with work.admin(endpoints[0]) as admin:
-        admin.delete(key, deadline=deadline)
+            if admins[other].get(key, deadline=deadline) != value:
+                raise VerificationFailed(
+                    f"a key that was written through {endpoint} reads differently through {other}",
+                    subject=work.plan.cluster,
+                )
+        admins[endpoints[0]].delete(key, deadline=deadline)
     return revision
 
 
