@@ -393,7 +393,12 @@ def runs_etcd_with(setting: str) -> Matches:
 def command_line(pid: int) -> tuple[str, ...]:
     """Return the arguments of a process, empty when it is gone."""
     try:
-        raw = Path(f"/proc/{pid}/cmdline").read_bytes()
+        file, raw = os.open(f"/proc/{pid}/cmdline", os.O_RDONLY | os.O_CLOEXEC), b""
+        try:  # without a file object it takes a third of the time, and every process is asked again and again
+            while piece := os.read(file, _PIECE_BYTES):
+                raw += piece
+        finally:
+            os.close(file)
     except OSError:
         return ()
     return tuple(part.decode(errors="surrogateescape") for part in raw.split(b"\0")[:-1])

@@ -206,8 +206,10 @@ class LocalProcessService(EtcdService):
 
     def stop(self) -> bool:
         matches = self._node().matches_etcd()
-        ran = self._note("etcd_ran", _runs(matches))
-        self._end(matches, called="etcd")
+        runs = _runs(matches)
+        ran = self._note("etcd_ran", runs)
+        if runs:
+            self._end(matches, called="etcd")
         return bool(ran)
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
