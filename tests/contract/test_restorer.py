@@ -229,6 +229,25 @@ def test_database_is_one_file_where_nothing_will_write(etcd_bench: Bench) -> Non
     assert (etcd_bench.directory / "m2.etcd" / DATABASE).samefile(first)
 
 
+@pytest.mark.parametrize(
+    "early",
+    [lambda _: b"", lambda whole: whole[:5000], lambda whole: whole[:-1] + b"?", lambda whole: whole + bytes(1 << 20)],
+    ids=["empty", "short", "other", "long"],
+)
+def test_early_copy_becomes_the_database_whatever_it_holds(etcd_bench: Bench, early: Callable[[bytes], bytes]) -> None:
+    etcd_bench.restore(etcd_bench.order())
+    first, second = etcd_bench.directory / "m1.etcd" / DATABASE, etcd_bench.directory / "m2.etcd"
+    _, taken, spare = copies = [etcd_bench.whole.with_name(name) for name in ("missing", "taken", "spare")]
+    taken.write_bytes(early(first.read_bytes()))
+    spare.touch()
+    inode = taken.stat().st_ino
+
+    etcd_bench.restore(etcd_bench.order(data_dir=second, database=first, early_copies=copies))
+
+    assert ((second / DATABASE).read_bytes(), (second / DATABASE).stat().st_ino) == (first.read_bytes(), inode)
+    assert (taken.exists(), spare.exists()) == (False, True)
+
+
 def test_database_is_copied_where_the_kernel_cannot(etcd_bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """copy_file_range(2) is refused by some file systems, and may give up on the way."""
 
@@ -245,8 +264,9 @@ def test_tool_that_refuses_an_empty_snapshot_restores_the_whole_one(
 ) -> None:
     """Sharing saves time; a tool that it does not work with costs no more than that."""
     etcd_bench.wrap_tool(etcd_binaries, 'case "$3" in *.empty) echo no such bucket; exit 2 ;; esac')
+    (early := etcd_bench.directory / "takes-room").touch()
 
-    etcd_bench.restore(etcd_bench.order(database=tmp_path / "is-not-looked-at"))
+    etcd_bench.restore(etcd_bench.order(database=tmp_path / "is-not-looked-at", early_copies=[early]))
 
     assert etcd_bench.left == ["m1.etcd"]
     assert (etcd_bench.directory / "m1.etcd" / DATABASE).is_file()

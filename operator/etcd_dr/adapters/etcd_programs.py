@@ -33,9 +33,13 @@ import signal
 import struct
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
+from threading import Event
 
+from etcd_dr.adapters.early_copies import finish_copy
 from etcd_dr.adapters.local_files import copy_file, sync_directory, translated
 from etcd_dr.adapters.programs import Completed, run_program
 from etcd_dr.boltdb.single_pages import IN_BUCKET, MAGIC, PAGE_HEADER, VERSION, fnv1a
@@ -54,6 +58,7 @@ from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 from etcd_dr.ports.machine import EtcdProgram, EtcdPrograms, ProgramName, RestoreOrder, find_restore_tools
 
 _ASKING_SECONDS = 30.0
+_FLUSH_EVERY_SECONDS = 0.05
 _VERSION_LINE = re.compile(r"^\w+ version: *(\S+)", re.IGNORECASE)
 _ARGUMENT: Mapping[ProgramName, str] = {"etcd": "--version", "etcdctl": "version", "etcdutl": "version"}
 _PAGE_BYTES = 4096
@@ -195,7 +200,10 @@ class EtcdutlRestorer:
         unfinished = order.data_dir.with_name(f"{prefix}{secrets.token_hex(4)}")
         try:
             if not _run_sharing(tool, order, into=unfinished, cancellation=cancellation):
-                _run(tool, order, into=unfinished, cancellation=cancellation)
+                for copy in order.early_copies:  # the tool needs their room
+                    copy.unlink(missing_ok=True)
+                with _flushed_meanwhile(unfinished / DATABASE, place=order.data_dir.parent):
+                    _run(tool, order, into=unfinished, cancellation=cancellation)
                 if not tool.version.has_etcdutl:
                     _list_new_members(order, unfinished / DATABASE)
             unfinished.chmod(0o700)
@@ -215,6 +223,26 @@ class EtcdutlRestorer:
         )
 
 
+@contextlib.contextmanager
+def _flushed_meanwhile(database: Path, *, place: Path) -> Iterator[None]:
+    """Let the disk write while the tool still copies and reads its database; left alone it begins after that."""
+    is_over = Event()
+
+    def flush() -> None:
+        while not is_over.wait(_FLUSH_EVERY_SECONDS):
+            with contextlib.suppress(FileNotFoundError), database.open("rb") as file:
+                os.fdatasync(file.fileno())
+
+    with ThreadPoolExecutor(1, thread_name_prefix="flush") as pool:
+        flushing = pool.submit(flush)
+        try:
+            yield
+        finally:
+            is_over.set()
+    with translated(place, next_step=_FREE_SPACE):
+        flushing.result()  # an error that was reported here may never be reported to the tool (fsync(2))
+
+
 def _run_sharing(tool: EtcdProgram, order: RestoreOrder, *, into: Path, cancellation: Cancellation) -> bool:
     """Let the tool make the log alone, and bring the other member's database; False where the tool is to make both."""
     if order.database is None or tool.version.minor_line > _SHARES_UP_TO:
@@ -232,9 +260,22 @@ def _run_sharing(tool: EtcdProgram, order: RestoreOrder, *, into: Path, cancella
     database = into / DATABASE
     with translated(parent, next_step=_FREE_SPACE):
         database.unlink()
-        copy_file(order.database, database, check=lambda: raise_if_cancelled(cancellation), may_link=order.may_link)
+        check = partial(raise_if_cancelled, cancellation)
+        if _take_one(order.early_copies, database):
+            finish_copy(order.database, database, check=check)
+        else:
+            copy_file(order.database, database, check=check, may_link=order.may_link)
         sync_directory(database.parent)
     return True
+
+
+def _take_one(copies: Sequence[Path], destination: Path) -> bool:
+    """Rename the first that is there, and say whether one was: other members take theirs at the same time."""
+    for copy in copies:
+        with contextlib.suppress(OSError):
+            copy.rename(destination)
+            return True
+    return False
 
 
 def empty_snapshot() -> bytes:

@@ -195,9 +195,12 @@ class WorkPlace(Protocol):
     @property
     def directory(self) -> Path: ...
 
-    @property
-    def scratch_files(self) -> FileSink:
-        """For what can be fetched again: such a file may be damaged after a power cut, so compare its digest first."""
+    def fetching(self, *, early_copies: Sequence[Path]) -> AbstractContextManager[FileSink]:
+        """Lend a sink for one file that can be fetched again: it may be damaged after a power cut, so compare its
+        digest first.
+
+        The early copies get as much of it as they can until the context is left, for `RestoreOrder.early_copies`.
+        """
 
     def path(self, *names: str) -> Path:
         """Return a path inside, its directory made (mode 0700)."""
@@ -273,7 +276,8 @@ class RestoreOrder:
 
     `database` is what the same order made for another member of this new cluster: all of them begin with equal ones.
     This member then gets it too, and only its log is made by the tool, which is much faster. With `may_link` it may be
-    the very same file under a second name: nothing may write into either from then on.
+    the very same file under a second name: nothing may write into either from then on. `early_copies` are files that
+    may hold most of it already: one of those that are there is used up.
     """
 
     source: Path
@@ -286,6 +290,7 @@ class RestoreOrder:
     skip_hash_check: bool = False
     database: Path | None = None
     may_link: bool = False
+    early_copies: Sequence[Path] = ()
 
 
 class Restorer(Protocol):
