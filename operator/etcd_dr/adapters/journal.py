@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from etcd_dr.adapters import local_files
+from etcd_dr.adapters.early_copies import copied_early
 from etcd_dr.adapters.local_files import PartFiles, make_directory, put_new, put_over
 from etcd_dr.domain.records import Digest, canonical_json
 from etcd_dr.domain.recovery.journal import (
@@ -36,8 +37,9 @@ from etcd_dr.domain.recovery.journal import (
 )
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Busy, UsageError
+from etcd_dr.ports.machine import FileSink
 
-_BLOCK_BYTES = 1 << 20
+_BLOCK_BYTES = 256 << 10  # two of them stay in the cache of a processor
 Found = TypeVar("Found")
 
 
@@ -139,10 +141,11 @@ def _digest(path: Path) -> Digest:
 class DirectoryWorkPlace:
     """Implements ports.machine.WorkPlace."""
 
-    scratch_files = PartFiles(is_durable=False)
-
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+
+    def fetching(self, *, early_copies: Sequence[Path]) -> AbstractContextManager[FileSink]:
+        return copied_early(PartFiles(is_durable=False), early_copies)
 
     def path(self, *names: str) -> Path:
         path = self.directory.joinpath(*names)

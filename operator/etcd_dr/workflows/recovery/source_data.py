@@ -14,6 +14,8 @@
 - One member's directory is restored from the source, the others get its database (`RestoreOrder.database`). Each has
   the ids in its WAL that the plan computed, and the HashKV that follows from the source. One that is here already is
   kept when it passes, and built anew when it does not.
+- Where each member needs a file of its own here, most of it is written while the snapshot arrives
+  (`RestoreOrder.early_copies`). It is proven as any other copy.
 - A node that fetches the snapshot itself only saves the way: what is placed is the directory that was proven here.
 """
 
@@ -55,7 +57,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.control_plane import FetchingNode, TalosActor, TalosNode
 from etcd_dr.ports.etcd import EtcdMember
-from etcd_dr.ports.machine import RestoreOrder
+from etcd_dr.ports.machine import FileSink, RestoreOrder
 from etcd_dr.ports.object_store import Download
 from etcd_dr.workflows.changes.build import fetch_moment
 from etcd_dr.workflows.changes.read import read_change_log
@@ -80,19 +82,26 @@ def is_fetched(step: FetchSnapshot | FetchSurvivor, work: Work) -> bool:
 
 def fetch_stored(step: FetchSnapshot, work: Work) -> Facts:
     """Fetch the snapshot in clear and prove it against its manifest; with a moment, put the changes until then behind it."""
-    if step.moment is not None:
-        return _fetch_moment(step, step.moment, work)
+    has_room = not work.place.names(work.place.directory / "built")  # the plan has counted each database once
+    with work.place.fetching(early_copies=_early_copies(work) if has_room else ()) as files:
+        if step.moment is not None:
+            return _fetch_moment(step, step.moment, work, files)
+        return _fetch_snapshot(step, work, files)
+
+
+def _early_copies(work: Work) -> list[Path]:
+    """Return a place for each member but the first, where each needs a database file of its own on this machine."""
+    if not platform_named(work.plan.platform).takes_built_files:
+        return []
+    count = sum(isinstance(step, BuildData) for step in work.plan.steps)
+    return [work.place.path("source", f"copy-{number}.db") for number in range(1, count)]
+
+
+def _fetch_snapshot(step: FetchSnapshot, work: Work, files: FileSink) -> Facts:
     manifest, path = _manifest(step, work), source_file(work)
     is_here = work.place.size_bytes(path) == manifest.database.size_bytes
     if not is_here or work.place.digest(path) != manifest.plain_digest:
-        fetch_snapshot(
-            work.archive(),
-            manifest,
-            path,
-            decoder=work.ports.tools.decoder,
-            files=work.place.scratch_files,
-            overwrite=True,
-        )
+        fetch_snapshot(work.archive(), manifest, path, decoder=work.ports.tools.decoder, files=files, overwrite=True)
     # Its trailer is part of the digest that was compared.
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(work)))
     status = _sound(examination, subject=step.snapshot_id)
@@ -109,11 +118,11 @@ def fetch_stored(step: FetchSnapshot, work: Work) -> Facts:
     return _fetched_facts(work, path, examination, status, digest=digest) | _fit(step, work, path)
 
 
-def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work) -> Facts:
+def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work, files: FileSink) -> Facts:
     """Build the database of a moment, and prove that it is the planned one, and the one that was built before elsewhere."""
     manifest, path, before = _manifest(step, work), source_file(work), work.recorder.progress.facts.get(step.id, {})
     if not (before and is_fetched(step, work)):
-        _build_planned(planned, manifest, path, work=work)
+        _build_planned(planned, manifest, path, work=work, files=files)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(work)), check_trailer=True)
     status = _sound(examination, subject=f"{step.snapshot_id} and the changes behind it")
     if status.current_revision != planned.revision:
@@ -128,7 +137,7 @@ def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work) -> Facts:
     return facts | {"changes": planned.changes} | _fit(step, work, path)
 
 
-def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: Work) -> None:
+def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: Work, files: FileSink) -> None:
     """Write the database to `path`, where a file may be. Raises SnapshotDamaged where the log has not what the plan names any more."""
     archive, snapshot = work.archive(), Snapshot(manifest)
     log, known = read_change_log(archive), read_catalogue(archive)
@@ -139,7 +148,7 @@ def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: 
         raise _changed(
             manifest, f"a snapshot that was taken since disagrees with it before revision {planned.revision}"
         )
-    decoder, files = work.ports.tools.decoder, work.place.scratch_files
+    decoder = work.ports.tools.decoder
     built = fetch_moment(moment, path, archive=archive, decoder=decoder, files=files, overwrite=True, with_digest=True)
     if built.changes_digest != planned.digest:
         raise _changed(manifest, f"its changes have {built.changes_digest}, the plan was made with {planned.digest}")
@@ -489,6 +498,7 @@ def _restore(step: BuildData, work: Work, database: Path | None) -> Path:
         skip_hash_check=True,  # its digest was compared when it was fetched, and the result is proven by itself
         database=database,
         may_link=not platform_named(work.plan.platform).takes_built_files,
+        early_copies=_early_copies(work) if database else (),
     )
     cancellation = work.context.cancellation
     work.ports.tools.restorer.restore(order, server=_server_version(work), cancellation=cancellation)

@@ -11,7 +11,7 @@ import pytest
 from etcd_dr.adapters.journal import DirectoryWorkPlaces
 from etcd_dr.domain.records import Digest
 from etcd_dr.errors import Busy, FileUnreadable, UsageError
-from etcd_dr.ports.machine import WorkPlace
+from etcd_dr.ports.machine import WorkPlace, whole_file
 
 ID = "20260820T030000Z-000000000001"
 
@@ -56,6 +56,21 @@ def test_files_are_measured_compared_and_changed(place: WorkPlace) -> None:
     assert place.free_bytes() > 0
     place.replace(one, b"01", at=3, size_bytes=8)
     assert one.read_bytes() == b"aaa01aaa"
+
+
+def test_fetched_file_is_copied_early_where_that_can_be(place: WorkPlace) -> None:
+    """A copy that cannot be written is no failure, and what an earlier run left is written over."""
+    file, copy, stale = (place.path("source", name) for name in ("file", "copy", "stale"))
+    stale.write_bytes(b"of an earlier run")
+    copies = [file.parent / "missing" / "copy", copy, stale]
+
+    with place.fetching(early_copies=copies) as files, whole_file(files, file) as part:
+        part.write(b"fetched")
+
+    assert {each.name: each.read_bytes() for each in file.parent.iterdir()} == dict.fromkeys(
+        ("file", "copy", "stale"), b"fetched"
+    )
+    assert stat.S_IMODE(copy.stat().st_mode) == 0o600
 
 
 def test_directories_are_private_and_discarded_whole(place: WorkPlace, tmp_path: Path) -> None:
