@@ -7,11 +7,7 @@ hashes compared. Then the first snapshot of the new cluster, which is not counte
 The minimum: the object downloaded and opened once, one `etcdutl snapshot restore`, and members started on ready data
 until they serve: one of them, and three at once, because all of them share this machine's processors here.
 
-Seen: 1.4 times for 99 MB, 0.94 for 1.3 GB. What a small one has above the minimum is some 38 journal entries, each flushed here and put into
-the store before its step begins. Only one data directory is restored, and the others get its database: for three of 99 MB that takes 1.3 s
-of a processor instead of 3.4 s.
-
-Target: at most 1.3 times the minimum.
+Targets, with three started at once: 1.15 times the minimum for 99 MB, 1.1 for 1.3 GB.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_recovery.py [--rounds 3] [--only NAME] [--smallest]
 """
@@ -48,7 +44,7 @@ from real.recovery_rig import RecoveryRig
 from real.store_settings import open_bucket, s3_section
 
 BUCKET = "bench"
-TARGET = 1.3
+TARGETS = {"72k-pods": 1.15, "950k-pods": 1.1}
 SHAPES = (
     Shape("72k-pods", 72_000, 1024, make_value=pod_value),
     Shape("950k-pods", 950_000, 1024, make_value=pod_value),
@@ -209,13 +205,14 @@ def table(shape: Shape, rounds: Sequence[Round]) -> list[str]:
     three = statistics.median(r.minimum.seconds(members=3) for r in rounds)
     lines = [f"## {shape.name}, {size:.0f} MB", "", "| phase | seconds |", "| --- | ---: |"]
     lines += [f"| {name} | {statistics.median(r.phases[name] for r in rounds):.2f} |" for name in rounds[0].phases]
+    target = TARGETS.get(shape.name, max(TARGETS.values()))
     parts = f"download {minimum['download']:.2f} + restore {minimum['restore']:.2f}"
     lines += [
         f"| **whole, to the verified cluster** | **{total:.2f}** |",
         f"| minimum: {parts} + start of one {minimum['start_one']:.2f} | {one:.2f} |",
         f"| the same with three members started at once: {minimum['start_three']:.2f} | {three:.2f} |",
         "",
-        f"Ratio: {total / one:.2f} ({total / three:.2f} with three started at once); target {TARGET}.",
+        f"Ratio: {total / one:.2f} ({total / three:.2f} with three started at once); target {target}.",
         "",
     ]
     return lines
