@@ -68,6 +68,7 @@ _ROWS_AT_ONCE = 1 << 13
 class _NewLeaves:
     """Many leaves behind one another: the rows that they have, where each begins among these, and how many pages each takes."""
 
+    rows: Rows
     part: Ints | slice
     borders: list[int]
     pages: Ints
@@ -88,10 +89,10 @@ def _page_borders(filled: list[int], room: int) -> list[int]:
     return borders
 
 
-def _image_of(rows: Rows, leaves: _NewLeaves, *, page_size: int) -> memoryview:
+def _image_of(leaves: _NewLeaves, *, page_size: int) -> memoryview:
     """Return the bytes of many leaves that lie behind one another."""
     borders = np.array(leaves.borders)
-    rows, count = rows.take(leaves.part).take(slice(leaves.borders[-1])), np.diff(borders)
+    rows, count = leaves.rows.take(leaves.part).take(slice(leaves.borders[-1])), np.diff(borders)
     headers = np.zeros(len(leaves.pages), dtype=PAGE_HEADERS)
     headers["id"], headers["flags"] = leaves.numbers, LEAF_FLAG
     headers["count"], headers["overflow"] = count, leaves.pages - 1
@@ -198,7 +199,7 @@ class _Extension:
         for batch in self._later:
             self._stop()
             self._waits_at = batch.begin * self._meta.page_size
-            self._write(_image_of(records.rows, batch, page_size=self._meta.page_size))
+            self._write(_image_of(batch, page_size=self._meta.page_size))
         return self._next_page * self._meta.page_size
 
     @staticmethod
@@ -210,12 +211,12 @@ class _Extension:
         if len(entry) < IN_BUCKET.size:
             raise PeekFailed("a bucket's entry is too short")
         root: int = IN_BUCKET.unpack_from(entry)[0]
-        old: Iterable[_Row] = ()
         if left_out is not None:
-            old = ((0, key, value) for key, value in left_out.old)
-        elif not root:  # the bucket is so small that it lies in its entry
-            old = ((0, each.key, each.value) for each in Page(entry[IN_BUCKET.size :]).elements())
-        added = [*self._leaves(iter(old)), *self._new_leaves(records, None if left_out is None else left_out.new)]
+            added = [*self._new_leaves(left_out.old), *self._new_leaves(records.rows, left_out.new)]
+        else:
+            # A bucket without a root is so small that it lies in its entry.
+            inline = () if root else Page(entry[IN_BUCKET.size :]).elements()
+            added = [*self._leaves((0, each.key, each.value) for each in inline), *self._new_leaves(records.rows)]
         if not root:
             return self._root_above(added)
         edge = self._right_edge(root, None if left_out is None else left_out.cut)
@@ -270,10 +271,9 @@ class _Extension:
             level = list(self._branches(level))
         return level[0][1] if level else self._write_page(LEAF_FLAG, 0, b"", b"")
 
-    def _new_leaves(self, records: NewRecords, kept: Ints | None) -> Iterator[_Child]:
-        """Give new records places on leaves, all or those of these numbers, and yield these leaves; they are written last."""
+    def _new_leaves(self, rows: Rows, kept: Ints | None = None) -> Iterator[_Child]:
+        """Give records places on leaves, all or those of these numbers, and yield these leaves; they are written last."""
         room = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
-        rows = records.rows
         at, count = 0, len(rows) if kept is None else len(kept)
         while at < count:
             self._stop()
@@ -286,7 +286,7 @@ class _Extension:
             first, last = np.array(borders[:-1]), np.array(borders[1:])
             filled = np.concatenate([[0], np.cumsum(taken.size)])
             size = PAGE_HEADER.size + LEAF_ELEMENT.size * (last - first) + filled[last] - filled[first]
-            batch = _NewLeaves(part, borders, -(-size // self._meta.page_size), self._next_page)
+            batch = _NewLeaves(rows, part, borders, -(-size // self._meta.page_size), self._next_page)
             self._later.append(batch)
             self._flush()
             self._next_page += int(batch.pages.sum())

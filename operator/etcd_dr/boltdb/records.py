@@ -103,9 +103,6 @@ class Rows:
     def take(self, index: Ints | Flags | slice) -> Rows:
         return Rows(self.image, *(getattr(self, column)[index] for column in _COLUMNS))
 
-    def place(self, row: int) -> bytes:
-        return place_of(int(self.main[row]), int(self.marked_sub[row]))
-
     def places(self) -> NDArray[np.void]:
         """Return the places of all, each in as many bytes as that of a deletion takes."""
         places = np.zeros(len(self), dtype=_PLACE)
@@ -198,7 +195,6 @@ class NewRecords:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
         self.forget()
-        self._open.close()  # a mapping ends with the last array over it
 
     def __len__(self) -> int:
         """Return how many there are, also before `seal`."""
@@ -241,8 +237,9 @@ class NewRecords:
         return np.frombuffer(_mapped(self._columns[name], self._count * kind.itemsize), dtype=kind)
 
     def forget(self) -> None:
-        """Let go of the rows, which nobody needs any more."""
+        """Let go of the rows and their files, which nobody needs any more."""
         self.rows = Rows.none()
+        self._open.close()  # a mapping ends with the last array over it
 
     @property
     def digest(self) -> bytes | None:
@@ -314,13 +311,13 @@ def _last_numbers(image: Image, end: Ints) -> Words:
 class LeftOut:
     """What a compaction up to a revision would drop, and what stays in its place.
 
-    `cut`: where the old leaves begin that are written anew, `old` what stays of them. `new` are the numbers of the new records that
-    stay.
+    `cut`: where the old leaves begin that are written anew, `old` what stays of them, as long as their file is open. `new` are
+    the numbers of the new records that stay.
     """
 
     compact_revision: int
     cut: bytes
-    old: list[tuple[bytes, bytes]]
+    old: Rows
     new: Ints
 
 
@@ -341,8 +338,7 @@ def left_out(old: OldRecords, new: Rows, *, up_to: int, finished: int) -> LeftOu
     last, cut = found
     dropped = _dropped(last, new.take(slice(compacted)), finished)
     kept_new = np.concatenate([np.flatnonzero(~dropped[len(last) :]), np.arange(compacted, len(new))])
-    kept_old = [(last.place(row), last.record(row)) for row in np.flatnonzero(~dropped[: len(last)]).tolist()]
-    return LeftOut(up_to, cut, kept_old, kept_new)
+    return LeftOut(up_to, cut, last.take(~dropped[: len(last)]), kept_new)
 
 
 def _last_rows(old: OldRecords, wanted: Words, finished: int) -> tuple[Rows, bytes] | None:

@@ -150,7 +150,7 @@ def test_what_is_left_out_changes_no_key(seed: int, writes: int, shares: tuple[f
             dropped = left_out(old, records.rows, up_to=up_to, finished=compacted)
             meta = old.bucket(b"meta") | {b"scheduledCompactRev": place_of(up_to)}
 
-        extend_database(path, records, buckets={b"meta": meta}, left_out=dropped)
+            extend_database(path, records, buckets={b"meta": meta}, left_out=dropped)
 
         stored = list(boltdb.iter_records(path, b"key"))
         hashed = boltdb.hash_kv(path) if last_of(whole) else None

@@ -149,12 +149,16 @@ def put_behind(
 
 @dataclass(frozen=True, slots=True)
 class _Gathered:
-    """The changes, on their way into `records`; `done` raises what ended the reading."""
+    """The changes, on their way into `records`; `done` raises what ended the reading.
+
+    `let_go` frees their files in the background: that takes a file system half a second for each million.
+    """
 
     changes: ChangesBehind
     records: NewRecords
     times: list[tuple[int, datetime]]
     done: Future[None]
+    let_go: Callable[[], object]
 
 
 @contextmanager
@@ -171,7 +175,7 @@ def _reading(changes: ChangesBehind, directory: Path, *, with_digest: bool = Fal
     try:
         with NewRecords(directory, with_digest=with_digest) as records, ThreadPoolExecutor(1, "moment") as thread:
             try:
-                yield _Gathered(changes, records, times, thread.submit(gather))
+                yield _Gathered(changes, records, times, thread.submit(gather), lambda: thread.submit(records.forget))
             finally:
                 changes.give_up()
     except OSError as error:
@@ -200,10 +204,8 @@ def _put_behind(
         is_laid_out, is_written = threading.Event(), threading.Event()
         with _hashing(plain, is_laid_out, is_written, stop) as hashed:
             if len(records):
-                buckets, dropped = _planned(plain, gathered, history, stop)
-                extend_database(plain, records, buckets=buckets, left_out=dropped, laid_out=is_laid_out.set, stop=stop)
-                del dropped
-                records.forget()
+                _extend(plain, gathered, history, laid_out=is_laid_out.set, stop=stop)
+                gathered.let_go()
             is_laid_out.set()
             is_written.set()
             written()
@@ -218,10 +220,15 @@ def _put_behind(
     return BuiltMoment(plain, changes.revision, changes.at, len(records), size_bytes, digest, changes_digest)
 
 
-def _planned(
-    plain: Path, gathered: _Gathered, history: KeptHistory, stop: Callable[[], object]
-) -> tuple[dict[bytes, dict[bytes, bytes]], LeftOut | None]:
-    """Return the small buckets that change, and what is left out."""
+def _extend(
+    plain: Path,
+    gathered: _Gathered,
+    history: KeptHistory,
+    *,
+    laid_out: Callable[[], object],
+    stop: Callable[[], object],
+) -> None:
+    """Decide which small buckets change and what is left out, and write."""
     records = gathered.records
     with opened(plain) as source:
         old = OldRecords(source, records.hasher, stop=stop)
@@ -229,7 +236,7 @@ def _planned(
         buckets = {b"lease": _leases(old, records.rows, gathered.changes.leases)}
         if dropped is not None:
             buckets[b"meta"] = old.bucket(b"meta") | {b"scheduledCompactRev": place_of(dropped.compact_revision)}
-    return buckets, dropped
+        extend_database(plain, records, buckets=buckets, left_out=dropped, laid_out=laid_out, stop=stop)
 
 
 def _left_out(old: OldRecords, new: Rows, gathered: _Gathered, history: KeptHistory) -> LeftOut | None:
