@@ -55,6 +55,19 @@ def test_damaged_snapshot_touches_no_node(world: RecoveryWorld) -> None:
     assert world.node_calls == {"look", "room"}
 
 
+@pytest.mark.parametrize(("platform", "count"), [("local", 2), ("systemd", 0)])
+def test_snapshot_is_copied_early_for_members_that_cannot_share_one_file(
+    world: RecoveryWorld, platform: str, count: int
+) -> None:
+    world.restorer.failures = [None, None, RecoveryError("no further")]
+
+    world.fail(world.plan.model_copy(update={"platform": platform}))
+
+    first, second = world.restorer.orders
+    assert not first.early_copies
+    assert [copy.read_bytes() for copy in second.early_copies] == [first.source.read_bytes()] * count
+
+
 def test_damaged_survivor_is_not_built_from(world: RecoveryWorld) -> None:
     world.keep_data_of("cp1")
     whole = world.database.to_bytes()

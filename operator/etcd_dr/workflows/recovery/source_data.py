@@ -476,6 +476,8 @@ def is_built(step: BuildData, work: Work) -> bool:
 def build_data(step: BuildData, work: Work) -> Facts:
     directory = built_directory(work, step.member)
     if work.place.names(directory):
+        for copy in _early_copies(work):  # one would be left over, in room that the plan has not counted
+            work.place.discard(copy)
         try:
             return _proven(step, work, directory)
         except EtcdDrError:
