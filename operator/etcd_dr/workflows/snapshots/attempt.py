@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from importlib import import_module
 from pathlib import Path
 
 from etcd_dr.domain.cluster import MemberStatus
@@ -187,8 +188,9 @@ class Attempt:
         key = ports.archive.layout.data(self.snapshot_id)
         storing = StoreStream(ports.archive, key, encoder=ports.encoder)
         is_done = False
-        with ThreadPoolExecutor(2, thread_name_prefix="snapshot") as pool:  # the second one asks an early witness
+        with ThreadPoolExecutor(3, thread_name_prefix="snapshot") as pool:  # one of them asks an early witness
             stored = pool.submit(storing.run, relay)
+            pool.submit(import_module, "etcd_dr.boltdb.examination")  # numpy loads while the member sends
             try:
                 checked = self._receive(relay, pool, stored)
                 file = PlainFile(scratch.path, checked.plain_digest, ProofOrigin.SCRATCH)
