@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.adapters.local_cluster import LocalAuthority
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.health.observation import CertificateRole, HttpProbe
 from etcd_dr.ports.etcd import MemberProbe
 from fakes.etcd import FakeCluster
-from fakes.etcd_section import etcd_section
+from fakes.etcd_section import authority_in, etcd_section
 from fakes.member_probe import FakeMemberProbe
 from real.peers.local_cluster import LocalCluster
 
@@ -54,8 +53,7 @@ class RealRig:
 
     def distrusting(self, directory: Path) -> MemberProbe:
         """Return a probe that trusts another authority than the cluster's."""
-        now = datetime.now(UTC)
-        stranger = LocalAuthority(directory, valid_from=now - timedelta(days=1), valid_until=now + timedelta(days=1))
+        stranger = authority_in(directory)
         return HttpMemberProbe(self.section.model_copy(update={"cacert": stranger.ca}), clock=SystemClock())
 
 

@@ -6,30 +6,23 @@ import contextlib
 import itertools
 import socket
 import threading
-from typing import Literal, Self
+from typing import Literal
+
+from fakes.loopback import listening
 
 DOWN: Literal["down"] = "down"
 
 
-class Balancer:
+class Balancer(contextlib.ExitStack):
     """Leads each connection to the next of its ways: a port, or `DOWN` (closed at once)."""
 
     def __init__(self, *ways: int | str) -> None:
+        super().__init__()
         self.connections = 0
         self._ways = itertools.cycle(ways)
-        self._listener = socket.create_server(("127.0.0.1", 0))
-        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self._open: list[socket.socket] = []
-        threading.Thread(target=self._accept, name="balancer", daemon=True).start()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)  # wakes accept, which close alone does not
-        self._listener.close()
-        self.cut()
+        self.callback(self.cut)
+        self.address = f"127.0.0.1:{self.enter_context(listening(self._lead))}"
 
     def cut(self) -> None:
         """Break every connection; new ones are led on."""
@@ -38,22 +31,13 @@ class Balancer:
             with contextlib.suppress(OSError):
                 each.shutdown(socket.SHUT_RDWR)
 
-    def _accept(self) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                near, _ = self._listener.accept()
-                self.connections += 1
-                self._lead(near, next(self._ways))
-
-    def _lead(self, near: socket.socket, way: int | str) -> None:
-        try:
-            far = socket.create_connection(("127.0.0.1", int(way)))
-        except (OSError, ValueError):  # nothing listens there, or it is down
-            near.close()
-            return
-        self._open += (near, far)
-        for pair in ((near, far), (far, near)):
-            threading.Thread(target=_pipe, args=pair, daemon=True).start()
+    def _lead(self, near: socket.socket) -> None:
+        self.connections += 1
+        if (way := next(self._ways)) != DOWN:
+            with socket.create_connection(("127.0.0.1", way)) as far:
+                self._open += (near, far)
+                threading.Thread(target=_pipe, args=(near, far), daemon=True).start()
+                _pipe(far, near)
 
 
 def _pipe(source: socket.socket, target: socket.socket) -> None:

@@ -1,11 +1,15 @@
-"""Ports of this machine that belong to a test: one that refuses, and one that does what the test says."""
+"""Ports of this machine that belong to a test: one that refuses, and those that do what the test says."""
 
 from __future__ import annotations
 
 import socket
-from collections.abc import Callable, Iterator
+import ssl
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler
 from threading import Thread
+
+from etcd_dr.adapters.local_cluster import TlsFiles
 
 Serve = Callable[[socket.socket], object]
 
@@ -19,16 +23,65 @@ def closed_port() -> Iterator[int]:
 
 
 @contextmanager
-def listening(serve: Serve) -> Iterator[int]:
-    """Lend a port that hands one connection after the other to `serve`, and closes it then."""
+def listening(serve: Serve, *, tls: ssl.SSLContext | None = None) -> Iterator[int]:
+    """Lend a port that hands each connection to `serve`, in a thread of its own, and closes it then."""
+
+    def serve_one(plain: socket.socket) -> None:
+        with suppress(OSError), tls.wrap_socket(plain, server_side=True) if tls else plain as connection:
+            serve(connection)
+            connection.shutdown(socket.SHUT_WR)  # close alone says nothing while another thread reads
 
     def accept_all() -> None:
         with suppress(OSError):
             while True:
-                with listener.accept()[0] as connection, suppress(OSError):
-                    serve(connection)
+                Thread(target=serve_one, args=(listener.accept()[0],), daemon=True).start()
 
     with socket.create_server(("127.0.0.1", 0)) as listener:
         Thread(target=accept_all, daemon=True).start()
-        yield listener.getsockname()[1]
-        listener.shutdown(socket.SHUT_RDWR)  # wakes accept, which close alone does not
+        try:
+            yield listener.getsockname()[1]
+        finally:
+            listener.shutdown(socket.SHUT_RDWR)  # wakes accept, which close alone does not
+
+
+class Http(BaseHTTPRequestHandler):
+    """Serves a connection: `answer` is called with this for each request, once its `body` is read."""
+
+    protocol_version = "HTTP/1.1"
+
+    def __init__(self, answer: Callable[[Http], object], connection: socket.socket) -> None:
+        self._answer = answer
+        super().__init__(connection, ("127.0.0.1", 0), None)
+
+    def do_GET(self) -> None:
+        self.body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
+        self._answer(self)
+
+    do_POST = do_PUT = do_PATCH = do_DELETE = do_GET  # noqa: N815 - as http.server looks for them
+
+    def reply(self, status: int, headers: Mapping[str, str], body: bytes) -> None:
+        self.send_response(status)
+        for name, value in {**headers, "Content-Length": str(len(body))}.items():
+            self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_: object) -> None:
+        """Say nothing."""
+
+
+def server_tls(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = ssl.CERT_NONE) -> ssl.SSLContext:
+    """Return how a server speaks TLS: with this certificate, and one of these protocols by ALPN."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
+    context.load_cert_chain(files.certificate, files.key)
+    context.verify_mode = verify_mode
+    context.set_alpn_protocols(protocols)
+    return context
+
+
+def client_tls(files: TlsFiles, *protocols: str) -> ssl.SSLContext:
+    """Return how a client speaks TLS that shows this certificate, and trusts its authority alone."""
+    context = ssl.create_default_context(cafile=files.ca)
+    context.load_cert_chain(files.certificate, files.key)
+    context.set_alpn_protocols(protocols)
+    return context

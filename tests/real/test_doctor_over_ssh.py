@@ -6,13 +6,12 @@ import json
 import os
 import time
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.local_cluster import LocalAuthority
+from fakes.etcd_section import authority_in
 from real.peers import systemctl
 from real.peers.control_planes import Plane
 from real.slow_machine import SLOWNESS_IS_NO_FINDING
@@ -65,8 +64,7 @@ def manifests(doctor: Doctor, name: str) -> Path:
 @pytest.mark.matrix
 def test_members_are_asked_without_a_check_of_their_certificates(pods: Doctor, tmp_path: Path) -> None:
     """With the authority of another cluster they are refused, and asked once nobody checks."""
-    now, day = datetime.now(UTC), timedelta(days=1)
-    other = ("--cacert", LocalAuthority(tmp_path / "other", valid_from=now - day, valid_until=now + day).ca)
+    other = ("--cacert", authority_in(tmp_path / "other").ca)
 
     refused, asked = pods.look(*other), pods.look(*other, "--insecure-skip-tls-verify")
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.local_cluster import LocalAuthority
+from fakes.etcd_section import authority_in
 from real.peers.node_of_files import LISTED, NodeOfFiles
 
 
@@ -67,12 +67,10 @@ def test_evidence_of_a_node_in_trouble(node: NodeOfFiles) -> None:
 
 def test_certificates_are_read_and_keys_are_not(node: NodeOfFiles) -> None:
     """Dates, names and who signed; of a key, whether it is there and for whom."""
-    now = datetime.now(UTC)
-    day = timedelta(days=1)
-    pair = LocalAuthority(node.directory / "pki", valid_from=now - day, valid_until=now + day).issue("server")
+    pair = authority_in(node.directory / "pki").issue("server")
     files = {"cert-file": pair.certificate, "key-file": pair.key, "trusted-ca-file": pair.ca}
     node.put_etcd(*(f"--{flag}={path}" for flag, path in files.items()), "--peer-key-file=/nowhere/peer.key")
-    client = LocalAuthority(node.directory / "other", valid_from=now - day, valid_until=now + day).issue("client")
+    client = authority_in(node.directory / "other").issue("client")
     words = [f"--etcd-certfile={client.certificate}", f"--etcd-cafile={pair.ca}"]
     node.put_manifest("kube-apiserver.yaml", ["kube-apiserver", *words], pod="kube-apiserver")
     pair.key.chmod(0o640)

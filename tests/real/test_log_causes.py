@@ -10,7 +10,6 @@ import json
 import os
 import shutil
 import socket
-import ssl
 import subprocess
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -21,10 +20,12 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
+from etcd_dr.adapters.local_cluster import TlsFiles
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.errors import EtcdError, MemberUnreachable
+from fakes.etcd_section import authority_in
+from fakes.loopback import server_tls
 from real.full_database import has_room
 from real.member_log import (
     Reading,
@@ -244,8 +245,7 @@ def late_clock(path: str) -> bytes:
 def test_clocks_that_differ(form: Form) -> None:
     """All processes of a machine have the same clock, so a page tells the other member's time."""
     [member] = form().members
-    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    tls.load_cert_chain(member.settings.peer_tls.certificate, member.settings.peer_tls.key)
+    tls = server_tls(member.settings.peer_tls)
 
     with PageServer(late_clock, tls=tls) as other, member.gateway() as gateway:
         gateway.call("/v3/cluster/member/add", {"peerURLs": [other.url], "isLearner": True})
@@ -397,7 +397,7 @@ def test_certificates_of_a_peer_that_are_refused(form: Form, tmp_path: Path) -> 
     """The side that refuses knows why. The other one is told "bad certificate", whatever the reason."""
     pair = form(size=2)
     (m1, m2), own = pair.members, pair.members[1].settings
-    stranger = LocalAuthority(tmp_path, valid_from=NOW - HOUR, valid_until=NOW + 24 * HOUR)
+    stranger = authority_in(tmp_path)
     shown = {
         "log.certificate_expired": issue_expired(pair, "expired"),
         "log.certificate_authority": replace(stranger.issue("peer"), ca=own.peer_tls.ca),

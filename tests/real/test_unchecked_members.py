@@ -6,8 +6,9 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
+from etcd_dr.adapters.local_cluster import TlsFiles
 from etcd_dr.errors import TlsRefused
+from fakes.etcd_section import authority_in
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
 
@@ -26,9 +27,9 @@ def test_member_is_asked_whatever_its_certificate_says(
     fresh_cluster: Callable[..., LocalCluster], tmp_path: Path
 ) -> None:
     """A stranger's, good for no server, or expired: refused, and asked once nobody checks. Health still judges it."""
-    cluster, now, days = fresh_cluster(size=1), datetime.now(UTC), timedelta(days=9)
+    cluster, now = fresh_cluster(size=1), datetime.now(UTC)
     command = command_line(cluster, tmp_path)
-    stranger = LocalAuthority(tmp_path / "stranger", valid_from=now - days, valid_until=now + days)
+    stranger = authority_in(tmp_path / "stranger")
     expired = stranger.issue("old", valid_until=now - timedelta(days=1))
 
     for shown in (stranger.issue("self"), stranger.issue("client", serves=False), expired):

@@ -14,7 +14,6 @@ import http.client
 import json
 import os
 import signal
-import ssl
 import subprocess
 import time
 from collections.abc import Mapping
@@ -30,6 +29,7 @@ from etcd_dr.adapters.local_cluster import MemberSettings, TlsFiles
 from etcd_dr.adapters.member_probe import told_plainly
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, ToolMissing
+from fakes.loopback import client_tls
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,10 +185,8 @@ class EtcdGateway:
             raise
 
     def _connect(self) -> http.client.HTTPSConnection:
-        context = ssl.create_default_context(cafile=str(self._tls.ca))
-        context.load_cert_chain(self._tls.certificate, self._tls.key)
         self._connection = http.client.HTTPSConnection(
-            "127.0.0.1", self._port, timeout=self._timeout_seconds, context=context
+            "127.0.0.1", self._port, timeout=self._timeout_seconds, context=client_tls(self._tls)
         )
         return self._connection
 

@@ -1,4 +1,4 @@
-"""A TCP proxy on loopback whose connections can be slowed, stalled, cut and refused, without a packet filter.
+"""A TCP proxy on loopback whose connections can be stalled, cut and refused, without a packet filter.
 
 It passes bytes and does not look into them, so TLS works through it (certificates name 127.0.0.1). Faults act on
 connections that are open and on those to come; `heal` ends them all. Byte limits count what the server sends.
@@ -24,7 +24,6 @@ class TcpProxy:
         self._target = ("127.0.0.1", target_port)
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
-        self.latency_seconds = 0.0
         self.bytes_to_client = 0
         self.connections_made = 0
         self._flows = threading.Event()
@@ -58,12 +57,8 @@ class TcpProxy:
         for thread in self._threads:
             thread.join(5)
 
-    def stall(self) -> None:
-        """Keep every connection open and pass nothing on, in either direction."""
-        self._flows.clear()
-
     def stall_after(self, byte_count: int) -> None:
-        """Stall once this many more bytes have gone to clients."""
+        """Once this many more bytes have gone to clients, keep every connection open and pass nothing on, either way."""
         with self._lock:
             self._limit = self.bytes_to_client + byte_count
 
@@ -91,7 +86,7 @@ class TcpProxy:
     def heal(self) -> None:
         """Serve as if nothing had been."""
         with self._lock:
-            self._refuses, self._limit, self.latency_seconds = False, None, 0.0
+            self._refuses, self._limit = False, None
             self._flows.set()
 
     def _accept(self) -> None:
@@ -124,7 +119,6 @@ class TcpProxy:
     def _pump(self, source: socket.socket, sink: socket.socket, *, to_client: bool) -> None:
         try:
             while data := source.recv(_CHUNK):
-                self._ends.wait(self.latency_seconds) if self.latency_seconds else None
                 self._flows.wait()
                 if self._ends.is_set():
                     return
@@ -140,7 +134,7 @@ class TcpProxy:
             self.bytes_to_client += byte_count
             if self._limit is not None and self.bytes_to_client >= self._limit:
                 self._limit = None
-                self.stall()  # in the lock: after a `heal` that comes now it would stand still for good
+                self._flows.clear()  # in the lock: after a `heal` that comes now it would stand still for good
 
     def _reset(self, connection: socket.socket) -> None:
         with contextlib.suppress(OSError):

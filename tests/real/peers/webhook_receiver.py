@@ -10,11 +10,12 @@ import json
 import re
 import ssl
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass, field
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Thread
-from types import TracebackType
-from typing import Any, Self
+from functools import partial
+from typing import Any
+
+from fakes.loopback import Http, listening
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +76,7 @@ def teams(message: Any) -> Answering:
     return Answering(202 if is_small and is_known else 413 if not is_small else 400, body=b"")
 
 
-class WebhookReceiver:
+class WebhookReceiver(ExitStack):
     """`with WebhookReceiver() as receiver:` serves at `receiver.url` until the block ends."""
 
     def __init__(
@@ -84,42 +85,19 @@ class WebhookReceiver:
         judge: Callable[[Any], Answering] = lambda _body: Answering(200),
         tls: ssl.SSLContext | None = None,
     ) -> None:
+        super().__init__()
         self.posted: list[Posted] = []
         self.judge = judge
         self._answers: list[Answering] = []
         self.answer(*answers)
-        receiver = self
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                length = int(self.headers.get("Content-Length") or 0)
-                body = json.loads(self.rfile.read(length))
-                receiver.posted.append(Posted(self.path, dict(self.headers), body))
-                answer = receiver._answers.pop(0) if receiver._answers else receiver.judge(body)
-                self.send_response(answer.status)
-                for name, value in {"Content-Length": str(len(answer.body)), **answer.headers}.items():
-                    self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(answer.body)
-
-            def log_message(self, *_: object) -> None:
-                """Say nothing."""
-
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self._server.daemon_threads = True
-        if tls is not None:
-            self._server.socket = tls.wrap_socket(self._server.socket, server_side=True)
-        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self._server.server_port}/services/s3cr3t"
-        self._thread = Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.05}, daemon=True)
+        self.port = self.enter_context(listening(partial(Http, self._take), tls=tls))
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.port}/services/s3cr3t"
 
     def answer(self, *answers: Answering | int) -> None:
         self._answers += [Answering(answer) if isinstance(answer, int) else answer for answer in answers]
 
-    def __enter__(self) -> Self:
-        self._thread.start()
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self._server.shutdown()
-        self._server.server_close()
-        self._thread.join(5)
+    def _take(self, request: Http) -> None:
+        body = json.loads(request.body)
+        self.posted.append(Posted(request.path, dict(request.headers), body))
+        answer = self._answers.pop(0) if self._answers else self.judge(body)
+        request.reply(answer.status, answer.headers, answer.body)

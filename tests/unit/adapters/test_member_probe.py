@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import socket
 import ssl
-import threading
 import time
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -19,6 +17,7 @@ from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.health.observation import CertificateRole, HttpHealth, HttpProbe
 from fakes.etcd_section import etcd_section
+from fakes.loopback import listening, server_tls
 from real.peers.page_server import Answer, PageServer, response
 from rows import rows
 
@@ -64,12 +63,7 @@ def visit(
     answer: Answer, by: HttpMemberProbe | None = None, *, shows: TlsFiles | None = None, deadline: float = PATIENT
 ) -> HttpProbe:
     """Visit a server that answers so; with a certificate to show, it asks for ours."""
-    context = None
-    if shows is not None:
-        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=shows.ca)
-        context.load_cert_chain(shows.certificate, shows.key)
-        context.verify_mode = ssl.CERT_REQUIRED
-    with PageServer(answer, tls=context) as server:
+    with PageServer(answer, tls=shows and server_tls(shows, verify_mode=ssl.CERT_REQUIRED)) as server:
         return (by or probe()).visit(server.url, deadline=deadline)
 
 
@@ -166,15 +160,9 @@ def test_pause_of_our_own_is_no_difference_of_clocks_and_without_a_date_there_is
 
 def test_member_that_ends_amid_the_handshake_is_unreachable() -> None:
     """It was killed, or is just starting anew; that says nothing against its certificate."""
-
-    def hear_the_first_word() -> None:
-        for _ in range(3):
-            with listener.accept()[0] as connection:
-                connection.recv(1 << 16)  # all of it: what was left unread would make a reset of the end
-
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        threading.Thread(target=hear_the_first_word, daemon=True).start()
-        seen = probe().visit(f"https://127.0.0.1:{listener.getsockname()[1]}", deadline=PATIENT)
+    # All of its first word is read: what was left unread would make a reset of the end.
+    with listening(lambda connection: connection.recv(1 << 16)) as port:
+        seen = probe().visit(f"https://127.0.0.1:{port}", deadline=PATIENT)
 
     assert seen.health.failure_code == "etcd.unreachable"
 

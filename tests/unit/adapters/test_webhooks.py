@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import re
 import socket
-import ssl
 from collections.abc import Iterator
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.local_cluster import LocalAuthority
 from etcd_dr.adapters.webhooks import PAGERDUTY_URL, Webhook, generic_body, pagerduty_events, slack_body, teams_body
 from etcd_dr.config.model import NotificationSection
 from etcd_dr.domain.health.report import Severity
@@ -20,6 +17,8 @@ from etcd_dr.domain.notifications import ConditionChange, Notification
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, FileUnreadable, NotificationFailed, NotificationRefused
 from fakes.clock import MORNING
 from fakes.conditions import condition, message
+from fakes.etcd_section import authority_in
+from fakes.loopback import server_tls
 from real.peers import webhook_receiver
 from real.peers.webhook_receiver import Answering, WebhookReceiver
 from rows import rows
@@ -150,13 +149,9 @@ def test_missing_file_is_named_and_a_wrong_one_told_without_its_content(
 
 
 def test_certificate_is_judged_by_the_authority_that_is_named(tmp_path: Path) -> None:
-    now = datetime.now(UTC)
-    valid = {"valid_from": now - timedelta(hours=1), "valid_until": now + timedelta(hours=1)}
-    ours, foreign = (LocalAuthority(tmp_path / name, **valid).issue("receiver") for name in ("ours", "foreign"))
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(ours.certificate, ours.key)
+    ours, foreign = (authority_in(tmp_path / name).issue("receiver") for name in ("ours", "foreign"))
 
-    with WebhookReceiver(tls=context) as receiver:
+    with WebhookReceiver(tls=server_tls(ours)) as receiver:
         webhook(url=receiver.url, ca_file=ours.ca).deliver(message())
         failure = failure_of(webhook(url=receiver.url, attempts=1, ca_file=foreign.ca), NotificationFailed)
 

@@ -29,6 +29,7 @@ from grpclib.const import Status
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.local_cluster import TlsFiles
 from etcd_dr.adapters.programs import log_tail
+from fakes.loopback import client_tls, server_tls
 from real.peers.talos.api import MachineApi
 from real.peers.talos.caller import Caller
 from real.peers.talos.etcd_rpc import EtcdClient
@@ -37,10 +38,10 @@ from real.peers.talos.faults import Faults
 from real.peers.talos.kubernetes_api import KubernetesApi
 from real.peers.talos.machine import Machine
 from real.peers.talos.node import API_PORT, CLIENT_PORT, PEER_PORT, Node
-from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPorts, listening_context
+from real.peers.talos.other_ports import API_SERVER_PORT, TRUSTD_PORT, OtherPorts
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN
-from real.peers.talos.server import ApiServer, server_context
+from real.peers.talos.server import ApiServer
 from real.peers.talos.settings import TalosSettings
 from real.peers.talos.talosconfig import admin_kubeconfig, machine_config, write_talosconfig
 
@@ -140,7 +141,7 @@ class TalosDouble:
         files = self.authority.issue("", organizations=(ADMIN,)).write(
             self.directory, "caller", ca=self.authority.certificate
         )
-        return Caller(machine.address, context=_client_context(files))
+        return Caller(machine.address, context=client_tls(files, "h2"))
 
     def switch_off(self, machine: Machine) -> None:
         """Cut a machine's power; `switch_on` boots it again."""
@@ -289,8 +290,8 @@ class TalosDouble:
                 addresses=(address, "127.0.0.1"),
                 names=(node.hostname, "talos", "talos.default"),
             )
-            context = server_context(pair, ca=self.authority.certificate, directory=node.directory / "pki")
-            machine.server = ApiServer(api, context=context)
+            files = pair.write(node.directory / "pki", "apid", ca=self.authority.certificate)
+            machine.server = ApiServer(api, files=files)
             machine.other_ports = OtherPorts(
                 address,
                 contexts={
@@ -303,7 +304,10 @@ class TalosDouble:
             self.machines.append(machine)
 
     def _listening(self, authority: Authority, node: Node, name: str) -> ssl.SSLContext:
-        return listening_context(authority, address=node.address, name=name, directory=node.directory / "pki")
+        """Return how a port speaks TLS: with a certificate of this authority, to anybody; who shows one of it is known."""
+        pair = authority.issue(name, addresses=(node.address, "127.0.0.1"), names=(name,))
+        files = pair.write(node.directory / "pki", name, ca=authority.certificate)
+        return server_tls(files, verify_mode=ssl.CERT_OPTIONAL)
 
     def _node(self, index: int, address: str) -> Node:
         hostname, machine_type = f"talos-{index + 1}", self.settings.machine_types.get(index, "controlplane")
@@ -315,7 +319,7 @@ class TalosDouble:
             machine_type=machine_type,
             directory=self.directory / hostname,
             etcd_tls=self._etcd_files(hostname, addresses=(address, "127.0.0.1")),
-            etcd_context=_client_context(self.etcd_tls),
+            etcd_context=client_tls(self.etcd_tls, "h2"),
             faults=Faults(),
             cluster=lambda: [machine.node for machine in self.machines],
             kubeconfig=lambda: admin_kubeconfig(self.kubernetes_authority, endpoint=self.machines[0].address),
@@ -330,13 +334,6 @@ class TalosDouble:
     def _tell(self) -> None:
         with self._news:
             self._news.notify_all()
-
-
-def _client_context(tls: TlsFiles) -> ssl.SSLContext:
-    context = ssl.create_default_context(cafile=str(tls.ca))
-    context.load_cert_chain(tls.certificate, tls.key)
-    context.set_alpn_protocols(["h2"])
-    return context
 
 
 def _free_network(count: int) -> list[str]:

@@ -17,6 +17,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd_dr.adapters.local_cluster import TlsFiles
+from fakes.loopback import client_tls
 from real.peers.talos.node import Node
 
 _LONG_AGO = timedelta(minutes=20)
@@ -35,9 +36,7 @@ class KubernetesApi:
 
     async def lead_to(self, url: str, administrator: TlsFiles) -> None:
         """Answer with what the kube-apiserver at `url` has, in which every kubelet registers now."""
-        context = ssl.create_default_context(cafile=str(administrator.ca))
-        context.load_cert_chain(administrator.certificate, administrator.key)
-        self._real = (url, context)
+        self._real = (url, client_tls(administrator))
         for node in self._cluster():
             await self.register(node)
 

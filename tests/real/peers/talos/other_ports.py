@@ -8,9 +8,6 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
-from pathlib import Path
-
-from real.peers.talos.pki import Authority
 
 TRUSTD_PORT = 50_001
 API_SERVER_PORT = 6_443
@@ -40,17 +37,6 @@ class OtherPorts:
         for server in self._servers.values():
             server.close()
         self._servers.clear()
-
-
-def listening_context(authority: Authority, *, address: str, name: str, directory: Path) -> ssl.SSLContext:
-    """Return how a port speaks TLS: with a certificate of this authority, to anybody; who shows one of it is known."""
-    pair = authority.issue(name, addresses=(address, "127.0.0.1"), names=(name,))
-    files = pair.write(directory, name, ca=authority.certificate)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(files.certificate, files.key)
-    context.load_verify_locations(files.ca)
-    context.verify_mode = ssl.CERT_OPTIONAL
-    return context
 
 
 async def _say_goodbye(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

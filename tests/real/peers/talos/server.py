@@ -14,7 +14,6 @@ import functools
 import ssl
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from pathlib import Path
 from typing import Any
 
 from google.protobuf import message_factory
@@ -24,11 +23,12 @@ from grpclib.const import Cardinality, Handler
 from grpclib.protocol import H2Protocol
 from grpclib.server import Server, Stream
 
+from etcd_dr.adapters.local_cluster import TlsFiles
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2, state_pb2, time_pb2
+from fakes.loopback import server_tls
 from real.peers.talos.api import MachineApi
 from real.peers.talos.calls import Call, Refusal
 from real.peers.talos.node import API_PORT
-from real.peers.talos.pki import Pair
 
 _CHUNK_BYTES = 1024
 _SERVICES = (
@@ -41,9 +41,10 @@ _SERVICES = (
 class ApiServer:
     """Listens at one address while open; `drop` ends everything at once, as a reboot does."""
 
-    def __init__(self, api: MachineApi, *, context: ssl.SSLContext) -> None:
+    def __init__(self, api: MachineApi, *, files: TlsFiles) -> None:
         self._api = api
-        self._context = context
+        self._context = server_tls(files, "h2", verify_mode=ssl.CERT_REQUIRED)
+        self._context.sslobject_class = _AlertingTls
         self._server: _DroppingServer | None = None
 
     async def open(self) -> None:
@@ -58,19 +59,6 @@ class ApiServer:
             server.close()
             server.cut()
             await server.wait_closed()
-
-
-def server_context(pair: Pair, *, ca: bytes, directory: Path) -> ssl.SSLContext:
-    """Return how a node speaks TLS; the files are for OpenSSL, which loads keys from files only."""
-    files = pair.write(directory, "apid", ca=ca)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.verify_mode = ssl.CERT_REQUIRED
-    context.load_verify_locations(files.ca)
-    context.load_cert_chain(files.certificate, files.key)
-    context.set_alpn_protocols(["h2"])
-    context.sslobject_class = _AlertingTls
-    return context
 
 
 class _AlertingTls(ssl.SSLObject):

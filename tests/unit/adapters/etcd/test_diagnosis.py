@@ -27,7 +27,7 @@ from etcd_dr.domain.health.observation import CertificateRole
 from etcd_dr.errors import MemberTimeout, MemberUnreachable, TlsRefused
 from fakes.clock import FakeClock
 from fakes.etcd_section import authority_in, connected, etcd_section
-from fakes.loopback import Serve, closed_port, listening
+from fakes.loopback import Serve, closed_port, listening, server_tls
 from real.peers.silent_server import silent_port
 from rows import rows
 
@@ -43,10 +43,7 @@ def authority(tmp_path: Path) -> LocalAuthority:
 
 def tls_server(files: TlsFiles, *protocols: str, verify_mode: ssl.VerifyMode = ssl.CERT_REQUIRED) -> Serve:
     """Serve TLS as etcd does: demand a client certificate, and wait for the greeting."""
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=files.ca)
-    context.load_cert_chain(files.certificate, files.key)
-    context.verify_mode = verify_mode
-    context.set_alpn_protocols(list(protocols))
+    context = server_tls(files, *protocols, verify_mode=verify_mode)
 
     def serve(connection: socket.socket) -> None:
         with context.wrap_socket(connection, server_side=True) as secured:

@@ -6,16 +6,19 @@ After the last step everything is answered with an empty object, and so is `/liv
 from __future__ import annotations
 
 import json
+import socket
 from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from email.message import Message
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from threading import Event, Lock, Thread
-from typing import Any, Self
+from functools import partial
+from threading import Event, Lock
+from typing import Any
 
 from kubernetes.client import Configuration
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from fakes.loopback import Http, listening
 
 
 @dataclass(frozen=True)
@@ -42,47 +45,14 @@ class Heard:
     headers: Message
 
 
-class ScriptedServer:
+class ScriptedServer(ExitStack):
     def __init__(self, *steps: Step, is_gone: bool = False) -> None:
+        super().__init__()
         self.heard: list[Heard] = []
         self.connections = 0
         self._steps, self._lock, self._over = list(steps), Lock(), Event()
-        script = self
-
-        class Handler(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-
-            def setup(self) -> None:
-                with script._lock:
-                    script.connections += 1
-                super().setup()
-
-            def do_GET(self) -> None:
-                body = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-                self._do(script._next(Heard(f"{self.command} {self.path}", body, self.headers), is_gone=is_gone))
-
-            do_POST = do_PUT = do_PATCH = do_DELETE = do_GET  # noqa: N815 - as http.server looks for them
-
-            def _do(self, step: Step) -> None:
-                if not isinstance(step, Answer):
-                    if step == SILENCE:
-                        script._over.wait()
-                    self.close_connection = True
-                    return
-                self.send_response(step.status)
-                for name, value in {**step.headers, "Content-Length": str(len(step.body))}.items():
-                    self.send_header(name, value)
-                self.end_headers()
-                self.wfile.write(step.body)
-                self.close_connection = step.then_closes
-
-            def log_message(self, *_: object) -> None:
-                pass
-
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self._server.daemon_threads = True
-        self._thread = Thread(target=self._server.serve_forever, kwargs={"poll_interval": 0.01})
-        self.url = f"http://127.0.0.1:{self._server.server_port}"
+        self.url = f"http://127.0.0.1:{self.enter_context(listening(partial(self._serve, is_gone)))}"
+        self.callback(self._over.set)
 
     def api(self, renew_token: Callable[[Configuration], None] | None = None, **more: Any) -> KubernetesApi:
         configuration = Configuration(**{"host": self.url, **more})
@@ -93,15 +63,18 @@ class ScriptedServer:
     def calls(self) -> list[str]:
         return [each.call for each in self.heard]
 
-    def __enter__(self) -> Self:
-        self._thread.start()
-        return self
+    def _serve(self, is_gone: bool, connection: socket.socket) -> None:
+        with self._lock:
+            self.connections += 1
+        Http(partial(self._do, is_gone), connection)
 
-    def __exit__(self, *_: object) -> None:
-        self._over.set()
-        self._server.shutdown()
-        self._thread.join()
-        self._server.server_close()
+    def _do(self, is_gone: bool, request: Http) -> None:
+        step = self._next(Heard(f"{request.command} {request.path}", request.body, request.headers), is_gone=is_gone)
+        if isinstance(step, Answer):
+            request.reply(step.status, step.headers, step.body)
+        elif step == SILENCE:
+            self._over.wait()
+        request.close_connection = not isinstance(step, Answer) or step.then_closes
 
     def _next(self, heard: Heard, *, is_gone: bool) -> Step:
         if heard.call == "GET /livez":

@@ -8,7 +8,7 @@ import json
 import socket
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from functools import partial
 from pathlib import Path
 from threading import Thread
 from typing import Any
@@ -24,7 +24,7 @@ from etcd_dr.config.connections import EtcdInPods
 from etcd_dr.errors import ConfigError, EtcdError, MemberNotAsked, MemberUnreachable
 from fakes.etcd import FakeCluster
 from fakes.etcd_section import authority_in
-from fakes.loopback import listening
+from fakes.loopback import Http, listening
 from fakes.served_etcd import served
 from fakes.statefulset import SetDocuments
 from fakes.until import until
@@ -109,26 +109,23 @@ def forward(connection: socket.socket, port: int | None) -> None:
 
 @pytest.fixture
 def api(tmp_path: Path) -> Iterator[Api]:
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            status, document = api.answer(path := self.path.partition("?")[0])
-            head, body = "", json.dumps(document)
-            if status == 200 and (key := self.headers["Sec-WebSocket-Key"]):
-                proof = hashlib.sha1(f"{key}258EAFA5-E914-47DA-95CA-C5AB0DC85B11".encode()).digest()
-                status, body, head = 101, "", f"Sec-WebSocket-Accept: {base64.b64encode(proof).decode()}\r\n"
-                head += "Upgrade: websocket\r\nConnection: upgrade\r\nSec-WebSocket-Protocol: v4.channel.k8s.io\r\n"
-            self.wfile.write(f"HTTP/1.0 {status} -\r\n{head}Content-Length: {len(body)}\r\n\r\n{body}".encode())
-            if status == 101:
-                forward(self.connection, api.ports.get(path.split("/")[-2]))
+    def answer(request: Http) -> None:
+        status, document = api.answer(path := request.path.partition("?")[0])
+        if status == 200 and (key := request.headers["Sec-WebSocket-Key"]):
+            proof = hashlib.sha1(f"{key}258EAFA5-E914-47DA-95CA-C5AB0DC85B11".encode()).digest()
+            upgrade = {"Upgrade": "websocket", "Connection": "upgrade", "Sec-WebSocket-Protocol": "v4.channel.k8s.io"}
+            request.reply(101, upgrade | {"Sec-WebSocket-Accept": base64.b64encode(proof).decode()}, b"")
+            forward(request.connection, api.ports.get(path.split("/")[-2]))
+            request.close_connection = True
+        else:
+            request.reply(status, {"Connection": "close"}, json.dumps(document).encode())
 
     api = Api(tmp_path)
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        named = {"cluster": {"server": f"http://127.0.0.1:{server.server_port}"}, "context": {"cluster": "c"}}
+    with listening(partial(Http, answer)) as port:
+        named = {"cluster": {"server": f"http://127.0.0.1:{port}"}, "context": {"cluster": "c"}}
         config = {f"{kind}s": [{"name": "c", kind: said}] for kind, said in named.items()}
         (tmp_path / "kubeconfig").write_text(json.dumps(config | {"current-context": "c", "users": []}))
-        Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield api
-        server.shutdown()
 
 
 def test_commands_need_the_name_alone_and_a_way_that_is_denied_is_no_lost_quorum(api: Api, tmp_path: Path) -> None:

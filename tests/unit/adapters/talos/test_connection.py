@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -23,95 +24,60 @@ from etcd_dr.adapters.talos.connection import ForwardedError, NodeConnection, Ra
 from etcd_dr.adapters.talos.proto import common_pb2
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext
 from etcd_dr.errors import TlsRefused
-from real.peers.talos.pki import Authority, Pair
+from fakes.loopback import listening, server_tls
+from real.peers.talos.pki import Authority
+from rows import rows
 
 REFUSAL_TAKES_SECONDS = 0.5  # longer than any look at a connection that is content, and far from what is waited for
 
 
-class SlowRefuser:
-    """Demands a client certificate, and looks at it only after a while, as a busy node behind a slow link."""
+def refuse_slowly(context: ssl.SSLContext, is_over: threading.Event, connection: socket.socket) -> None:
+    """Demand a client certificate, and look at it only after a while, as a busy node behind a slow link."""
+    incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+    tls = context.wrap_bio(incoming, outgoing, server_side=True)
+    incoming.write(connection.recv(65536))
+    with contextlib.suppress(ssl.SSLWantReadError):
+        tls.do_handshake()
+    connection.sendall(outgoing.read())
+    incoming.write(connection.recv(65536))  # its certificate, with which its handshake is done
+    is_over.wait(REFUSAL_TAKES_SECONDS)
+    with contextlib.suppress(ssl.SSLError):
+        tls.do_handshake()
+    connection.sendall(outgoing.read())
 
-    def __init__(self, trusted: Authority, directory: Path) -> None:
-        pair = trusted.issue("node", addresses=["127.0.0.1"])
-        (directory / "server.pem").write_bytes(pair.certificate + pair.key)
-        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        self._tls.load_cert_chain(directory / "server.pem")
-        self._tls.load_verify_locations(cadata=trusted.certificate.decode())
-        self._tls.verify_mode = ssl.CERT_REQUIRED
-        self._tls.set_alpn_protocols(["h2"])
-        self._closed = threading.Event()
 
-    def serve(self, listener: socket.socket) -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                connection, _ = listener.accept()
-                with connection, contextlib.suppress(OSError):
-                    self._shake_hands(connection)
-
-    def close(self) -> None:
-        self._closed.set()
-
-    def _shake_hands(self, connection: socket.socket) -> None:
-        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        tls = self._tls.wrap_bio(incoming, outgoing, server_side=True)
-        incoming.write(connection.recv(65536))
-        with contextlib.suppress(ssl.SSLWantReadError):
-            tls.do_handshake()
-        connection.sendall(outgoing.read())
-        incoming.write(connection.recv(65536))  # its certificate, with which its handshake is done
-        self._closed.wait(REFUSAL_TAKES_SECONDS)
-        with contextlib.suppress(ssl.SSLError):
-            tls.do_handshake()
-        connection.sendall(outgoing.read())
+TRUSTED = Authority.of_ten_years()
+REFUSED = {
+    "another authority signed it": (Authority.of_ten_years(), None, "client-authority"),
+    "not valid yet, for which TLS has no alert of its own": (
+        TRUSTED,
+        datetime.now(UTC) + timedelta(days=1),
+        "client-certificate",
+    ),
+}
 
 
 @pytest.fixture
-def trusted() -> Authority:
-    return Authority.of_ten_years()
-
-
-@pytest.fixture
-def port(trusted: Authority, tmp_path: Path) -> Iterator[int]:
+def port(tmp_path: Path) -> Iterator[int]:
     """Where a slow refuser listens that knows one authority."""
-    refuser = SlowRefuser(trusted, tmp_path)
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        thread = threading.Thread(target=refuser.serve, args=(listener,), daemon=True)
-        thread.start()
-        yield int(listener.getsockname()[1])
-        refuser.close()
-        listener.shutdown(socket.SHUT_RDWR)
-        thread.join(5)
+    files = TRUSTED.issue("node", addresses=["127.0.0.1"]).write(tmp_path, "node", ca=TRUSTED.certificate)
+    context, is_over = server_tls(files, "h2", verify_mode=ssl.CERT_REQUIRED), threading.Event()
+    with listening(partial(refuse_slowly, context, is_over)) as port:
+        yield port
+    is_over.set()
 
 
-def connection_to(port: int, *, trusted: Authority, own: Pair) -> NodeConnection:
-    context = TalosContext("x", (), (), trusted.certificate.decode(), own.certificate.decode(), own.key.decode())
-    return NodeConnection(NodeAddress("127.0.0.1", port), context, clock=SystemClock())
+@rows("signer, valid_from, reason", REFUSED)
+def test_refusal_is_waited_for(port: int, signer: Authority, valid_from: datetime | None, reason: str) -> None:
+    """It is told as that, and not as a node that cannot be reached: gRPC knew only that its connection ended."""
+    own = signer.issue("", organizations=["os:reader"], valid_from=valid_from)
+    context = TalosContext("x", (), (), TRUSTED.certificate.decode(), own.certificate.decode(), own.key.decode())
 
-
-def why(port: int, *, trusted: Authority, own: Pair) -> object:
-    """Return why a call failed, of which gRPC knew only that its connection ended."""
-    with closing(connection_to(port, trusted=trusted, own=own)) as connection:
+    with closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=SystemClock())) as connection:
         error = connection.explain(StreamTerminatedError("Connection lost"), call="Version")
+
     assert isinstance(error, TlsRefused), error
-    return error.context["reason"]
-
-
-def test_refusal_of_a_foreign_certificate_is_waited_for(port: int, trusted: Authority) -> None:
-    """A certificate that another authority signed is told as that, and not as a node that cannot be reached."""
-    foreign = Authority.of_ten_years().issue("", organizations=["os:reader"])
-
-    reason = why(port, trusted=trusted, own=foreign)
-
-    assert reason == "client-authority"
-
-
-def test_any_other_refusal_is_waited_for(port: int, trusted: Authority) -> None:
-    """A certificate that is not valid yet is refused for a reason that TLS has no alert of its own for."""
-    early = trusted.issue("", organizations=["os:reader"], valid_from=datetime.now(UTC) + timedelta(days=1))
-
-    reason = why(port, trusted=trusted, own=early)
-
-    assert reason == "client-certificate"
+    assert error.context["reason"] == reason
 
 
 CODEC = RawChunkCodec()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Iterator
 from pathlib import Path
 from typing import cast
@@ -15,6 +14,7 @@ from etcd_dr.config.connections import TalosSection
 from etcd_dr.domain.health.observation import HttpProbe, MemberMetrics
 from etcd_dr.domain.nodes.talos import ETCD_SPEC
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable
+from fakes.loopback import closed_port
 from fakes.talos import FakeFleet, FakeTalosProbe
 from real.peers.talos.pki import Authority
 from real.peers.talos.talosconfig import write_talosconfig
@@ -56,9 +56,8 @@ def test_probe_that_may_not_ask_tells_nothing() -> None:
 @pytest.fixture
 def deaf() -> Iterator[str]:
     """An address at which nobody listens."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
-        yield f"127.0.0.1:{held.getsockname()[1]}"
+    with closed_port() as port:
+        yield f"127.0.0.1:{port}"
 
 
 @pytest.fixture

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
@@ -25,6 +24,7 @@ from etcd_dr.adapters.talos.stream import BrokenFraming, MessageCutter, TalosStr
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError, MemberTimeout, StreamBroken
 from fakes.clock import FakeClock
+from fakes.loopback import server_tls
 from fakes.until import until
 from real.peers.talos.pki import Authority
 from rows import rows
@@ -65,10 +65,7 @@ def connection(node: ScriptedNode, tmp_path: Path) -> Iterator[NodeConnection]:
     """To the node, with the role os:reader."""
     authority = Authority.of_ten_years()
     pair, own = authority.issue("node", addresses=["127.0.0.1"]), authority.issue("", organizations=["os:reader"])
-    (tmp_path / "server.pem").write_bytes(pair.certificate + pair.key)
-    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(tmp_path / "server.pem")
-    tls.set_alpn_protocols(["h2"])
+    tls = server_tls(pair.write(tmp_path, "node", ca=authority.certificate), "h2")
     loop = LoopThread("node")
 
     async def start() -> Server:
