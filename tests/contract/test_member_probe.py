@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -16,6 +15,7 @@ from etcd_dr.ports.etcd import MemberProbe
 from fakes.etcd import FakeCluster
 from fakes.etcd_section import authority_in, etcd_section
 from fakes.member_probe import FakeMemberProbe
+from fakes.until import until
 from real.peers.local_cluster import LocalCluster
 
 SECONDS = 10.0
@@ -68,10 +68,7 @@ def failures(visit: HttpProbe) -> set[str]:
 
 def until_seen(rig: Rig, is_seen: Callable[[HttpProbe], bool]) -> HttpProbe:
     """Visit the first member until what an election or a connection between members brings is seen."""
-    ends = time.monotonic() + 90
-    while not is_seen(visit := rig.probe.visit(rig.cluster.endpoints[0], deadline=SECONDS)):
-        assert time.monotonic() < ends, visit
-    return visit
+    return until(lambda: rig.probe.visit(rig.cluster.endpoints[0], deadline=SECONDS), is_seen)
 
 
 def is_whole(visit: HttpProbe) -> bool:

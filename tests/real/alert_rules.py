@@ -2,38 +2,21 @@
 
 from __future__ import annotations
 
-import functools
 import json
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import yaml
-
+from real.chart_rig import KUBEADM, Chart
 from tools.dashboards import DIRECTORY
 
 PROJECT = Path(__file__).resolve().parents[2]
 
 
-@functools.cache
 def chart_rules(helm: Path) -> dict[str, Any]:
     """Return the rule groups that a cluster gets with the chart's own values."""
-    done = subprocess.run(
-        [
-            *(helm, "template", "release", PROJECT / "charts" / "etcd-dr"),
-            *("--values", PROJECT / "deploy" / "examples" / "kubeadm.yaml"),
-            *("--set", "metrics.prometheusRule.enabled=true", "--api-versions", "monitoring.coreos.com/v1"),
-            *("--show-only", "templates/prometheusrule.yaml"),
-        ],
-        capture_output=True,
-        text=True,
-        check=True,
-        timeout=60,
-        env={"HOME": "/nonexistent", "PATH": ""},
-    )
-    spec: dict[str, Any] = yaml.safe_load(done.stdout)["spec"]
-    return spec
+    found = Chart(helm, Path("/nonexistent")).rendered(KUBEADM, {"metrics.prometheusRule.enabled": True})
+    return found["PrometheusRule"][0]["spec"]
 
 
 def dashboards() -> dict[str, dict[str, Any]]:

@@ -25,9 +25,6 @@ Manifest = dict[str, Any]
 Said = Mapping[str, Any]
 
 
-"""What helm made of the same values before: most tests look at the same few renderings."""
-
-
 class Rendered(dict[str, list[Manifest]]):
     """Manifests by kind, and the parts of the operator's pod by name."""
 

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from pathlib import Path
 
+from fakes.until import settled
 from real.peers.local_cluster import LocalCluster
 from scenarios.command_line import CommandLine, Done
-
-_SETTLED_SECONDS = 60.0
 
 
 def etcdctl_environment(cluster: LocalCluster) -> dict[str, str]:
@@ -35,18 +32,9 @@ def command_line(cluster: LocalCluster, directory: Path) -> CommandLine:
     )
 
 
-def once(look: Callable[[], Done], is_settled: Callable[[Done], bool]) -> Done:
-    """Return the first look that is settled, or the last one in time: elections pass, and a busy machine is slow."""
-    ends = time.monotonic() + _SETTLED_SECONDS
-    while True:
-        done = look()
-        if is_settled(done) or time.monotonic() > ends:
-            return done
-
-
 def healthy(cli: CommandLine, *words: str) -> Done:
     """Return the first look of `health` that is all right, or the last one in time."""
-    return once(lambda: cli("health", *words), lambda done: done.status == 0)
+    return settled(lambda: cli("health", *words), lambda done: done.status == 0)
 
 
 def assert_is_clear(done: Done, *, status: int, code: str) -> None:

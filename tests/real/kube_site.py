@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
-import subprocess
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,10 +13,11 @@ import yaml
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.errors import KubernetesError
+from fakes.until import until
+from real.chart_rig import CHART, KUBEADM
 from real.peers.kube_apiserver import KubeApiserver
+from real.programs import printed
 
-PROJECT = Path(__file__).resolve().parents[2]
-CHART = PROJECT / "charts" / "etcd-dr"
 RELEASE = "dr"
 ACCOUNT = "dr-etcd-dr"
 _APPLIED = ("crds.yaml", "rbac.yaml", "serviceaccount.yaml")
@@ -56,71 +55,44 @@ class KubeSite:
 
     def wait_for(self, plural: str, name: str, condition: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
         """Return the object once the condition holds for its status, looked at again and again."""
-        end = time.monotonic() + _SECONDS
-        while True:
-            found = self.admin.get(self.path(plural, name))
-            if condition(found.get("status", {})):
-                return found
-            assert time.monotonic() < end, f"{name} stays as it is: {json.dumps(found, indent=1)}"
-            time.sleep(0.1)
+        look = partial(self.admin.get, self.path(plural, name))
+        return until(look, lambda found: condition(found.get("status", {})), every=0.1)
 
     def kubectl(self, *words: str) -> str:
         """Run kubectl as the administrator in the namespace and return what it printed."""
         command = [self.kubectl_program, f"--kubeconfig={self.server.admin_kubeconfig}", f"-n={self.namespace}", *words]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=_SECONDS, check=False)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        return printed(*command, timeout=_SECONDS)
 
 
 def make_site(server: KubeApiserver, namespace: str, *more: str, stock_program: Callable[[str], Path]) -> KubeSite:
     """Apply the chart's definitions, rights and service account to a namespace; `more` is for helm."""
     kubectl, manifests = stock_program("kubectl"), render(stock_program("helm"), namespace, *more)
-    applied = subprocess.run(
-        # 1.20 knows nothing of the kind of validation that a current kubectl asks for.
-        [kubectl, f"--kubeconfig={server.admin_kubeconfig}", "apply", "--validate=false", "-f", "-"],
-        input=yaml.safe_dump_all(manifests),
-        capture_output=True,
-        text=True,
-        timeout=_SECONDS,
-        check=False,
-    )
-    assert applied.returncode == 0, applied.stderr
+    # 1.20 knows nothing of the kind of validation that a current kubectl asks for.
+    apply = (f"--kubeconfig={server.admin_kubeconfig}", "apply", "--validate=false", "-f", "-")
+    printed(kubectl, *apply, input=yaml.safe_dump_all(manifests), timeout=_SECONDS)
     kubeconfig = server.service_account_kubeconfig(namespace, ACCOUNT)
     admin = open_api(kubeconfig=server.admin_kubeconfig, namespace=namespace)
     site = KubeSite(server, namespace, kubectl, kubeconfig, admin, open_api(kubeconfig=kubeconfig))
-    _wait_until_in_force(site)
+    until(lambda: _not_in_force(site), lambda missing: missing is None, every=0.1)
     return site
 
 
 def render(helm: Path, namespace: str, *more: str) -> list[dict[str, Any]]:
     """Return what an installation with `config.kubernetes` applies besides its workload."""
     words = ["template", RELEASE, str(CHART), "--namespace", namespace]
-    words += ["--values", str(PROJECT / "deploy" / "examples" / "kubeadm.yaml"), "--set-json", "config.kubernetes={}"]
+    words += ["--values", str(KUBEADM), "--set-json", "config.kubernetes={}"]
     rendered: list[dict[str, Any]] = []
     for template in (*_APPLIED, *(["statefulsets.yaml"] if "pods" in " ".join(more) else [])):
-        done = subprocess.run(
-            [helm, *words, *more, "--show-only", f"templates/{template}"],
-            capture_output=True,
-            text=True,
-            timeout=_SECONDS,
-            check=True,
-        )
-        rendered += [each for each in yaml.safe_load_all(done.stdout) if each]
+        shown = printed(helm, *words, *more, "--show-only", f"templates/{template}", timeout=_SECONDS)
+        rendered += [each for each in yaml.safe_load_all(shown) if each]
     for each in rendered:
         if each["kind"] == "ServiceAccount":
             each["metadata"]["namespace"] = namespace
     return rendered
 
 
-def _wait_until_in_force(site: KubeSite) -> None:
-    """Definitions are served and listed, and rights are given, a moment after they were taken."""
-    end = time.monotonic() + _SECONDS
-    while (missing := _not_in_force(site)) is not None:
-        assert time.monotonic() < end, missing
-        time.sleep(0.1)
-
-
 def _not_in_force(site: KubeSite) -> KubernetesError | str | None:
+    """Definitions are served and listed, and rights are given, a moment after they were taken."""
     plurals = ("etcdsnapshots", "etcddrills")
     try:
         for plural in plurals:

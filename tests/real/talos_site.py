@@ -3,29 +3,27 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import yaml
 
 from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.nodes.report import TalosObservation
+from fakes.until import settled
 from real.operator_process import OperatorUnderTest
 from real.peers.talos import Machine, TalosDouble
 from real.peers.talos.roles import ETCD_BACKUP, READER
 from real.slow_machine import PATIENT
 from scenarios.command_line import CommandLine, Done
 
-T = TypeVar("T")
 TREASURE = b"treasure"
 MakeDouble = Callable[..., TalosDouble]
 Findings = dict[str, dict[str, Any]]
-_SETTLED_SECONDS = 90.0
 
 
 @dataclass
@@ -166,14 +164,6 @@ class Site:
         members = self.double.members()
         is_whole = len(members) == len(self.double.control_planes) and not any(m.isLearner for m in members)
         return is_whole and set(found) == {TREASURE}
-
-
-def settled(ask: Callable[[], T], is_so: Callable[[T], object]) -> T:
-    """Return the first answer that is so, or the last one in time: an election is over at the next question."""
-    ends = time.monotonic() + _SETTLED_SECONDS
-    while not is_so(answer := ask()) and time.monotonic() < ends:
-        time.sleep(0.1)
-    return answer
 
 
 def kinds(plan: dict[str, Any]) -> list[str]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -14,6 +13,7 @@ import pytest
 from alerts import CASES, cases_of
 from alerts.case import JUDGED_EVERY, group_of
 from real.alert_rules import PROJECT, chart_rules, dashboards, expressions
+from real.programs import printed
 from tools.dashboards import DASHBOARDS, DIRECTORY, dashboard_text
 
 pytestmark = pytest.mark.quick
@@ -27,11 +27,6 @@ def rules(stock_program: Callable[[str], Path]) -> dict[str, dict[str, Any]]:
     return {rule["alert"]: rule for group in chart_rules(stock_program("helm"))["groups"] for rule in group["rules"]}
 
 
-def assert_passes(*command: str | Path) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
 @pytest.fixture
 def promtool(stock_program: Callable[[str], Path], tmp_path: Path) -> Promtool:
     """Check a group of rules; or try it on groups of tests, by the minutes between two of their judgements."""
@@ -42,7 +37,7 @@ def promtool(stock_program: Callable[[str], Path], tmp_path: Path) -> Promtool:
             file = {"rule_files": ["rules.json"], "evaluation_interval": f"{minutes}m", "tests": groups}
             (tmp_path / f"tests-{minutes}.json").write_text(json.dumps(file))
         files = tmp_path.glob("tests-*.json" if tests else "rules.json")
-        assert_passes(stock_program("promtool"), "test" if tests else "check", "rules", *files)
+        printed(stock_program("promtool"), "test" if tests else "check", "rules", *files)
 
     return run
 
@@ -79,7 +74,7 @@ def test_alertmanager_takes_the_example_of_the_page(stock_program: Callable[[str
     [example] = re.findall(r"```yaml\n(.*?)```", (PROJECT / "docs" / "alerts.md").read_text(), flags=re.DOTALL)
     (tmp_path / "alertmanager.yaml").write_text(example)
 
-    assert_passes(stock_program("amtool"), "check-config", tmp_path / "alertmanager.yaml")
+    printed(stock_program("amtool"), "check-config", tmp_path / "alertmanager.yaml")
     assert set(re.findall(r"EtcdDR\w+", example)) <= set(ALERTS)
 
 

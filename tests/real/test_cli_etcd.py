@@ -14,7 +14,8 @@ from typing import IO, Any
 import pytest
 
 from fakes.etcd_section import authority_in
-from real.etcd_command_line import assert_is_clear, command_line, etcdctl_environment, healthy, once
+from fakes.until import settled
+from real.etcd_command_line import assert_is_clear, command_line, etcdctl_environment, healthy
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from real.peers.tcp_proxy import TcpProxy
@@ -41,7 +42,7 @@ def test_save_proves_and_keeps_and_members_and_health_agree(fresh_cluster: Fresh
         return sorted(row["role"] for row in done.document["members"])
 
     saved = cli("snapshot", "save", "-o", "json", "--label", "change=4711")
-    members = once(lambda: cli(*from_one), lambda done: roles(done) == ["follower", "follower", "leader"])
+    members = settled(lambda: cli(*from_one), lambda done: roles(done) == ["follower", "follower", "leader"])
     health = healthy(cli, "-o", "json")
 
     assert saved.status == 0, saved.err
@@ -120,11 +121,11 @@ def test_members_die_one_after_the_other(fresh_cluster: Fresh, tmp_path: Path) -
     assert (watch.returncode, errors) in [(1, ""), (2, "")], rest
 
     warning = "WARNING default: quorum held-without-tolerance"
-    one_down = once(lambda: cli("health", "--no-snapshots"), lambda done: done.out.startswith(warning))
+    one_down = settled(lambda: cli("health", "--no-snapshots"), lambda done: done.out.startswith(warning))
     assert (one_down.status, one_down.out.startswith(warning), "m3" in one_down.out) == (1, True, True)
 
     cluster.member("m2").kill()
-    two_down = once(  # until the survivor's election timeout it still names a leader
+    two_down = settled(  # until the survivor's election timeout it still names a leader
         lambda: cli("health", "--no-snapshots", "-o", "json"),
         lambda done: bool(done.document["quorum"]["verdict"] == "lost-may-return"),
     )
@@ -147,7 +148,7 @@ def test_wrong_certificates_are_a_clear_error_and_a_finding_of_health(cli: Comma
         assert_is_clear(cli(*save, *words), status=77, code="etcd.tls")
     assert_is_clear(cli(*save, "--key", other.key), status=78, code="config")
     look = ("health", "--no-snapshots", "--cacert", other.ca, "-o", "json")
-    health = once(lambda: cli(*look), lambda done: codes(done) == {"etcd.tls"})
+    health = settled(lambda: cli(*look), lambda done: codes(done) == {"etcd.tls"})
     assert health.status in (2, 3)
     assert codes(health) == {"etcd.tls"}
 

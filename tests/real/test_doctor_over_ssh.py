@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from fakes.etcd_section import authority_in
+from fakes.until import until
 from real.peers import systemctl
 from real.peers.control_planes import Plane
 from real.slow_machine import SLOWNESS_IS_NO_FINDING
@@ -46,10 +47,7 @@ class Doctor:
 
     def found(self, *codes: str, alone: bool = False) -> dict[str, dict[str, Any]]:
         """Return the first look that saw these: elections pass, and an etcd that ends again and again runs between."""
-        ends = time.monotonic() + 90
-        while (found := self.look()).keys() != set(codes) and (alone or not found.keys() >= set(codes)):
-            assert time.monotonic() < ends, self.findings
-        return found
+        return until(self.look, lambda found: found.keys() == set(codes) if alone else found.keys() >= set(codes))
 
 
 @pytest.fixture

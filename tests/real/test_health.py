@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
@@ -25,7 +24,7 @@ from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOpt
 from fakes.balancer import Balancer
 from fakes.etcd_section import etcd_section
 from fakes.events import RecordingEvents
-from real.etcd_command_line import once
+from fakes.until import settled, until
 from real.full_database import has_room
 from real.member_log import start_in_vain
 from real.peers.etcd_tools import StockTools
@@ -47,14 +46,6 @@ def watch(cluster: LocalCluster, *endpoints: str, asks_unconfigured: bool = True
     return HealthWatch(cluster="local", observer=observer, events=RecordingEvents())
 
 
-def until(subject: HealthWatch, is_reached: Callable[[HealthReport], object]) -> HealthReport:
-    """Return the first report that shows what is waited for: an election or a reconnect says more for a while."""
-    ends = time.monotonic() + 90
-    while not is_reached(report := subject.round()):
-        assert time.monotonic() < ends, report.findings
-    return report
-
-
 def serious(report: HealthReport) -> set[str]:
     """Return the codes that call for an action; versions, elections and a test machine that is slow do not."""
     slow = ("disk.", "member.slow", "peer.slow", "leader.changes", "proposals.")
@@ -72,23 +63,24 @@ def test_three_members_stand_still_die_and_return(fresh_cluster: FormCluster) ->
     cluster = fresh_cluster()
     (_, second, third), subject = cluster.members, watch(cluster)
 
-    sound = until(watch(cluster, cluster.endpoints[0]), lambda r: r.quorum.tolerance == 1)
+    sound = until(watch(cluster, cluster.endpoints[0]).round, lambda r: r.quorum.tolerance == 1)
     assert (sound.quorum.verdict, sound.quorum.voters) == (QuorumVerdict.HELD, 3)
-    sound = until(subject, lambda r: not serious(r))
+    sound = until(subject.round, lambda r: not serious(r))
     assert sorted(m.role for m in sound.members) == [MemberRole.FOLLOWER, MemberRole.FOLLOWER, MemberRole.LEADER]
     assert all(m.db_quota_bytes for m in sound.members)
     assert {c.role.value for c in sound.certificates} == {"server", "peer", "client", "ca"}
 
     third.pause()
-    paused = until(subject, lambda r: r.quorum.tolerance == 0 and len(r.by_code("member.unreachable")) == 1)
+    paused = until(subject.round, lambda r: r.quorum.tolerance == 0 and len(r.by_code("member.unreachable")) == 1)
     assert (paused.by_code("member.unreachable")[0].member, silences(paused)) == ("m3", {"etcd.timeout"})
 
     third.kill()
     second.kill()
-    assert until(subject, lambda r: serious(r) >= {"quorum.lost", "leader.none", "member.unreachable"}).exit_status == 2
+    lost = until(subject.round, lambda r: serious(r) >= {"quorum.lost", "leader.none", "member.unreachable"})
+    assert lost.exit_status == 2
 
     second.start()
-    back = until(subject, lambda r: serious(r) == ONE_SILENT)
+    back = until(subject.round, lambda r: serious(r) == ONE_SILENT)
     assert (back.quorum.verdict, silences(back)) == (QuorumVerdict.HELD_WITHOUT_TOLERANCE, {"etcd.unreachable"})
 
     cluster.kill()
@@ -110,7 +102,7 @@ def test_member_dies_behind_a_balancer_and_comes_back_empty_as_a_cluster_of_its_
     lost.start()
 
     report = until(
-        watch(cluster), lambda r: serious(r) >= {"cluster.several_ids", "endpoint.foreign", "quorum.no_tolerance"}
+        watch(cluster).round, lambda r: serious(r) >= {"cluster.several_ids", "endpoint.foreign", "quorum.no_tolerance"}
     )
     assert report.by_code("endpoint.foreign")[0].member == lost.endpoint
 
@@ -123,7 +115,7 @@ def test_full_database_raises_its_alarm_and_the_pasted_commands_make_room_that_l
     with cluster.gateway() as gateway:
         while has_room(gateway, b"/same", value):
             pass
-        full = until(watch(cluster), lambda r: serious(r) >= {"alarm.nospace", "db.near_quota"})
+        full = until(watch(cluster).round, lambda r: serious(r) >= {"alarm.nospace", "db.near_quota"})
         alarm, options = full.by_code("alarm.nospace")[0], f"--cacert={tls.ca} --cert={tls.certificate} --key={tls.key}"
         pasted = Paste(etcdctl=options).completed(alarm.next_step).partition("In this order: ")[2].split("; ")
 
@@ -140,10 +132,10 @@ def test_learner_does_not_vote_and_a_voter_that_never_started_raises_what_is_nee
     cluster = fresh_cluster(flags=("--strict-reconfig-check=false",))
     cluster.add_learner()
 
-    learning = until(watch(cluster), lambda r: r.by_code("member.learner") and r.quorum.voters)
+    learning = until(watch(cluster).round, lambda r: r.by_code("member.learner") and r.quorum.voters)
     with cluster.gateway() as gateway:
         gateway.call("/v3/cluster/member/add", {"peerURLs": [f"https://127.0.0.1:{free_ports(1)[0]}"]})
-    waiting = until(watch(cluster), lambda r: r.by_code("member.never_started") and r.quorum.tolerance == 0)
+    waiting = until(watch(cluster).round, lambda r: r.by_code("member.never_started") and r.quorum.tolerance == 0)
 
     assert ([f.member for f in learning.by_code("member.learner")], learning.quorum.voters) == (["learner"], 3)
     assert "access.denied" not in serious(learning)
@@ -160,7 +152,7 @@ def test_pages_are_found_where_the_members_process_says(fresh_cluster: FormClust
     member.settings = replace(member.settings, flags=(*member.settings.flags, *urls))
     member.start()
 
-    report = until(watch(cluster), lambda r: r.members[0].answers and r.quorum.verdict.is_held)
+    report = until(watch(cluster).round, lambda r: r.members[0].answers and r.quorum.verdict.is_held)
 
     assert report.members[0].db_quota_bytes
     assert report.members[0].certificate_not_after
@@ -176,7 +168,7 @@ def test_certificates_that_end_are_told_by_their_role_also_where_nobody_answers_
     def ending(role: str, *, days: float, code: str = "certificate.expired") -> HealthReport:
         issue = partial(cluster.authority.issue, role, serves=role != "client")
         issue(valid_from=now - timedelta(days=300), valid_until=now + timedelta(days=days))
-        report = until(watch(cluster), lambda r: r.by_code(code) and silences(r) <= {"etcd.tls"})
+        report = until(watch(cluster).round, lambda r: r.by_code(code) and silences(r) <= {"etcd.tls"})
         issue()
         assert [(f.severity, f.evidence["role"]) for f in report.by_code(code)] == [(Severity.CRITICAL, role)]
         return report
@@ -201,7 +193,7 @@ def test_cause_in_the_log_of_a_silent_member_is_told_beside_its_silence(
     nodes, as_json = Nodes(cluster, tmp_path), ("--no-snapshots", "-o", "json")
 
     told, bare = (
-        found(once(partial(nodes.cli, "health", *as_json, *more), lambda done: done.status == 1))
+        found(settled(partial(nodes.cli, "health", *as_json, *more), lambda done: done.status == 1))
         for more in ((), ("--no-logs",))
     )
     doctor = nodes.cli("doctor", *as_json)
@@ -220,7 +212,7 @@ def test_cause_is_told_on_talos(talos_double: Callable[..., TalosDouble], tmp_pa
     machine.faults.etcd_crashes_with = "flag provided but not defined: -wrong"
     double.reboot(machine)
 
-    done = once(
+    done = settled(
         lambda: site("health", "--no-snapshots", "-o", "json"),
         lambda done: "flag" in found(done).get("summary", ""),
     )

@@ -6,10 +6,11 @@ from datetime import timedelta
 from pathlib import Path
 
 from etcd_dr.adapters.talos.proto import machine_pb2
+from fakes.until import settled
 from real.peers.talos import TalosDouble
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, READER
-from real.talos_site import MakeDouble, Site, settled
+from real.talos_site import MakeDouble, Site
 from scenarios.documented_json import differences, examples
 
 SAID_BY_CONTROLLERS = {

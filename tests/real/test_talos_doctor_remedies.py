@@ -10,7 +10,6 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -47,6 +46,7 @@ from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import CommandFailed, wait_for
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.talos.roles import ADMIN, READER
+from real.programs import printed
 from real.talos_site import MakeDouble, Site
 from tools.node_disk import PAUSE_IMAGE
 
@@ -97,9 +97,7 @@ def kubectl(kube_apiserver: KubeApiserver, stock_program: Callable[[str], Path])
 
     def run(line: str, said: str | None = None) -> str:
         command = [str(stock_program("kubectl")), f"--kubeconfig={kube_apiserver.admin_kubeconfig}", *line.split()[1:]]
-        done = subprocess.run(command, input=said, capture_output=True, text=True, timeout=60, check=False)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        return printed(*command, input=said, timeout=60)
 
     yield run
     run("kubectl delete nodes,csr --all")

@@ -18,10 +18,11 @@ import pytest
 from grpclib.exceptions import GRPCError
 
 from etcd_dr.adapters.programs import start_child
+from fakes.until import settled
 from real.peers.local_cluster import EtcdBinaries
 from real.peers.talos import Machine
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, OPERATOR, READER
-from real.talos_site import TREASURE, MakeDouble, Site, kinds, settled, verification
+from real.talos_site import TREASURE, MakeDouble, Site, kinds, verification
 
 BUMP = 1_000_000
 """A member that a busy machine keeps silent for some seconds would be left out of the plan."""

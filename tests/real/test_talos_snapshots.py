@@ -14,12 +14,13 @@ import pytest
 import zstandard
 
 from fakes.stored_objects import key_of, stored
+from fakes.until import settled
 from real.peers.etcd_tools import StockTools
 from real.peers.talos import TalosDouble
 from real.peers.talos.pki import Authority
 from real.peers.talos.roles import ADMIN, ETCD_BACKUP, READER
 from real.quiet_cron import cron_of_half_a_day_ago
-from real.talos_site import MakeDouble, Site, settled
+from real.talos_site import MakeDouble, Site
 from rows import bend, rows
 from scenarios.command_line import CommandLine, Done
 

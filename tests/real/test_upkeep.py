@@ -14,7 +14,8 @@ import pytest
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from fakes.etcd_section import etcd_section
-from real.etcd_command_line import command_line, once
+from fakes.until import settled
+from real.etcd_command_line import command_line
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
 from real.peers.talos import TalosDouble
@@ -59,14 +60,14 @@ def test_command_spares_a_snapshot_and_a_client_goes_on_writing(fresh_cluster: F
         next(iter(stream))
         refused = cli(*DEFRAGMENT, "--yes")
     assert (refused.status, refused.document["obstacle"]["reason"]) == (75, "snapshot")
-    planned = once(lambda: cli(*DEFRAGMENT, "--dry-run"), lambda done: done.status == 0).document
+    planned = settled(lambda: cli(*DEFRAGMENT, "--dry-run"), lambda done: done.status == 0).document
     assert ([each["is_leader"] for each in planned["plan"]], planned["defragmented"]) == ([False, False, True], [])
-    assert "add --yes" in once(lambda: cli(*DEFRAGMENT), lambda done: done.status != 75).err
+    assert "add --yes" in settled(lambda: cli(*DEFRAGMENT), lambda done: done.status != 75).err
 
     with ThreadPoolExecutor(1) as pool:
         writer = pool.submit(write, cluster, stop)
         try:
-            done = once(lambda: cli(*DEFRAGMENT, "--yes"), lambda done: done.document["defragmented"])
+            done = settled(lambda: cli(*DEFRAGMENT, "--yes"), lambda done: done.document["defragmented"])
         finally:
             stop.set()
 
@@ -84,7 +85,7 @@ def test_command_spares_a_snapshot_and_a_client_goes_on_writing(fresh_cluster: F
 def test_talos_nodes_are_defragmented_through_the_machine_api(talos_double: MakeDouble, tmp_path: Path) -> None:
     site = Site(talos_double(nodes=3), tmp_path)
 
-    done = once(lambda: site(*DEFRAGMENT, "--yes"), lambda done: done.status != 75)
+    done = settled(lambda: site(*DEFRAGMENT, "--yes"), lambda done: done.status != 75)
 
     assert (done.status, len(done.document["defragmented"])) == (0, 3)
     assert "disks cannot be seen" not in done.err

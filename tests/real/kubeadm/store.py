@@ -26,5 +26,5 @@ class WeedBeside(WeedS3):
     def make_bucket(self, name: str, *, object_lock: bool = False) -> str:
         return self._network.call(lambda: super(WeedBeside, self).make_bucket(name, object_lock=object_lock))
 
-    def _takes_objects(self) -> bool:
-        return self._network.call(super()._takes_objects)
+    def is_ready(self) -> bool:
+        return self._network.call(super().is_ready)

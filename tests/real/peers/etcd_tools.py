@@ -62,15 +62,5 @@ class StockTools:
 def _run(command: list[str | Path]) -> str:
     # 3.4 still speaks the old API unless told; ETCDCTL_* of the developer's own must not reach the test's cluster.
     environ = {name: value for name, value in os.environ.items() if not name.startswith("ETCDCTL_")}
-    done = subprocess.run(
-        command,
-        env={**environ, "ETCDCTL_API": "3"},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=_SECONDS,
-        check=False,
-    )
-    if done.returncode != 0:
-        raise subprocess.CalledProcessError(done.returncode, command, done.stdout, done.stderr)
-    return done.stdout
+    how = {"stdin": subprocess.DEVNULL, "stderr": subprocess.PIPE, "text": True, "timeout": _SECONDS}
+    return subprocess.check_output(command, env={**environ, "ETCDCTL_API": "3"}, **how)

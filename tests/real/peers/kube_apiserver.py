@@ -15,10 +15,8 @@ import functools
 import os
 import re
 import signal
-import ssl
 import subprocess
 import urllib.request
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Self
 
@@ -26,14 +24,13 @@ import yaml
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
-from etcd_dr.adapters.programs import free_ports, log_tail, start_child
+from etcd_dr.adapters.local_cluster import TlsFiles
+from fakes.etcd_section import authority_in
+from fakes.loopback import client_tls
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, stand_still
-from real.peers.s3_server import ServerEndedEarly, wait_until
+from real.peers.server import Server
 from tools import envtest
 
-_FORMING_ATTEMPTS = 3
-_READY_SECONDS = 120.0
 _ISSUER = "https://kubernetes.default.svc"
 
 
@@ -52,7 +49,7 @@ def release_of(program: Path) -> tuple[int, int]:
     return int(found[1]), int(found[2])
 
 
-class KubeApiserver:
+class KubeApiserver(Server):
     """A server that may run or not; `with KubeApiserver(...)` starts it and ends it and its etcd.
 
     With `has_controllers` it gives pods their service accounts, as clusters do; until `KubeControllers` run beside it,
@@ -68,18 +65,12 @@ class KubeApiserver:
         has_controllers: bool = False,
         encryption_config: Path | None = None,
     ) -> None:
-        self.directory = directory
-        self.log = directory / "kube-apiserver.log"
-        self.port = 0
+        super().__init__(directory, "kube-apiserver.log")
         self.etcd = LocalCluster(directory / "etcd", binaries=etcd_binaries, settings=ClusterSettings(size=1))
         self._program = program
         self._has_controllers = has_controllers
         self._encryption_config = encryption_config
-        self._process: subprocess.Popen[bytes] | None = None
-        now = datetime.now(UTC)
-        self._authority = LocalAuthority(
-            directory / "pki", valid_from=now - timedelta(hours=1), valid_until=now + timedelta(days=2)
-        )
+        self._authority = authority_in(directory / "pki")
         self._server_tls = self._authority.issue("apiserver")
         self.admin_tls = self._authority.issue("admin", organization="system:masters", serves=False)
         self.token_key = directory / "pki" / "tokens.key"
@@ -98,39 +89,21 @@ class KubeApiserver:
         return release_of(self._program)
 
     @property
-    def is_running(self) -> bool:
-        return self._process is not None and self._process.poll() is None
-
-    @property
     def command(self) -> list[str]:
         """The words that start it, for whoever ends it and starts it again."""
-        return [str(word) for word in self._command_line()]
+        return [str(word) for word in self.command_line()]
 
     def __enter__(self) -> Self:
         self.etcd.__enter__()
         try:
-            self._form()
+            return super().__enter__()
         except BaseException:
             self.__exit__()
             raise
-        return self
 
     def __exit__(self, *_: object) -> None:
         self.kill()
         self.etcd.kill()
-
-    def start(self, *, deadline_seconds: float = _READY_SECONDS) -> None:
-        """Start on the same port as before, and return once it is ready, its own roles included. No-op while it runs."""
-        if self.is_running:
-            return
-        self._process = start_child(self._command_line(), log=self.log)
-        wait_until(self.is_ready, process=self._process, log=self.log, deadline_seconds=deadline_seconds)
-
-    def kill(self) -> None:
-        """End it as a power cut would, paused or not, and wait for it."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
 
     def pause(self) -> None:
         """Stop it in its tracks: connections are accepted by the kernel and nothing is answered."""
@@ -143,8 +116,7 @@ class KubeApiserver:
 
     def is_ready(self) -> bool:
         """Whether /readyz says so to the administrator, and the first namespace is there, which comes a moment later."""
-        context = ssl.create_default_context(cafile=str(self.ca))
-        context.load_cert_chain(self.admin_tls.certificate, self.admin_tls.key)
+        context = client_tls(self.admin_tls)
         try:
             for path in ("/readyz", "/api/v1/namespaces/default"):
                 with urllib.request.urlopen(f"{self.url}{path}", timeout=5, context=context):
@@ -183,19 +155,7 @@ class KubeApiserver:
 
         return config.new_client_from_config(str(kubeconfig or self.admin_kubeconfig))
 
-    def _form(self) -> None:
-        for attempt in range(1, _FORMING_ATTEMPTS + 1):
-            [self.port] = free_ports(1)
-            try:
-                self.start()
-            except ServerEndedEarly:
-                self.kill()
-                if attempt == _FORMING_ATTEMPTS or "address already in use" not in log_tail(self.log, lines=50):
-                    raise
-            else:
-                return
-
-    def _command_line(self) -> list[str | Path]:
+    def command_line(self) -> list[str | Path]:
         etcd: TlsFiles = self.etcd.client_tls
         return [
             self._program,

@@ -8,58 +8,29 @@
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Callable
 from pathlib import Path
-from typing import Self
 
 from etcd_dr.adapters.kubernetes.login import open_api
-from etcd_dr.adapters.programs import start_child
 from etcd_dr.errors import KubernetesError
 from etcd_dr.ports.kubernetes import Document
 from real.peers.kube_apiserver import KubeApiserver
-from real.peers.s3_server import wait_until
-
-_READY_SECONDS = 120.0
+from real.peers.server import Server
 
 
-class KubeControllers:
+class KubeControllers(Server):
     """`with KubeControllers(server, program=...)` starts them and ends them; the server runs before and after.
 
     The server must have been told that it `has_controllers`.
     """
 
     def __init__(self, server: KubeApiserver, *, program: Path) -> None:
-        self.log = server.directory / "kube-controller-manager.log"
+        super().__init__(server.directory, "kube-controller-manager.log")
         self._server = server
         self._program = program
-        self._process: subprocess.Popen[bytes] | None = None
 
-    def __enter__(self) -> Self:
-        try:
-            self.start()
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.kill()
-
-    def start(self) -> None:
-        """Start them and return once the namespace `default` has what pods need. No-op while they run."""
-        if self._process is not None and self._process.poll() is None:
-            return
-        self._process = start_child(self._command_line(), log=self.log)
-        wait_until(self._are_ready, process=self._process, log=self.log, deadline_seconds=_READY_SECONDS)
-
-    def kill(self) -> None:
-        """End them as a power cut would, and wait for it."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-
-    def _are_ready(self) -> bool:
+    def is_ready(self) -> bool:
+        """Whether the namespace `default` has what pods need."""
         api = open_api(kubeconfig=self._server.admin_kubeconfig)
         try:
             return takes_pods(api.get, "default", release=self._server.release)
@@ -68,7 +39,7 @@ class KubeControllers:
         finally:
             api.close()
 
-    def _command_line(self) -> list[str | Path]:
+    def command_line(self) -> list[str | Path]:
         return [
             self._program,
             f"--kubeconfig={self._server.admin_kubeconfig}",

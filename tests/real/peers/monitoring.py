@@ -4,34 +4,22 @@ from __future__ import annotations
 
 import json
 import re
-import signal
-import subprocess
-import time
 import urllib.parse
 import urllib.request
 from collections.abc import Mapping
 from pathlib import Path
-from types import TracebackType
-from typing import Any, Self
+from typing import Any
 
 import yaml
 
-from etcd_dr.adapters.programs import free_ports, start_child
+from real.peers.server import Server
 
-_DEADLINE_SECONDS = 60
 # Debian's Alertmanager reads its templates from here, also when a webhook needs none.
 _TEMPLATES = re.compile(rb"/usr/share/prometheus/alertmanager(?!/)")
 
 
-class _Server:
+class _Server(Server):
     """A program that says over HTTP when it is ready. Its port is known once it is."""
-
-    def __init__(self, directory: Path, name: str) -> None:
-        self.directory = directory / name
-        self.directory.mkdir()
-        self.port = 0
-        self.log_file = self.directory / "log"
-        self._process: subprocess.Popen[bytes] | None = None
 
     @property
     def address(self) -> str:
@@ -41,50 +29,19 @@ class _Server:
         with urllib.request.urlopen(f"http://{self.address}{path}", timeout=10) as response:
             return json.loads(response.read())
 
-    def command_line(self) -> list[str | Path]:
-        """Return what is to be run, with `address` as the place to listen at."""
-        raise NotImplementedError
-
-    def __enter__(self) -> Self:
-        end = time.monotonic() + _DEADLINE_SECONDS
-        self._start()
-        while not self._is_ready():
-            assert time.monotonic() < end, self.log_file.read_text()[-3000:]
-            if self._process is not None and self._process.poll() is not None:
-                log = self.log_file.read_text()[-3000:]
-                assert "address already in use" in log, log
-                self._start()
-            time.sleep(0.05)
-        return self
-
-    def _start(self) -> None:
-        """Start it on a port that is free now; another program may take that before it does."""
-        [self.port] = free_ports(1)
-        self.log_file.unlink(missing_ok=True)
-        self._process = start_child(["env", f"--chdir={self.directory}", *self.command_line()], log=self.log_file)
-
-    def _is_ready(self) -> bool:
+    def is_ready(self) -> bool:
         try:
             with urllib.request.urlopen(f"http://{self.address}/-/ready", timeout=2) as response:
                 return bool(response.status == 200)
         except OSError:
             return False
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        if self._process is not None and self._process.poll() is None:
-            self._process.send_signal(signal.SIGTERM)
-            try:
-                self._process.wait(10)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                self._process.wait()
-
 
 class Alertmanager(_Server):
     """Hands every alert to one webhook at once, and its end too."""
 
     def __init__(self, program: Path, directory: Path, *, webhook: str) -> None:
-        super().__init__(directory, "alertmanager")
+        super().__init__(directory / "alertmanager")
         self._program = _with_templates_beside(program, self.directory)
         self._config = self.directory / "alertmanager.yaml"
         route = {"receiver": "hook", "group_by": ["..."], "group_wait": "0s", "group_interval": "1s"}
@@ -95,7 +52,7 @@ class Alertmanager(_Server):
 
     def command_line(self) -> list[str | Path]:
         return [
-            self._program,
+            *("env", f"--chdir={self.directory}", self._program),  # its templates lie there
             f"--config.file={self._config}",
             f"--storage.path={self.directory / 'data'}",
             f"--web.listen-address={self.address}",
@@ -116,7 +73,7 @@ class Prometheus(_Server):
         alertmanager: Alertmanager,
     ) -> None:
         """`alertmanager` is one that runs."""
-        super().__init__(directory, "prometheus")
+        super().__init__(directory / "prometheus")
         self._program = program
         (self.directory / "rules.yaml").write_text(yaml.safe_dump(dict(rules)))
         self._config = self.directory / "prometheus.yaml"

@@ -8,14 +8,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from etcd_dr.adapters.programs import free_ports
 from real.peers.s3_server import ADMIN, S3Server, program_beside_python
 
 
 class RcloneS3(S3Server):
-    def choose_ports(self) -> None:
-        [self.port] = free_ports(1)
-
     def command_line(self) -> list[str | Path]:
         objects = self.directory / "objects"
         objects.mkdir(exist_ok=True)

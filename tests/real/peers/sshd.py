@@ -14,15 +14,13 @@ import shlex
 import shutil
 import socket
 import subprocess
-import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
 
 import psutil
 
-from etcd_dr.adapters.programs import free_ports, log_tail, start_child
+from real.peers.server import Server
 
 _IN_NAMESPACE = """\
 set -eu
@@ -72,7 +70,7 @@ def why_not(environ: Mapping[str, str]) -> str:
     return ""
 
 
-class Sshd:
+class Sshd(Server):
     """One server; `start`, `cut` and `start` again keep its port and keys. `environment` is what logins see.
 
     `greeting`, one line, comes before the output of every command, as an `echo` in ~/.bashrc does.
@@ -87,10 +85,7 @@ class Sshd:
         mounts: Mapping[str, Path] | None = None,
         greeting: str = "",
     ) -> None:
-        directory.mkdir(parents=True, exist_ok=True)
-        self.directory = directory
-        self.log = directory / "sshd.log"
-        self.port = 0
+        super().__init__(directory, "sshd.log")
         self.user = pwd.getpwuid(os.geteuid()).pw_name
         self.identity = directory / "client_key"
         self.host_key = directory / "host_key"
@@ -99,48 +94,27 @@ class Sshd:
         self._environment = dict(environment)
         self._mounts = dict(mounts or {})
         self._greeting = greeting
-        self._process: subprocess.Popen[bytes] | None = None
         for key in (self.identity, self.host_key):
             if not key.exists():
                 make_key(key)
         self.authorized = directory / "authorized_keys"
         self.authorize(self.identity)
 
-    def __enter__(self) -> Self:
-        for attempt in range(3):
-            self.port = free_ports(1)[0]
-            self._write_files()
-            try:
-                self.start()
-            except RuntimeError:
-                self.cut()
-                if attempt == 2:
-                    raise
-            else:
-                break
-        return self
-
-    def __exit__(self, *failure: object) -> None:
-        self.cut()
-
     def authorize(self, identity: Path) -> None:
         """Let this key log in, and no other."""
         self.authorized.write_text(identity.with_name(identity.name + ".pub").read_text())
         self.authorized.chmod(0o600)
 
-    def start(self) -> None:
-        """Start on the port chosen before and return once it greets."""
+    def command_line(self) -> list[str | Path]:
         command: list[str | Path] = [self._program.path, "-D", "-e", "-f", self.directory / "sshd_config"]
         if os.geteuid() == 0:
             mounts = [word for pair in self._mounts.items() for word in pair]
             command = ["unshare", "-m", "sh", "-c", _IN_NAMESPACE, "sh", self.directory, *mounts, "--", *command]
+        return command
+
+    def environ(self) -> Mapping[str, str]:
         libraries = {"LD_LIBRARY_PATH": str(self._program.libraries)} if self._program.libraries else {}
-        self._process = start_child(command, log=self.log, environ={"PATH": os.environ.get("PATH", ""), **libraries})
-        deadline = time.monotonic() + 60
-        while not self._greets():
-            if self._process.poll() is not None or time.monotonic() > deadline:
-                raise RuntimeError(f"sshd did not start\n{log_tail(self.log)}")
-            time.sleep(0.02)
+        return {"PATH": os.environ.get("PATH", ""), **libraries}
 
     def cut(self) -> None:
         """End the server and everything that it serves, at once."""
@@ -155,6 +129,8 @@ class Sshd:
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.kill()
         self._process.wait()
+
+    kill = cut
 
     def cut_connections(self) -> None:
         """End what serves connections and leave the server."""
@@ -178,12 +154,13 @@ class Sshd:
                 with contextlib.suppress(psutil.NoSuchProcess):
                     process.resume()
 
-    def _greets(self) -> bool:
+    def is_ready(self) -> bool:
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=2) as connection:
             return connection.recv(4) == b"SSH-"
         return False
 
-    def _write_files(self) -> None:
+    def choose_ports(self) -> None:
+        super().choose_ports()
         environment = " ".join(f'{name}="{value}"' for name, value in self._environment.items())
         greet = f"echo {shlex.quote(self._greeting)}; " + 'exec sh -c "$SSH_ORIGINAL_COMMAND"'
         forced = f"ForceCommand {greet}\n" if self._greeting else ""

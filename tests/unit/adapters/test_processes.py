@@ -15,7 +15,7 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.programs import DeadlinePassed, FoundProcess, Write, find_process, run_program, runs_etcd_on
 from etcd_dr.errors import Cancelled
-from real.peers.control_planes import wait_for
+from fakes.until import until
 
 
 @contextlib.contextmanager
@@ -85,17 +85,17 @@ def test_deadline_holds_where_the_program_left_another_one_behind(note: Path) ->
     with pytest.raises(DeadlinePassed):
         run_program(["sh", "-c", LEAVES_ONE_BEHIND, str(note)], deadline=2, cancellation=CancellationSwitch())
 
-    wait_for(lambda: not note.exists() or is_gone(note))
+    until(lambda: not note.exists() or is_gone(note))
 
 
 def test_wish_to_stop_is_heard_where_the_program_left_another_one_behind(note: Path) -> None:
     switch = CancellationSwitch()
 
     with ThreadPoolExecutor() as pool, contextlib.suppress(Cancelled):  # the shell itself may not have ended by then
-        pool.submit(lambda: (wait_for(note.exists), switch.cancel("SIGTERM")))
+        pool.submit(lambda: (until(note.exists), switch.cancel("SIGTERM")))
         run_program(["sh", "-c", LEAVES_ONE_BEHIND, str(note)], cancellation=switch)
 
-    wait_for(lambda: is_gone(note))
+    until(lambda: is_gone(note))
 
 
 def test_input_that_fails_ends_all_of_the_program(note: Path) -> None:
@@ -103,10 +103,10 @@ def test_input_that_fails_ends_all_of_the_program(note: Path) -> None:
 
     def fail(write: Write) -> None:
         write(b"half")
-        wait_for(note.exists)
+        until(note.exists)
         raise LookupError("no more")
 
     with pytest.raises(LookupError):
         run_program(["sh", "-c", f"{LEAVES_ONE_BEHIND}; cat", str(note)], cancellation=CancellationSwitch(), feed=fail)
 
-    wait_for(lambda: is_gone(note))
+    until(lambda: is_gone(note))

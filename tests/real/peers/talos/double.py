@@ -20,7 +20,6 @@ import time
 from collections.abc import Callable, Coroutine, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from grpclib import GRPCError
@@ -78,14 +77,11 @@ class TalosDouble:
             if self.settings.start == "formed":
                 self.wait_until_healthy()
         except BaseException:
-            self.close()
+            self.__exit__()
             raise
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
-        self.close()
-
-    def close(self) -> None:
+    def __exit__(self, *_: object) -> None:
         """Switch everything off and end the thread."""
         try:
             self.run(self._switch_all_off())
@@ -144,12 +140,8 @@ class TalosDouble:
         return Caller(machine.address, context=client_tls(files, "h2"))
 
     def switch_off(self, machine: Machine) -> None:
-        """Cut a machine's power; `switch_on` boots it again."""
+        """Cut a machine's power."""
         self.run(machine.switch_off())
-
-    def switch_on(self, machine: Machine) -> None:
-        """Boot a machine that was switched off."""
-        self.run(machine.boot())
 
     def reboot(self, machine: Machine) -> None:
         """Reboot a machine and return when it answers again."""

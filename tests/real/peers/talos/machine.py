@@ -41,8 +41,8 @@ class Machine:
         self.node = node
         self._kubernetes = kubernetes
         self._on_change = on_change
-        self.server: Server | None = None
-        self.other_ports: OtherPorts | None = None
+        self.server: Server
+        self.other_ports: OtherPorts
         self._opening: asyncio.Task[None] | None = None
         self.stage = "booting"
         self.is_on = False
@@ -69,8 +69,7 @@ class Machine:
     @property
     def serves(self) -> bool:
         """Whether etcd is healthy, and the API server has begun to listen, as it does once etcd was."""
-        ports = self.other_ports
-        listens = ports is None or API_SERVER_PORT in self.faults.silent_ports or ports.is_open(API_SERVER_PORT)
+        listens = API_SERVER_PORT in self.faults.silent_ports or self.other_ports.is_open(API_SERVER_PORT)
         return self.etcd.is_healthy and listens
 
     @property
@@ -97,7 +96,7 @@ class Machine:
             await self._open(TRUSTD_PORT)
             self.etcd.load(mode)  # before anybody can ask: what is told of etcd is of this life
         # A worker's API comes up once a control plane's trustd has given it a certificate.
-        if self.server is not None and API_PORT not in self.faults.silent_ports:
+        if API_PORT not in self.faults.silent_ports:
             await self.server.open()
         self.is_on = True
         if self.node.is_control_plane:
@@ -145,13 +144,11 @@ class Machine:
     async def _fall_silent(self) -> None:
         if self._opening is not None:
             await asyncio.wait([self._opening])  # what is opened after the closing would stay open
-        if self.other_ports is not None:
-            self.other_ports.close()
-        if self.server is not None:
-            await self.server.drop()
+        self.other_ports.close()
+        await self.server.drop()
 
     async def _open(self, port: int) -> None:
-        if self.other_ports is not None and port not in self.faults.silent_ports:
+        if port not in self.faults.silent_ports:
             await self.other_ports.open(port)
 
     def wipe(self, labels: Collection[str]) -> None:

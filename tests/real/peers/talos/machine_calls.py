@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gzip
 import stat
 import tarfile
@@ -51,7 +50,9 @@ class MachineCalls:
         return machine_pb2.MountsResponse(messages=[machine_pb2.Mounts(stats=stats)])
 
     async def logs(self, call: Call, request: machine_pb2.LogsRequest) -> AsyncIterator[bytes]:
-        """Yield a log from its beginning, or its last lines; with `follow`, go on without end."""
+        """Yield a log from its beginning, or its last lines."""
+        if request.follow:
+            raise not_modelled("a log that is followed")
         services = {service.service_id for service in self._machine.all_services()}
         if request.id not in services | {"controller-runtime"}:
             raise unknown(f'log "{request.id}" was not registered')
@@ -60,12 +61,10 @@ class MachineCalls:
         content = path.read_bytes() if path.exists() else b""
         if len(content) > _LOG_BYTES:  # older lines are gone
             content = content[-_LOG_BYTES:].partition(b"\n")[2]
-        if request.tail_lines >= 0 and not (request.tail_lines == 0 and not request.follow):
-            content = b"".join(content.splitlines(keepends=True)[-request.tail_lines :] if request.tail_lines else [])
+        if request.tail_lines > 0:
+            content = b"".join(content.splitlines(keepends=True)[-request.tail_lines :])
         for start in range(0, len(content), _PART_BYTES):
             yield content[start : start + _PART_BYTES]
-        if request.follow:
-            await asyncio.Event().wait()
 
     async def read(self, call: Call, request: machine_pb2.ReadRequest) -> AsyncIterator[bytes]:
         path = self._node.path(request.path)

@@ -84,7 +84,8 @@ class Authority:
             x509.Name(subject), key, valid_from or self.valid_from, valid_until or self.valid_until
         ).add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         if serves:
-            builder = builder.add_extension(_alternatives(addresses, names), critical=False)
+            others = [*map(x509.IPAddress, map(ipaddress.ip_address, addresses)), *map(x509.DNSName, names)]
+            builder = builder.add_extension(x509.SubjectAlternativeName(others), critical=False)
         return Pair(_pem(self._sign(builder)), _key_pem(key))
 
     def _new_key(self) -> PrivateKey:
@@ -108,15 +109,6 @@ class Authority:
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
         )
-
-
-def _alternatives(addresses: Sequence[str], names: Sequence[str]) -> x509.SubjectAlternativeName:
-    return x509.SubjectAlternativeName(
-        [
-            *(x509.IPAddress(ipaddress.ip_address(address)) for address in addresses),
-            *(x509.DNSName(name) for name in names),
-        ]
-    )
 
 
 def _pem(certificate: x509.Certificate) -> bytes:
