@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import inspect
 import os
 import re
 import signal
@@ -10,7 +11,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import Any
+from typing import Any, get_type_hints
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -62,6 +63,13 @@ if "PYTEST_XDIST_WORKER" in os.environ:
     _share = (32_768 - 10_240) // int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
     _first = 10_240 + _number * _share
     os.environ["ETCD_DR_TEST_PORTS"] = f"{_first}-{_first + _share - 1}"
+
+
+@pytest.fixture
+def world(request: pytest.FixtureRequest) -> object:
+    """A new one of the class that the test names, as in `world: KitWorld`; it gets a `directory` if it takes one."""
+    kind = get_type_hints(request.function)["world"]
+    return kind(request.getfixturevalue("tmp_path")) if "directory" in inspect.signature(kind).parameters else kind()
 
 
 @pytest.hookimpl(hookwrapper=True)

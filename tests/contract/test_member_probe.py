@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from contract import etcd_rigs
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.health.observation import CertificateRole, HttpProbe
@@ -21,17 +22,11 @@ from real.peers.local_cluster import LocalCluster
 SECONDS = 10.0
 
 
-class FakeRig:
+class FakeRig(etcd_rigs.FakeRig):
     def __init__(self) -> None:
-        self.cluster = FakeCluster.of_three()
+        super().__init__()
         self.probe: MemberProbe = FakeMemberProbe(self.cluster, now=lambda: datetime.now(UTC))
         self.peer_url = self.cluster.members[0].row.peer_urls[0]
-
-    def stop(self, index: int) -> None:
-        self.cluster.members[index].stop()
-
-    def pause(self) -> None:
-        self.cluster.members[0].hangs = True
 
     def distrusting(self, directory: Path) -> MemberProbe:
         other = FakeCluster.of_three()
@@ -39,17 +34,12 @@ class FakeRig:
         return FakeMemberProbe(other)
 
 
-class RealRig:
+class RealRig(etcd_rigs.RealRig):
     def __init__(self, cluster: LocalCluster) -> None:
-        self.cluster, self.section = cluster, etcd_section(cluster.endpoints, cluster.client_tls)
+        super().__init__(cluster)
+        self.section = etcd_section(cluster.endpoints, cluster.client_tls)
         self.probe: MemberProbe = HttpMemberProbe(self.section, clock=SystemClock())
         self.peer_url = cluster.members[0].settings.peer_url
-
-    def stop(self, index: int) -> None:
-        self.cluster.members[index].kill()
-
-    def pause(self) -> None:
-        self.cluster.members[0].pause()
 
     def distrusting(self, directory: Path) -> MemberProbe:
         """Return a probe that trusts another authority than the cluster's."""

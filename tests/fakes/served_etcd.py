@@ -12,7 +12,6 @@ Rules this fake keeps:
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -24,6 +23,7 @@ from google.protobuf.message_factory import GetMessageClass
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout
 from fakes.etcd import FakeCluster, FakeEtcdMember
+from fakes.loopback import closed_port
 
 _SECONDS = 5.0
 T = TypeVar("T")
@@ -36,17 +36,12 @@ def served(cluster: FakeCluster) -> Iterator[None]:
         for member in cluster.members:
             if member.is_up:
                 server = grpc.server(stack.enter_context(ThreadPoolExecutor(4)))
-                port = server.add_insecure_port("127.0.0.1:0")
-            else:
-                held = stack.enter_context(socket.socket())
-                held.bind(("127.0.0.1", 0))
-                port = held.getsockname()[1]
-            member.endpoint = f"http://127.0.0.1:{port}"
-            if member.is_up:
-                double = _Double(cluster, member.endpoint)
-                answer_with(double, server)
+                member.endpoint = f"http://127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+                answer_with(_Double(cluster, member.endpoint), server)
                 server.start()
                 stack.callback(lambda each=server: each.stop(grace=0).wait(_SECONDS))
+            else:
+                member.endpoint = f"http://127.0.0.1:{stack.enter_context(closed_port())}"
         yield
 
 

@@ -377,6 +377,19 @@ class FakeTalosConnector:
         return TalosMember(self.fleet.open(endpoint), endpoint, cluster_id=7)
 
 
+@dataclass(frozen=True)
+class FakePorts:
+    """Implements ports.control_plane.PortProbe: every port listens, or none."""
+
+    listen: bool
+
+    def is_open(self, host: str, port: int, *, deadline: float) -> Answer[bool]:
+        return Answer(self.listen)
+
+    def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
+        return Answer("aa")
+
+
 class FakeTalosProbe(TalosMemberProbe):
     """The real one, without a talosconfig."""
 

@@ -21,6 +21,15 @@ KUBEADM, ALONE, TALOS = (EXAMPLES[name] for name in ("kubeadm", "kubeadm-host-ce
 PODS = EXAMPLES["pods"]
 MONITORING = ("--api-versions", "monitoring.coreos.com/v1")
 
+RIGHTS = [
+    *[("etcd-dr.io", "etcdsnapshots", verb) for verb in ("get", "list", "watch", "create", "patch", "delete")],
+    *[("etcd-dr.io", "etcddrills", verb) for verb in ("get", "list", "watch", "delete")],
+    ("etcd-dr.io", "etcdsnapshots/status", "patch"),
+    ("etcd-dr.io", "etcddrills/status", "patch"),
+    ("", "events", "create"),
+    *[("coordination.k8s.io", "leases", verb) for verb in ("get", "list", "create", "update")],
+]
+"""What the operator needs: requests are read, records are made and ended, and finished drills end."""
 Manifest = dict[str, Any]
 Said = Mapping[str, Any]
 

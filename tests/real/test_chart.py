@@ -27,6 +27,7 @@ from real.chart_rig import (
     KUBEADM,
     PODS,
     PROJECT,
+    RIGHTS,
     TALOS,
     Chart,
     Manifest,
@@ -180,16 +181,6 @@ def departures(pod: Manifest) -> Iterator[str]:
         yield from (f"writes {each['mountPath']}" for each in mounts if not each.get("readOnly"))
 
 
-RIGHTS = {
-    "etcdsnapshots": {"get", "list", "watch", "create", "patch", "delete"},  # requests are read, records made and ended
-    "etcddrills": {"get", "list", "watch", "delete"},  # requests are read, finished ones end
-    "etcdsnapshots/status": {"patch"},
-    "etcddrills/status": {"patch"},
-    "events": {"create"},
-    "leases": {"get", "list", "create", "update"},
-}
-
-
 @pytest.mark.quick
 def test_roles_have_no_right_that_is_not_justified(chart: Chart) -> None:
     """One Role in one namespace. ClusterRoles are bound to nobody: they join people's roles, for requests alone."""
@@ -197,7 +188,7 @@ def test_roles_have_no_right_that_is_not_justified(chart: Chart) -> None:
     [role], [binding] = found["Role"], found["RoleBinding"]
 
     given = {(resource, verb) for rule in role["rules"] for resource in rule["resources"] for verb in rule["verbs"]}
-    assert given == {(resource, verb) for resource, verbs in RIGHTS.items() for verb in verbs}
+    assert given == {(resource, verb) for _, resource, verb in RIGHTS}
     assert [each["kind"] for each in binding["subjects"]] == ["ServiceAccount"]
     assert "ClusterRoleBinding" not in found
     for each in found["ClusterRole"]:

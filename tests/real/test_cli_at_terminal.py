@@ -9,7 +9,6 @@ import json
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 import urllib.request
@@ -22,6 +21,7 @@ import pexpect
 import psutil
 import pytest
 
+from fakes.loopback import closed_port
 from real.kubeadm.machines import wait_for
 from real.peers.local_cluster import EtcdBinaries
 from rows import rows
@@ -56,9 +56,8 @@ def ended(child: pexpect.spawn[str]) -> tuple[int | None, str]:
 @pytest.fixture
 def refusing(tmp_path: Path) -> Iterator[str]:
     """Configure one cluster whose only member refuses connections: its port is held, and nobody listens there."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
-        endpoint, anywhere = f"http://127.0.0.1:{held.getsockname()[1]}", {"listen": "127.0.0.1:0"}
+    with closed_port() as port:
+        endpoint, anywhere = f"http://127.0.0.1:{port}", {"listen": "127.0.0.1:0"}
         cluster = {"name": "prod", "store": "main", "etcd": {"endpoints": [endpoint]}, "schedule": {"cron": "@hourly"}}
         config = {"clusters": [cluster], "stores": [{"name": "main", "directory": {"path": str(tmp_path)}}]}
         config |= {"encryption": {"enabled": False}, "operator": anywhere, "page": {"enabled": True, **anywhere}}

@@ -10,17 +10,9 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.errors import ApiDenied, ResourceInvalid
+from real.chart_rig import RIGHTS
 from real.kube_site import KubeSite, make_site
 from real.peers.kube_apiserver import KubeApiserver
-
-NEEDED = [
-    *[("etcd-dr.io", "etcdsnapshots", verb) for verb in ("get", "list", "watch", "create", "patch", "delete")],
-    *[("etcd-dr.io", "etcddrills", verb) for verb in ("get", "list", "watch", "delete")],
-    ("etcd-dr.io", "etcdsnapshots/status", "patch"),
-    ("etcd-dr.io", "etcddrills/status", "patch"),
-    ("", "events", "create"),
-    *[("coordination.k8s.io", "leases", verb) for verb in ("get", "list", "create", "update")],
-]
 
 
 @pytest.fixture(scope="module")
@@ -44,11 +36,11 @@ def granted(site: KubeSite, namespace: str) -> set[tuple[str, ...]]:
 
 
 def test_the_account_may_do_what_the_operator_needs_and_nothing_else(site: KubeSite) -> None:
-    """Its rules in its own namespace are the list above, and elsewhere it has none but everybody's."""
+    """Its rules in its own namespace are those that the chart is to give, and elsewhere it has none but everybody's."""
     own = granted(site, site.namespace)
     elsewhere = granted(site, "kube-system")
 
-    assert sorted(own - elsewhere) == sorted(NEEDED)
+    assert sorted(own - elsewhere) == sorted(RIGHTS)
     assert not {right for right in elsewhere if right[0] in ("", "etcd-dr.io", "coordination.k8s.io")}
 
 

@@ -57,7 +57,7 @@ def restored_by_34(tmp_path: Path, cluster_of: Lend) -> Lend:
 
     def lend(size: int = 1) -> AgedCluster:
         tool, middle = etcd("3.4"), etcd("3.5", before=26)
-        with aged_cluster(tmp_path / "before", tool) as before:
+        with aged_cluster(tmp_path / "before", tool, name_prefix="old") as before:
             file = before.snapshot(tool)
         aged = cluster_of(middle, size=size)
         aged.restore(file, tool=tool, binaries=middle)
@@ -74,6 +74,19 @@ def test_members_that_were_removed_are_named_until_a_start_clears_them(restored_
 
     aged.run(etcd("3.5", since=26))
     assert aged.check("3.6") == set()
+
+
+def test_snapshots_and_health_name_them_too(restored_by_34: Lend) -> None:
+    """A start with a newer 3.5 clears them, and nothing else is needed."""
+    aged = restored_by_34()
+    told, found = aged.nodes.cli("snapshot", "save"), aged.nodes.cli("health", "-o", "json").document["findings"]
+    aged.run(etcd("3.5", since=26))
+    quiet, later = aged.nodes.cli("snapshot", "save"), aged.nodes.cli("health", "-o", "json").document["findings"]
+
+    assert "old1 (" in told.out
+    assert [each["severity"] for each in found if each["code"] == "members.removed_in_database"] == ["warning"]
+    assert "members.removed_in_database" not in {each["code"] for each in later}
+    assert "old1" not in quiet.out
 
 
 @pytest.mark.parametrize("size", [1, pytest.param(3, marks=MATRIX)])

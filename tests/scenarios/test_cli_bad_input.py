@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -12,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from fakes.backup_files import snapshot_bytes
+from fakes.loopback import closed_port
 from rows import rows
 from scenarios.command_line import CommandLine, Done
 
@@ -167,9 +167,8 @@ def test_demo_is_for_people(cli: CommandLine) -> None:
 
 def test_members_that_refuse_connections_are_named_with_their_reasons(cli: CommandLine) -> None:
     """That is an error where a snapshot is asked for, and an answer of `members` and `health`."""
-    with socket.socket() as held:
-        held.bind(("127.0.0.1", 0))
-        there = ("--endpoints", f"127.0.0.1:{held.getsockname()[1]}")
+    with closed_port() as port:
+        there = ("--endpoints", f"127.0.0.1:{port}")
         saved = cli("snapshot", "save", *there, "--no-encryption", "--log-level", "error", "--store", cli.store)
         members, health = cli("members", *there), cli("health", *there, "-o", "json")
 

@@ -6,10 +6,6 @@ reasons of `readiness`, and the check of a kit that does not pass.
 
 from __future__ import annotations
 
-from pathlib import Path
-
-import pytest
-
 from etcd_dr.config.cluster import HealthSection
 from rows import bend, rows
 from scenarios.judged_world import ASKS_MEMBERS, LOOKS, JudgedWorld
@@ -40,11 +36,6 @@ OF_MEMBERS = {
 }
 AT_NODES = {"snapshot.stale": "backup.old", "snapshot.never": "backup.none", "store.unreachable": "backup.store"}
 """What the doctor calls the same where it makes no health round."""
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> JudgedWorld:
-    return JudgedWorld(tmp_path)
 
 
 @rows("orders, code, reason, check", OF_THE_STORE)

@@ -148,11 +148,6 @@ class KitWorld(World):
         return {each.name: each for each in check_kit(self.kit, ports=ports)}
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> KitWorld:
-    return KitWorld(tmp_path)
-
-
 def test_whole_kit_passes_but_for_the_drill_that_nobody_made_and_nothing_is_written(world: KitWorld) -> None:
     before = list(world.store.list(""))
 

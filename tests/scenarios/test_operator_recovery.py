@@ -46,11 +46,6 @@ class WatchingWorld(OperatorWorld):
         return [key for call, key in self.store.calls if call == "get" and "/journal/" in key]
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> WatchingWorld:
-    return WatchingWorld(tmp_path)
-
-
 def test_where_nobody_recovers_there_is_nothing_and_two_requests(world: WatchingWorld) -> None:
     """Fifty clusters are read every five minutes."""
     world.store.calls.clear()

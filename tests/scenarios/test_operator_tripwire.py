@@ -69,11 +69,6 @@ class TrippingWorld(OperatorWorld):
         return {self.cluster.at(endpoint).name for endpoint, call in self.cluster.calls if call == "count_keys"}
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> TrippingWorld:
-    return TrippingWorld(tmp_path)
-
-
 TOLD, TRIPPED, RESTARTED = ["data.mass_deletion"], "delete 150; look", "restart; controller.refresh"
 FALLS = {
     "a process that was not there tells it too": (f"{TRIPPED}; {RESTARTED}; look 30", [200], TOLD),

@@ -43,11 +43,6 @@ class World(RequestedRecovery):
         return self.node_calls <= {"look", "read_file", "etcd_runs"} and not self.is_locked
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> World:
-    return World(tmp_path)
-
-
 def test_plan_is_carried_out_once_its_digest_is_approved(world: World) -> None:
     bend(world, PLANNED)
     assert (world.stands, world.has_only_looked, world.plane.is_held) == ("AwaitingApproval", True, False)

@@ -12,8 +12,6 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.requests import (
@@ -134,11 +132,6 @@ class RequestWorld(DrillingWorld):
     @property
     def shown(self) -> list[str]:
         return sorted(each.name for each in self.api.list(RequestKind.SNAPSHOT).requests)
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> RequestWorld:
-    return RequestWorld(tmp_path)
 
 
 API_GOES, STOPPED = "meanwhile='break_api gone'; hear; work", "meanwhile='cancellation.cancel SIGTERM'; hear; work"

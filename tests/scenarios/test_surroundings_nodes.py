@@ -141,11 +141,6 @@ class KubernetesNodes(World):
         return choose_files(self.plane, files, asked, deadline=1.0)
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> KubernetesNodes:
-    return KubernetesNodes(tmp_path)
-
-
 FITTING = "service-account-issuer=https://kubernetes.default.svc service-cluster-ip-range=10.96.0.0/12,fd00::/108"
 DIFFERENCES = {
     "nodes as they were": ("save", ""),

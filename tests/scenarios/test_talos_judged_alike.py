@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.domain.cluster import Alarm
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.health.quorum import QuorumVerdict
 from etcd_dr.domain.health.report import HealthReport, Thresholds
 from etcd_dr.domain.layout import ClusterLayout
@@ -28,19 +27,9 @@ from etcd_dr.workflows.recovery.plan import AssessPorts, assess_cluster
 from etcd_dr.workflows.recovery.talos_steps import SeenTalosNodes
 from fakes.context import fake_context
 from fakes.health_report import health_report
-from fakes.talos import FakeFleet, observer_of
+from fakes.talos import FakeFleet, FakePorts, observer_of
 
 ONE, TWO, THREE = (f"10.0.0.{number}:50000" for number in (1, 2, 3))
-
-
-class OpenPorts:
-    """Implements ports.control_plane.PortProbe: every port listens."""
-
-    def is_open(self, host: str, port: int, *, deadline: float) -> Answer[bool]:
-        return Answer(True)
-
-    def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
-        return Answer("aa")
 
 
 @dataclass(frozen=True)
@@ -59,7 +48,7 @@ class Looks:
         plane = SeenTalosNodes(fleet, call_deadline=60.0)
         ports = AssessPorts(fake_context(clock=clock), observer=observer, control_plane=plane)
         return cls(
-            examine_talos(fleet, fleet.nodes(), probe=OpenPorts(), clock=clock, deadline=60.0, etcd=etcd),
+            examine_talos(fleet, fleet.nodes(), probe=FakePorts(True), clock=clock, deadline=60.0, etcd=etcd),
             health_report(observer.observe(), cluster="prod", platform="talos"),
             assess_cluster(ports, ClusterLayout("", "prod")).assessment,
         )
@@ -205,6 +194,6 @@ def test_configured_thresholds_count_for_the_doctor_too() -> None:
     fleet[TWO].status = replace(status, raft_index=status.raft_index + 600)
     etcd = EtcdLook(observer_of(fleet, clock=clock).observe, Thresholds(applied_lag_warning=500))
 
-    seen = examine_talos(fleet, fleet.nodes(), probe=OpenPorts(), clock=clock, deadline=60.0, etcd=etcd)
+    seen = examine_talos(fleet, fleet.nodes(), probe=FakePorts(True), clock=clock, deadline=60.0, etcd=etcd)
 
     assert [finding.code for finding in evaluate(seen)] == ["member.applied_lag"]

@@ -116,11 +116,6 @@ def begin_elsewhere(world: World, seconds: float = 150) -> None:
     write_upkeep(world.archive, UpkeepRecord(under_way=begun))
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> UpkeepWorld:
-    return UpkeepWorld(tmp_path)
-
-
 Bend = Callable[[UpkeepWorld], object]
 FORBIDDEN: dict[str, tuple[Bend, str]] = {
     "a voter is down": (lambda w: w.cluster["m3"].stop(), "quorum"),

@@ -11,7 +11,6 @@ from datetime import timedelta
 from pathlib import Path
 from typing import Any
 
-import pytest
 import zstandard
 
 from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
@@ -140,11 +139,6 @@ class WatchWorld(World):
     def names(self) -> list[str]:
         """The files behind the snapshots of the catalogue, oldest first."""
         return [each.manifest.watched.name for each in self.catalogue.snapshots]
-
-
-@pytest.fixture
-def world(tmp_path: Path) -> WatchWorld:
-    return WatchWorld(tmp_path)
 
 
 def test_growing_bucket_is_watched_for_hours(world: WatchWorld) -> None:

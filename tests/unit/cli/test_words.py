@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from etcd_dr.cli.output import Output
 from etcd_dr.commands import ROOT, GlobalOptions
 from etcd_dr.errors import UsageError
 from etcd_dr.grammar import read_words
+from fakes.loopback import closed_port
 from scenarios.command_line import CommandLine
 
 
@@ -117,10 +117,8 @@ def test_errors_follow_the_form_of_the_answer(cli: CommandLine) -> None:
 
 def test_endpoints_may_be_repeated_or_separated_by_commas(cli: CommandLine) -> None:
     """As etcdctl has it; those before the command's name are a default that those behind it replace."""
-    with socket.socket() as one, socket.socket() as two, socket.socket() as other:
-        for held in (one, two, other):  # bound and not listening, so that each refuses at once
-            held.bind(("127.0.0.1", 0))
-        default, *said = (f"http://127.0.0.1:{held.getsockname()[1]}" for held in (other, one, two))
+    with closed_port() as one, closed_port() as two, closed_port() as other:
+        default, *said = (f"http://127.0.0.1:{port}" for port in (other, one, two))
 
         for words in ([said[0], "--endpoints", said[1]], [",".join(said)]):
             done = cli("--endpoints", default, "members", "--endpoints", *words, "-o", "json")

@@ -14,6 +14,9 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.platforms.shell import LocalShell, Visit
+from etcd_dr.adapters.platforms.static_pod import StaticPodService
 from etcd_dr.config import Config, load_config, parse_config
 from etcd_dr.errors import ConfigError
 from rows import rows
@@ -84,6 +87,20 @@ REFUSED = {
     "cluster twice": (put("stores:", "  - {name: prod, store: here, talos: {nodes: h}}\nstores:"), "used twice"),
     "two stores of a name": (put("encr", "  - {name: here, directory: {path: /x}}\nencr"), "name used twice"),
     "unknown threshold": (cluster("health: {thresholds: {changes_per_minute: 1}}"), "changes_per_minute"),
+    "no way in": ("clusters: [{name: a, store: s}]\nstores: [{name: s, directory: {path: /s}}]", "give etcd, or talos"),
+    "relative companion": (cluster("companions: {files: [pki]}"), "absolute"),
+    "companion that climbs": (cluster("companions: {files: [/etc/../root]}"), "absolute"),
+    "pattern on a node": (cluster("companions: {node_files: [/etc/*]}"), "one file"),
+    "kubeadm without nodes": (cluster("companions: {kubeadm: true}"), "control_plane"),
+    "companions in clear": (
+        cluster("companions: {files: [/etc/x]}").replace("recipients: [age1abc]", "enabled: false"),
+        "private keys",
+    ),
+    "drill in no minute": (cluster("drill: {cron: 61 * * * *}"), "drill.cron"),
+    "objective of a drill": (cluster("drill: {objective: 15m}"), "as objectives.rto"),
+    "restore in no time": (cluster("objectives: {rto: 0s}"), "objectives.rto"),
+    "more than all the time": (cluster("objectives: {rpo_share: 1.5}"), "objectives.rpo_share"),
+    "fall of nothing": (cluster("tripwire: {fall_percent: 0}"), "tripwire.fall_percent"),
     # What YAML reads otherwise than it was meant.
     "quotes of a word processor": (put('"@hourly"', "\u201c@hourly\u201d"), "line 8: \u201c is no quote to YAML"),
     "tab": (put("    store", "\tstore"), "line 4: a tab stands where only spaces may"),
@@ -174,6 +191,25 @@ REFUSED |= {
     )
 }
 
+NODES = "nodes: [{name: cp1, address: 10.0.0.4}, {name: cp2}]"
+REFUSED |= {
+    f"control plane with {said}": (cluster(f"control_plane: {{platform: {said}}}"), words)
+    for said, words in {
+        f"docker, {NODES}": "platform",
+        "systemd": "nodes are missing",
+        "local": "local.root",
+        "systemd, nodes: [{name: cp1}, {name: cp1}]": "same name",
+        "systemd, nodes: [{name: a, address: -oProxyCommand=x}]": "address",
+        "systemd, nodes: [{name: a, address: '10.0.0.4:2222'}]": "write address: 10.0.0.4, and beside nodes ssh: {port: 2222}",
+        "systemd, nodes: [{name: ../a}]": "name",
+        f"static-pod, {NODES}, static_pod: {{manifest: ../x.yaml}}": "manifests_dir",
+        f"static-pod, {NODES}, static_pod: {{manifests_dir: relative}}": "manifests_dir",
+        f"systemd, {NODES}, systemd: {{unit: -x}}": "unit",
+        f"systemd, {NODES}, ssh: {{sudo: maybe}}": "sudo",
+        f"systemd, {NODES}, ssh: {{user: -l root}}": "user",
+    }.items()
+}
+
 
 @rows("text, words", REFUSED)
 def test_mistake_is_named_with_its_place_or_remedy_and_no_secret(text: str, words: str) -> None:
@@ -234,6 +270,37 @@ READ |= {
 @rows("text, path, value", READ)
 def test_file_is_read_into_values(text: str, path: str, value: object) -> None:
     assert field(parse(text), path) == value
+
+
+def control_plane(said: str) -> Any:
+    return parse(cluster(f"control_plane: {{{said}}}")).clusters[0].control_plane
+
+
+def test_kubeadm_needs_nothing_but_its_nodes_whose_addresses_are_as_ssh_takes_them() -> None:
+    """Everything else has kubeadm's own default."""
+    section = control_plane(f"platform: static-pod, {NODES}")
+    by_name = control_plane("platform: kubeadm, nodes: [{name: cp1, address: '[fd00::5]'}]")
+    shell = LocalShell("cp1", place="here", cancellation=CancellationSwitch())
+    visit = Visit.begin(shell, deadline=1, recovery_id="r1")
+
+    assert section.static_pod.manifests_dir == "/etc/kubernetes/manifests"
+    assert StaticPodService(visit, section.static_pod).recovery_dir == "/etc/kubernetes/etcd-dr-r1"
+    assert section.static_pod.writers == ("kube-apiserver.yaml",)
+    assert section.ssh.sudo == "auto"
+    assert (by_name.platform, by_name.nodes[0].address) == ("static-pod", "fd00::5")
+
+
+def test_everything_that_is_said_of_a_control_plane_arrives() -> None:
+    """As the adapters take it."""
+    ssh = "{user: admin, port: 2222, identity_file: /k, options: [ProxyJump=bastion], sudo: always}"
+    unit = "{unit: etcd@main.service, writers: [], drop_ins: /run/systemd/system, state_dir: /srv/x}"
+    section = control_plane(f"platform: systemd, {NODES}, ssh: {ssh}, systemd: {unit}")
+    login, units = section.ssh, section.systemd
+
+    assert (login.user, login.port, str(login.identity_file)) == ("admin", 2222, "/k")
+    assert (login.options, login.sudo) == (("ProxyJump=bastion",), "always")
+    assert (units.unit, units.writers) == ("etcd@main.service", ())
+    assert (units.drop_ins, units.state_dir) == ("/run/systemd/system", "/srv/x")
 
 
 @pytest.mark.parametrize("name", ["prod", "etcd"])

@@ -1,4 +1,4 @@
-"""What the configuration refuses of drills, companions and tools, and a kit's copy of one cluster's settings."""
+"""A kit's copy of one cluster's settings, and the files that it names."""
 
 from __future__ import annotations
 
@@ -23,27 +23,6 @@ def target(cluster: dict[str, Any] | None = None, **top: Any) -> Target:
     }
     [only] = resolve_all(parse_config(yaml.safe_dump(document), {}, subject="test"))
     return only
-
-
-@pytest.mark.parametrize(
-    ("cluster", "top", "says"),
-    [
-        ({"companions": {"files": ["pki"]}}, {}, "absolute"),
-        ({"companions": {"files": ["/etc/../root"]}}, {}, "absolute"),
-        ({"companions": {"node_files": ["/etc/*"]}}, {}, "one file"),
-        ({"companions": {"kubeadm": True}}, {}, "control_plane"),
-        ({"companions": {"files": ["/etc/x"]}}, {"encryption": {"enabled": False}}, "private keys"),
-        ({"drill": {"cron": "61 * * * *"}}, {}, "drill.cron"),
-        ({"objectives": {"rto": "0s"}}, {}, "objectives.rto"),
-        ({"objectives": {"rpo_share": 1.5}}, {}, "objectives.rpo_share"),
-        ({"drill": {"objective": "15m"}}, {}, "as objectives.rto"),
-        ({"tripwire": {"fall_percent": 0}}, {}, "tripwire.fall_percent"),
-    ],
-)
-def test_mistake_is_told_when_the_file_is_read(cluster: dict[str, Any], top: dict[str, Any], says: str) -> None:
-    """Not tonight, when the snapshot is due."""
-    with pytest.raises(ConfigError, match=says):
-        target(cluster, **top)
 
 
 def test_kits_copy_means_the_same() -> None:

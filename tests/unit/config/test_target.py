@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,8 @@ import pytest
 
 from etcd_dr.config import Config, Target, parse_config, resolve_encryption, resolve_target
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
+from etcd_dr.wiring.recovery import recovery_limits
+from etcd_dr.workflows.recovery.work import TALOS_LIMITS, RecoveryLimits
 from rows import rows
 
 ETCD = "etcd: {endpoints: [https://m1:1], cacert: /ca}"
@@ -43,6 +46,7 @@ def resolve(file: str, said: str) -> Target:
     ours = {"STORE", "CLUSTER", "STATEFULSET", "PODS_IMAGE"}
     prefixes = {name: "ETCD_DR" if name in ours else "ETCDCTL" for name in pairs if name.isupper()}
     environment = {f"{prefix}_{name}": str(pairs[name]) for name, prefix in prefixes.items()}
+    environment = {name.replace("ETCDCTL_TALOS", "TALOS"): value for name, value in environment.items()}
     return resolve_target(config(file) if file else None, flags, environment)
 
 
@@ -61,6 +65,8 @@ FACTS: dict[str, Callable[[Any], object]] = {
     "store": lambda target: str(target.need_store().directory.path),
     "waits": waits,
     "set": lambda target: " ".join(target.etcd.pods.model_dump(exclude_unset=True).values()),
+    "platform": lambda target: target.platform,
+    "talos": lambda target: target.talos and target.need_talos().model_dump(mode="json", exclude_unset=True),
     "unchecked": lambda target: target.etcd.insecure_skip_tls_verify,
 }
 READ = {
@@ -73,6 +79,23 @@ READ = {
     "unless that is said": (ONE, "statefulset=a/e cluster=prod", {"at": "https://m1:1", "set": "a/e"}),
     "a set tells its cluster": (PODS, "STATEFULSET=a/e PODS_IMAGE=i", {"name": "prod", "set": "a/e i"}),
     "flags lie over a set": (PODS, "cluster=prod cacert=/x pods_context=c", {"tls": "/x None None", "set": "a/e c"}),
+    "Talos alone is enough, and is the platform": (
+        TALOS.replace("[10.0.0.1]", "'10.0.0.2, 10.0.0.3'"),
+        "ENDPOINTS=h:1",
+        {"platform": "talos", "at": None, "talos": {"nodes": ["10.0.0.2", "10.0.0.3"]}},
+    ),
+    "flags lie over Talos field by field": (
+        TALOS.replace("{nodes", "{context: c, nodes"),
+        "nodes=h",
+        {"talos": {"context": "c", "nodes": ["h"]}},
+    ),
+    "variables redirect no talosconfig": (
+        "",
+        "talosconfig=/t ENDPOINTS=h:1",
+        {"talos": {"config_file": "/t"}, "at": None},
+    ),
+    "talosctl's variable fills an empty place, as in a pod": ("", "TALOSCONFIG=/t", {"talos": {"config_file": "/t"}}),
+    "an etcd that is named wins over it": ("", "TALOSCONFIG=/t endpoints=h:1", {"talos": None}),
     "empty name is none": ("", "cluster=", {"name": None}),
     "flags lie over the file one by one": (ONE, "cert=/c key=/k store=/usb", {"tls": "/ca /c /k", "store": "/usb"}),
     "its CA says that it speaks TLS": (ONE, "endpoints=h:1", {"at": "https://h:1", "tls": "/ca None None"}),
@@ -133,6 +156,20 @@ def test_talos_waits_as_long_as_was_said() -> None:
     assert target.need_talos().request_timeout.total_seconds() == target.health.timeout.total_seconds() == 8
 
 
+def test_recovery_is_as_patient_as_configured_and_never_hasty() -> None:
+    """A slow link and a slow firmware have their time; a short timeout for health rounds does not cut a recovery."""
+    slow = "talos: {nodes: 10.0.0.2, request_timeout: 40s, reboot_timeout: 1h}, snapshot: {stall_timeout: 3m}"
+    hasty = "talos: {nodes: 10.0.0.2, request_timeout: 1s}"
+
+    def limits(cluster: str) -> RecoveryLimits:
+        target = resolve(ONE.replace(ETCD, cluster), "")
+        return replace(recovery_limits(target), snapshot=TALOS_LIMITS.snapshot)
+
+    asked = {"call_deadline": 40, "change_deadline": 120, "reboot_deadline": 3600, "stall_deadline": 180}
+    assert limits(slow) == replace(TALOS_LIMITS, **asked)
+    assert limits(hasty) == TALOS_LIMITS
+
+
 REFUSED = {
     "one of several must be named": (TWO, "", UsageError, "2 clusters: prod, lab"),
     "typo is no new cluster": (ONE, "cluster=prdo", UsageError, "is not in the configuration"),
@@ -181,6 +218,7 @@ def test_what_does_not_fit_is_blamed_on_who_said_it(
 
 MISSING = {
     "etcd": (Target.need_etcd, "no etcd endpoints", ["--endpoints"]),
+    "Talos": (Target.need_talos, "Talos", ["--talosconfig"]),
     "store": (Target.need_store, "no store", ["--store"]),
     "nothing is stored in clear unasked": (
         Target.need_recipients,

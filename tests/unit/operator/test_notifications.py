@@ -5,8 +5,6 @@ from __future__ import annotations
 import threading
 from datetime import timedelta
 
-import pytest
-
 from etcd_dr.domain.notifications import Preferences
 from etcd_dr.errors import Failure, FileUnreadable, NotificationFailed
 from etcd_dr.operator.metrics import OperatorMetrics
@@ -54,11 +52,6 @@ class SenderWorld(World):
         """Messages that were delivered, that failed, and that were dropped."""
         labels = ({"receiver": "oncall", "result": result} for result in ("delivered", "failed", "dropped"))
         return [self.metrics.registry.get_sample_value("etcd_dr_notifications_total", each) for each in labels]
-
-
-@pytest.fixture
-def world() -> SenderWorld:
-    return SenderWorld()
 
 
 def test_listener_hears_of_each_update_with_the_state_before_and_after() -> None:

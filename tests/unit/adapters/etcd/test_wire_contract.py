@@ -99,7 +99,7 @@ ENUMS = {
 FILES = (kv_pb2.DESCRIPTOR, rpc_pb2.DESCRIPTOR)
 TYPE_NAMES = {
     getattr(FieldDescriptor, f"TYPE_{name.upper()}"): name
-    for name in ("bool", "bytes", "enum", "int64", "message", "string", "uint32", "uint64")
+    for name in ("bool", "bytes", "enum", "int32", "int64", "message", "string", "uint32", "uint64")
 }
 
 

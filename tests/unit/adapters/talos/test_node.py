@@ -6,7 +6,6 @@ Lines of logs are as 1.4.6 and 1.13.9 write them, on machines and in containers.
 from __future__ import annotations
 
 import gzip
-import io
 import tarfile
 from typing import Any
 
@@ -14,8 +13,9 @@ import pytest
 
 from etcd_dr.adapters.talos.node import GrpclibTalosNode, kubeconfig_in, reading_of_call
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
-from etcd_dr.domain.health.observation import ClockReading
 from etcd_dr.errors import EtcdError
+from fakes.backup_files import tarred
+from rows import rows
 
 SAID = "1 error occurred:\n\t* context deadline exceeded\n\n"
 LINE = "1 error occurred: * context deadline exceeded"
@@ -81,62 +81,38 @@ OLD = f"machined OK {CALL}"
 OLD_IN_A_CONTAINER = f"machined 2026/08/20 12:00:02 OK {CALL}"
 
 
-def read(*lines: str, word: str = "ours", took: float = 0.0) -> ClockReading | None:
-    log = "\n".join(line.replace("{word}", "ours") for line in lines)
-    return reading_of_call(log, word, asked_at=NOON, answered_at=NOON + took)
-
-
-@pytest.mark.parametrize("line", [ON_A_MACHINE, IN_A_CONTAINER, OF_APID])
-def test_clock_is_known_to_the_microsecond(line: str) -> None:
-    """The first time in the line has them."""
-    reading = read(line)
-
-    assert reading is not None
-    assert reading.offset_seconds == pytest.approx(2.5, abs=1e-5)
-    assert reading.resolution_seconds < 1e-5
-
-
-def test_clock_is_read_as_surely_as_the_question_was_short() -> None:
-    """Half of the time that it took is the uncertainty: within it lies the truth, here a node that is 2.5 s ahead or less."""
-    reading = read(ON_A_MACHINE, took=4.0)
-
-    assert reading is not None
-    assert reading.offset_seconds == pytest.approx(0.5, abs=1e-5)
-    assert reading.certain_seconds == 0.0
-
-
-def test_whole_seconds_are_taken_for_what_they_are() -> None:
-    """A time that was cut off lies anywhere in its second."""
-    assert read(OLD_IN_A_CONTAINER) == ClockReading(offset_seconds=2.5, resolution_seconds=0.5)
-
-
-def test_other_lines_do_not_count() -> None:
-    """Calls of others before and after ours, and of ours from an earlier look, before the clock was set."""
-    before = ON_A_MACHINE.replace("{word}", "earlier").replace("12:00:02", "03:00:00")
-    after = "2026/08/20 12:00:09.000000 machined OK [/machine.MachineService/Memory] 1ms unary Success (:authority=localhost)"
-
-    reading = read(before, ON_A_MACHINE, after)
-
-    assert reading is not None
-    assert round(reading.offset_seconds, 3) == 2.5
-
-
-@pytest.mark.parametrize(
-    "lines",
-    [
-        [],
-        [OLD],
-        [ON_A_MACHINE.replace("{word}", "theirs")],
-        [ON_A_MACHINE.replace("2026/08/20", "2026/13/45")],
-        [
-            "2026/08/20 12:00:02.500000 machined OK [/machine.MachineService/Version] 1ms unary Success (:authority=localhost)"
-        ],
-    ],
-    ids=["no line", "no time", "another caller's", "no such day", "without what was sent"],
+EARLIER = ON_A_MACHINE.replace("{word}", "earlier").replace("12:00:02", "03:00:00")
+OF_OTHERS = (
+    "2026/08/20 12:00:09.000000 machined OK [/machine.MachineService/{}] 1ms unary Success (:authority=localhost)"
 )
-def test_clock_that_is_not_told_is_not_known(lines: list[str]) -> None:
-    """Nothing is guessed."""
-    assert read(*lines) is None
+READINGS = {
+    "the first time in the line has microseconds": ([ON_A_MACHINE], 0, (2.5, 0)),
+    "in a container, too": ([IN_A_CONTAINER], 0, (2.5, 0)),
+    "and in the log of apid": ([OF_APID], 0, (2.5, 0)),
+    "half of the time that the question took is the uncertainty": ([ON_A_MACHINE], 4, (0.5, 2)),
+    "a time that was cut off lies anywhere in its second": ([OLD_IN_A_CONTAINER], 0, (2.5, 0.5)),
+    "earlier looks and calls of others do not count": (
+        [EARLIER, ON_A_MACHINE, OF_OTHERS.format("Memory")],
+        0,
+        (2.5, 0),
+    ),
+    "no line": ([], 0, None),
+    "no time": ([OLD], 0, None),
+    "another caller's": ([ON_A_MACHINE.replace("{word}", "theirs")], 0, None),
+    "no such day": ([ON_A_MACHINE.replace("2026/08/20", "2026/13/45")], 0, None),
+    "without what was sent": ([OF_OTHERS.format("Version")], 0, None),
+}
+
+
+@rows("lines, took, told", READINGS)
+def test_clock_is_read_from_our_own_call(lines: list[str], took: float, told: tuple[float, float] | None) -> None:
+    """`told` is its offset and the resolution. Nothing is guessed, and no more is certain than lies beyond that."""
+    reading = reading_of_call(
+        "\n".join(lines).replace("{word}", "ours"), "ours", asked_at=NOON, answered_at=NOON + took
+    )
+
+    assert (reading and (reading.offset_seconds, reading.resolution_seconds)) == pytest.approx(told, abs=1e-5)
+    assert not took or reading.certain_seconds == 0.0
 
 
 CONFIG = b"apiVersion: v1\nkind: Config\n" * 40
@@ -151,13 +127,7 @@ def header(name: str = "kubeconfig", *, size: int = len(CONFIG), kind: bytes = t
 
 def finished(*names: str) -> bytes:
     """Return a whole tar in which every file has the same content."""
-    packed = io.BytesIO()
-    with tarfile.open(fileobj=packed, mode="w") as tar:
-        for name in names:
-            entry = tarfile.TarInfo(name)
-            entry.size = len(CONFIG)
-            tar.addfile(entry, io.BytesIO(CONFIG))
-    return packed.getvalue()
+    return tarred(dict.fromkeys(names, CONFIG))
 
 
 def gz(data: bytes) -> bytes:

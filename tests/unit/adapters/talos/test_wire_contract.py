@@ -6,13 +6,12 @@ COSI's state.proto and resource.proto, in which a number keeps its meaning for e
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 from google.protobuf import descriptor_pool
-from google.protobuf.descriptor import FieldDescriptor, FileDescriptor
+from google.protobuf.descriptor import FileDescriptor
 
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2, state_pb2, time_pb2
+from unit.adapters.etcd.test_wire_contract import spelled
 
 OF_THE_MACHINE = (
     "Bootstrap Containers Copy EtcdAlarmDisarm EtcdAlarmList EtcdDefragment EtcdForfeitLeadership EtcdLeaveCluster "
@@ -61,38 +60,22 @@ FIELDS = {
 
 FILES: tuple[FileDescriptor, ...] = tuple(m.DESCRIPTOR for m in (common_pb2, machine_pb2, state_pb2, time_pb2))
 MESSAGES = {message.full_name: message for file in FILES for message in file.message_types_by_name.values()}
-TYPES = {
-    getattr(FieldDescriptor, f"TYPE_{name.upper()}"): name
-    for name in ("bool", "bytes", "enum", "int32", "int64", "message", "string", "uint32", "uint64")
-}
-
-
-def paths() -> Iterator[str]:
-    for file in FILES:
-        for service in file.services_by_name.values():
-            yield from (f"/{service.full_name}/{method.name}" for method in service.methods)
 
 
 def test_calls_are_those_of_the_table() -> None:
     """No more, so that nothing can be called by mistake, and no fewer."""
-    assert set(paths()) == PATHS
+    services = [service for file in FILES for service in file.services_by_name.values()]
+
+    assert {f"/{each.full_name}/{method.name}" for each in services for method in each.methods} == PATHS
 
 
 @pytest.mark.parametrize("name", sorted(FIELDS))
 def test_fields_have_talos_numbers(name: str) -> None:
     """A wrong number reads garbage without an error."""
-    fields = sorted(MESSAGES[name].fields, key=lambda field: field.number)
-
-    told = ", ".join(f"{f.number} {TYPES[f.type]}{'*' if _is_repeated(f) else ''} {f.name}" for f in fields)
-
-    assert told == FIELDS[name]
+    assert spelled(MESSAGES[name]) == FIELDS[name]
 
 
 def test_names_stay_out_of_the_common_pool() -> None:
     """`machine` and `common` are names that anybody may register there."""
     with pytest.raises(KeyError):
         descriptor_pool.Default().FindMessageTypeByName("machine.EtcdStatus")
-
-
-def _is_repeated(field: FieldDescriptor) -> bool:
-    return field.label == FieldDescriptor.LABEL_REPEATED if hasattr(field, "label") else bool(field.is_repeated)

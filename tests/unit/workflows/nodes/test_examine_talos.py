@@ -5,28 +5,17 @@ from __future__ import annotations
 import threading
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.nodes.report import TalosObservation
 from etcd_dr.domain.nodes.talos import MACHINE_TYPE, TalosVersion
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
 from etcd_dr.workflows.nodes.examine import EtcdLook, examine_talos
-from fakes.talos import FakeFleet, FakeNode, observer_of
-
-
-class ClosedPorts:
-    """Implements ports.control_plane.PortProbe: nothing listens."""
-
-    def is_open(self, host: str, port: int, *, deadline: float) -> Answer[bool]:
-        return Answer(False)
-
-    def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
-        return Answer("aa")
+from fakes.talos import FakeFleet, FakeNode, FakePorts, observer_of
 
 
 def look(fleet: FakeFleet, *, deadline: float = 60.0) -> TalosObservation:
     clock = SystemClock()
     etcd = EtcdLook(observer_of(fleet, clock=clock).observe)
-    return examine_talos(fleet, fleet.nodes(), probe=ClosedPorts(), clock=clock, deadline=deadline, etcd=etcd)
+    return examine_talos(fleet, fleet.nodes(), probe=FakePorts(False), clock=clock, deadline=deadline, etcd=etcd)
 
 
 def test_answers_of_all_nodes_are_taken_in() -> None:
@@ -57,7 +46,7 @@ def test_node_without_a_connection_is_asked_nothing_more() -> None:
     fleet = FakeFleet(1)
     fleet["10.0.0.1:50000"].fail("Version", MemberUnreachable("connection refused"))
 
-    examine_talos(fleet, fleet.nodes(), probe=ClosedPorts(), clock=SystemClock(), deadline=60.0)
+    examine_talos(fleet, fleet.nodes(), probe=FakePorts(False), clock=SystemClock(), deadline=60.0)
 
     assert fleet["10.0.0.1:50000"].asked == ["Version"]
 

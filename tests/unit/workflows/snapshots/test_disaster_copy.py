@@ -48,11 +48,6 @@ class FleetWorld(World):
             assert list(self.directory.iterdir()) == []
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> FleetWorld:
-    return FleetWorld(tmp_path)
-
-
 def test_copy_that_has_come_furthest_is_kept(world: FleetWorld) -> None:
     assert world.copy()[0] == database(5)
     assert all(world.fleet[address].is_closed for address in world.fleet.nodes())
