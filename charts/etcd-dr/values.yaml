@@ -186,7 +186,7 @@ securityContext: {}
 # Only where etcd's client port is not reachable from pods.
 hostNetwork: false
 
-# Measured: below 150 MB of private memory while a snapshot runs, whatever the size of the database (docs/benchmarks.md),
+# Measured: within 200 MB while a snapshot runs, up to 8 GB and 12 million keys, beside file cache that the limit reclaims (docs/cost.md),
 # and some 100 MB more for each further one of config.operator.snapshot_workers (2). Recording changes takes 4 MB for a quiet cluster,
 # and up to 100 MB for one to which thousands a second are written. A scheduled drill runs an etcd in this
 # pod: add what a member of that cluster takes. The pod of `helm test` has the same, so that it fits where the operator does.

@@ -1,4 +1,4 @@
-"""Make the database files of the benchmarks with a real etcd, once, under `.bench/` or `ETCD_DR_TEST_BENCH_DIR`.
+"""Make the database files of the benchmarks with a real etcd or page by page, once, under `.bench/` or `ETCD_DR_TEST_BENCH_DIR`.
 
 - The keys look like Kubernetes', the values are random where a shape does not say otherwise, the seed is fixed.
 - Transactions are sent as hand-encoded protobuf: the benchmark must not depend on the adapter it may one day measure.
@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+import struct
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -17,8 +18,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import grpc
+import numpy as np
 
 from etcd_dr.adapters.programs import free_ports, start_child
+from fakes.bolt_file import BRANCH, LEAF, fnv1a
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 BENCH_DIRECTORY = Path(os.environ.get("ETCD_DR_TEST_BENCH_DIR") or REPOSITORY / ".bench").absolute()
@@ -74,6 +77,49 @@ def snapshot_file(shape: Shape, *, etcd: Path) -> Path:
         partial.rename(target)
     subprocess.run(["rm", "-rf", str(scratch)], check=True)
     return target
+
+
+def written_file(shape: Shape, *, etcd: Path, scattered: bool) -> Path:
+    """Return a small database of etcd's own whose keys are replaced, page by page, with this many events, which compress well."""
+    target = BENCH_DIRECTORY / f"{shape.name}{'-scattered' * scattered}.db"
+    if target.exists():
+        return target
+    old, randomness = bytearray(snapshot_file(SMALLEST, etcd=etcd).read_bytes()[:-32]), np.random.default_rng(1)
+    one = bytes(8) + b"_" + bytes(8) + _field(1, b"/registry/events/default/00000000") + b"\x10....\x18....\x20\x01"
+    one, first, noise = one + _field(5, bytes(shape.value_bytes)), len(old) // 4096, shape.value_bytes // 8
+    each = 3670 // (16 + len(one))
+    table = b"".join(struct.pack("<4I", 0, 16 * (each - n) + n * len(one), 17, len(one) - 17) for n in range(each))
+    empty = np.frombuffer((struct.pack("<QHHI", 0, LEAF, each, 0) + table + one * each).ljust(4096, b"\0"), np.uint8)
+    leaves = (randomness.permutation if scattered else np.arange)(shape.key_count // each)
+    with target.with_suffix(".part").open("wb") as file:
+        file.write(old)
+        for at in range(0, len(leaves), 1024):
+            number = leaves[at : at + 1024, None, None] * each + np.arange(each)[:, None]
+            pages, revision = np.tile(empty, (len(number), 1)), number + (1 << 21)
+            pages.view("<u8")[:, 0] = first + at + np.arange(len(pages))
+            records = pages[:, 16 + len(table) :][:, : each * len(one)].reshape(len(pages), each, -1)
+            records[..., :8] = revision.astype(">u8").view("u1")  # then the name; create and mod revision as varints
+            records[..., 44:52] = number // 10 ** np.arange(7, -1, -1) % 10 + ord("0")
+            records[..., 53:57] = records[..., 58:62] = revision >> np.arange(0, 28, 7) & 0x7F | [128, 128, 128, 0]
+            records[..., -noise:] = randomness.integers(256, size=(len(pages), each, noise))
+            file.write(pages.data)
+        level = list(zip(range(1 << 21, 1 << 28, each), (first + np.argsort(leaves)).tolist(), strict=False))
+        while len(level) > 1:
+            below, level, count = level, [], len(level) // 110 + 1
+            for group in (below[n * len(below) // count : (n + 1) * len(below) // count] for n in range(count)):
+                level.append((group[0][0], file.tell() // 4096))
+                table = b"".join(struct.pack("<IIQ", 16 * len(group) + n, 17, at) for n, (_, at) in enumerate(group))
+                keys = b"".join(struct.pack(">Qcq", main, b"_", 0) for main, _ in group)
+                file.write(
+                    (struct.pack("<QHHI", level[-1][1], BRANCH, len(group), 0) + table + keys).ljust(4096, b"\0")
+                )
+        for meta in (16, 4096 + 16):  # bbolt meta.go: root bucket at 16, number of pages at 40, checksum at 56
+            entry = old.index(b"key", 4096 * struct.unpack_from("<Q", old, meta + 16)[0])
+            struct.pack_into("<Q", old, entry + 3, level[0][1])
+            struct.pack_into("<Q", old, meta + 40, file.tell() // 4096)
+            struct.pack_into("<Q", old, meta + 56, fnv1a(bytes(old[meta : meta + 56])))
+        os.pwrite(file.fileno(), old, 0)
+    return target.with_suffix(".part").rename(target)
 
 
 @contextlib.contextmanager

@@ -77,6 +77,7 @@ def _restore(file: Path, settings: MemberSettings, binaries: EtcdBinaries) -> No
         "snapshot",
         "restore",
         file,
+        "--skip-hash-check",
         f"--data-dir={settings.data_dir}",
         f"--name={settings.name}",
         f"--initial-cluster={settings.name}={settings.peer_url}",

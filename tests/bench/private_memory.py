@@ -12,11 +12,11 @@ import re
 import threading
 from pathlib import Path
 
-_ANONYMOUS = re.compile(rb"(?:RssAnon|Pss_Anon):\s+(\d+) kB")
-
 
 class PrivateMemory:
     """Samples from `with` to its end; `peak_bytes` is the largest sum over the process tree."""
+
+    LINE = re.compile(rb"(?:RssAnon|Pss_Anon):\s+(\d+) kB")
 
     def __init__(
         self, pid: int, *, every_seconds: float = 0.02, shared_once: bool = False, tree_every: int = 1
@@ -46,7 +46,7 @@ class PrivateMemory:
 
     def _anonymous_bytes(self, pid: int) -> int:
         try:
-            match = _ANONYMOUS.search(Path(f"/proc/{pid}/{self._table}").read_bytes())
+            match = self.LINE.search(Path(f"/proc/{pid}/{self._table}").read_bytes())
         except OSError:
             return 0
         return int(match[1]) * 1024 if match else 0

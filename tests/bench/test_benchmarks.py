@@ -75,6 +75,11 @@ PROMISED = {
         | etcd-dr snapshot save | # | # | # | # | # |
         a health round and a count of the keys: # ms of the members' CPU
         """,
+    "bench_memory": """
+        | tiny, # MB | status | # | # | # | met |
+        | tiny, # MB | save | # | # | # | met |
+        | tiny, # MB | verify | # | # | # | met |
+        """,
     "bench_moments": """
         | the snapshot alone | # | # | # | # |
         | the moment # changes later | # | # | # | # |

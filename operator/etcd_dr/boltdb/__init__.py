@@ -7,6 +7,8 @@ Every proof of this product rests on this package, so its rules are strict:
   the file and bounded memory; never in another exception, a crash or a hang.
 - Every page that is reachable is checked; there is no faster mode that checks less, and no number depends on how many
   processes computed it.
+- Memory does not depend on the size of the file: little of it is mapped at a time (`window`), and what must be known of
+  each record waits in files without a name (`worker_pool.Spill`), some 16 bytes a record.
 - Large files are shared with one worker process: a fork where this process has a single thread, a fresh interpreter
   where it has more, because a fork would not survive gRPC's (`worker_pool`).
 - It knows bbolt's pages and etcd's buckets. Whether a finding matters, where a file came from and what is done about it
@@ -52,6 +54,7 @@ def examine(
     status_hash: bool = True,
     check_trailer: bool | None = False,
     workers: int | None = None,
+    scratch: Path | None = None,
     stop: Stop | None = None,
 ) -> Examination:
     """Check every reachable page and record of a database and state its numbers.
@@ -62,14 +65,15 @@ def examine(
     prefix, and stays inside this process; None: likewise. Inside records up to revision
     `values_behind` nothing is looked at: that was done before. Without `status_hash` that number is 0: it takes reading every byte, and
     proves nothing where there is none to compare it with. `workers` is the number of processes: None chooses by size, 1 stays inside this
-    one. Raises FileUnreadable when the file cannot be opened or read, and what `stop` raises.
+    one. `scratch` is a directory for temporary files, None: the system's; without room there it takes longer. Raises
+    FileUnreadable when the file cannot be opened or read, and what `stop` raises.
     """
     with worker_pool() as pool, opened(source) as source_bytes:
         if check_trailer is None:
             check_trailer = source_bytes.size < WORTHWHILE_BYTES
         if with_usage is None:
             with_usage = source_bytes.size < WORTHWHILE_BYTES
-        pool.prepare(source_bytes, processes=1 if with_usage else workers, has_threads=check_trailer)
+        pool.prepare(source_bytes, processes=1 if with_usage else workers, has_threads=check_trailer, scratch=scratch)
         with TrailerCheck(source_bytes, wanted=check_trailer) as trailer_check:
             from etcd_dr.boltdb.examination import WantedResults, examination
             from etcd_dr.boltdb.single_pages import Findings
@@ -98,17 +102,18 @@ def hash_kv(
     revision: int | None = None,
     compact_revision: int | None = None,
     workers: int | None = None,
+    scratch: Path | None = None,
     stop: Stop | None = None,
 ) -> HashKv:
     """Compute what a live member would answer to HashKV at `revision` after a compaction at `compact_revision`.
 
     None means the file's own. A file answers for every compact revision from its own up to `revision`, so a
     compaction that raced the snapshot does no harm: ask the member, then ask the file with the member's answer.
-    `workers` and `stop` are as in `examine`. Raises RevisionUnavailable (`context['reason']`: compacted | future
+    `workers`, `scratch` and `stop` are as in `examine`. Raises RevisionUnavailable (`context['reason']`: compacted | future
     | inconclusive), SnapshotDamaged, FileUnreadable.
     """
     with worker_pool() as pool, opened(source) as source_bytes:
-        pool.prepare(source_bytes, processes=workers)
+        pool.prepare(source_bytes, processes=workers, scratch=scratch)
         from etcd_dr.boltdb.examination import hash_kv_of
 
         return hash_kv_of(source_bytes, pool, revision=revision, compact_revision=compact_revision, stop=stop)
@@ -145,16 +150,30 @@ def end_of_downgrade(source: Source) -> tuple[int, bytes] | None:
 
 
 def records_with(
-    source: Source, words: Sequence[bytes], *, stop: Stop | None = None
+    source: Source, words: Sequence[bytes], *, scratch: Path | None = None, stop: Stop | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
     """Yield each living key that has one of the words near its beginning, with its record (`domain.database.KeyVersion`).
 
-    A record is valid until the next one is asked for. Raises as `iter_records`, and what `stop` raises.
+    A record is valid until the next one is asked for. `scratch` is as in `examine`. Raises as `iter_records`, and what `stop` raises.
     """
     with opened(source) as source_bytes:
         from etcd_dr.boltdb.examination import find_records
 
-        yield from find_records(source_bytes, words, stop=stop)
+        yield from find_records(source_bytes, words, scratch=scratch, stop=stop)
+
+
+def living_records(
+    source: Source, *, scratch: Path | None = None, stop: Stop | None = None
+) -> Iterator[tuple[bytes, memoryview]]:
+    """Yield what `FileVersions.live` does, for whoever goes through all: it begins later, and its memory does not grow.
+
+    A record is valid until the next one is asked for. `scratch` is as in `examine`. Raises as `records_with`.
+    """
+    with worker_pool() as pool, opened(source) as source_bytes:
+        pool.prepare(source_bytes, processes=1, scratch=scratch)
+        from etcd_dr.boltdb.examination import living_records_of
+
+        yield from living_records_of(source_bytes, pool, stop=stop)
 
 
 def padded_end(path: Path) -> int | None:
@@ -179,22 +198,29 @@ def newest_records(source: Source) -> Iterator[tuple[bytes, bytes]]:
 
 
 @contextmanager
-def open_versions(source: Source) -> Iterator[FileVersions]:
-    """Lend every version of every key of a file that `examine` found intact. Raises as `newest_records`, also inside."""
+def open_versions(source: Source, *, in_place: bool = True) -> Iterator[FileVersions]:
+    """Lend every version of every key of a file that `examine` found intact. Raises as `newest_records`, also inside.
+
+    `in_place`: pages that were read stay mapped. Otherwise they are copied, and a record that is kept keeps its page.
+    """
     from etcd_dr.boltdb.peek import FileVersions
 
-    with _read_by_pages(source) as read_at:
+    with _read_by_pages(source, in_place=in_place) as read_at:
         yield FileVersions(read_at)
 
 
 @contextmanager
-def _read_by_pages(source: Source) -> Iterator[ReadAt]:
+def _read_by_pages(source: Source, *, in_place: bool = True) -> Iterator[ReadAt]:
     from etcd_dr.boltdb.single_pages import PeekFailed
 
     with opened(source) as source_bytes:
         view = source_bytes.view[: source_bytes.data_size]
+
+        def copied(offset: int, count: int) -> bytes:
+            return source_bytes.read([offset], [max(0, min(count, len(view) - offset))])[0]
+
         try:
-            yield lambda offset, count: view[offset : offset + count]
+            yield (lambda offset, count: view[offset : offset + count]) if in_place else copied
         except PeekFailed as error:
             raise SnapshotDamaged(
                 f"the database is damaged: {error}",

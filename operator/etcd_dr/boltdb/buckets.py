@@ -46,6 +46,7 @@ from etcd_dr.boltdb.tree import (
     read_elements,
     walk,
 )
+from etcd_dr.boltdb.window import Window
 
 _MAX_NESTING = 16
 
@@ -142,10 +143,10 @@ def _root_buckets(pages: Pages, root: int) -> list[Bucket]:
     return buckets
 
 
-def leaves_of(pages: Pages, bucket: Bucket, *, order: type[K], look_later: bool = False) -> Leaves[K]:
-    """Return the leaves of a bucket, wherever it is stored; `look_later` leaves the headers of leaves unread."""
+def leaves_of(pages: Pages, bucket: Bucket, *, order: type[K]) -> Leaves[K]:
+    """Return the leaves of a bucket, wherever it is stored."""
     if bucket.root != 0:
-        return walk(pages, bucket.root, order=order, where=bucket.where, look_later=look_later)
+        return walk(pages, bucket.root, order=order, where=bucket.where)
     offset, size = bucket.offset + IN_BUCKET.size, bucket.size - IN_BUCKET.size
     count = _inline_count(pages, bucket, offset, size)
     lowest = order.lowest()
@@ -160,10 +161,11 @@ def leaves_of(pages: Pages, bucket: Bucket, *, order: type[K], look_later: bool 
 def entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[Entry]:
     """Yield what a bucket holds in order, and check the order. `where` names the bucket in findings."""
     assert leaves.spans is not None  # noqa: S101 - small buckets are walked to the end
-    view, last_key = pages.image.view, b""
+    last_key = b""
     for begin in range(0, len(leaves), _LEAVES_AT_ONCE):
-        part = leaves.spans.part(begin, begin + _LEAVES_AT_ONCE)
-        elements = read_elements(pages.image, part, leaf=True, where=where, findings=pages.findings)
+        image, part = pages.load(leaves.spans.part(begin, begin + _LEAVES_AT_ONCE))
+        elements = read_elements(image, part, leaf=True, where=where, findings=pages.findings)
+        view, to_file = image.view, (leaves.spans.offset[begin : begin + len(part)] - part.offset).tolist()
         leaf = -1
         for owner, start, key_size, end, flags in zip(
             elements.owner.tolist(),
@@ -182,8 +184,8 @@ def entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[E
                 place = f"{where}, page {leaves.page[leaf]}"
                 pages.findings.error("key.order", place, f"{shown(key)} is outside its place")
             last_key = key
-            page = int(leaves.page[leaf])
-            yield _entry(pages, key, flags=flags, start=start + key_size, end=end, page=page, where=where)
+            page, value, at = int(leaves.page[leaf]), view[start + key_size : end], start + key_size + to_file[owner]
+            yield _entry(pages, key, value, flags=flags, start=at, page=page, where=where)
 
 
 def entries_of(pages: Pages, bucket: Bucket) -> Iterator[Entry]:
@@ -202,8 +204,7 @@ def check_nested(pages: Pages, bucket: Bucket) -> None:
         waiting.extend((entry.bucket, depth + 1) for entry in entries_of(pages, nested) if entry.bucket is not None)
 
 
-def _entry(pages: Pages, key: bytes, *, flags: int, start: int, end: int, page: int, where: str) -> Entry:
-    value = pages.image.view[start:end]
+def _entry(pages: Pages, key: bytes, value: memoryview, *, flags: int, start: int, page: int, where: str) -> Entry:
     if flags & ~BUCKET_FLAG:
         pages.findings.error("element.flags", f"{where}, page {page}, {shown(key)}", f"flags are {flags:#x}")
     if not flags & BUCKET_FLAG:
@@ -305,13 +306,17 @@ class Database:
         return next((bucket for bucket in self.buckets if bucket.name == name), None)
 
 
-def open_database(source: OpenedSource, findings: Findings) -> Database | None:
-    """Read the meta, the freelist and the root bucket."""
+def open_database(source: OpenedSource, findings: Findings, *, in_place: bool = True) -> Database | None:
+    """Read the meta, the freelist and the root bucket.
+
+    `in_place`: all records are read where they lie, and what was read stays mapped. Otherwise see `window`.
+    """
     meta = read_meta(source.view, data_size=source.data_size, findings=findings)
     if meta is None:
         return None
     image = Image(source.view, data_size=source.data_size)
-    pages = Pages.of(image, page_size=meta.page_size, high_water=meta.high_water, findings=findings)
+    window = None if in_place else Window(source)
+    pages = Pages.of(image, page_size=meta.page_size, high_water=meta.high_water, findings=findings, window=window)
     _check_size(source, meta, findings)
     free = _claim_freelist(pages, meta)
     return Database(meta, pages, free, tuple(_root_buckets(pages, meta.root)))

@@ -19,7 +19,8 @@ on how far a compaction had come on the member that is asked; unless it was fini
 
 **Living keys** are found by their words in a time that hardly depends on what else there is: the first bytes of all keys
 of a chunk lie in one run, which is searched as a whole, half a million keys a second. Records lie in the order of
-revisions, so the last one of a key is the one that counts.
+revisions, so the last one of a key is the one that counts. Where they lie waits on the disk until that is known:
+there may be millions, of events for one.
 
 **Records behind a revision** are compared with the log of changes, as hashes. They lie at the end, in order, so a large
 database in which little changed is compared in little time.
@@ -29,7 +30,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -41,18 +44,17 @@ from etcd_dr.boltdb.buckets import (
     check_freelist,
     check_nested,
     entries_of,
-    leaves_of,
     open_database,
 )
 from etcd_dr.boltdb.contents import Contents
-from etcd_dr.boltdb.hashes import crc32c, joined
-from etcd_dr.boltdb.keyspace import Keyspace, Records, RevisionKeys
-from etcd_dr.boltdb.sharing import CheckChunk, CountLive, MarkDropped, SharedReader
+from etcd_dr.boltdb.hashes import MARKED_AT_ONCE, DropMarks, Partitioning, WordStore, crc32c, joined
+from etcd_dr.boltdb.keyspace import Records
+from etcd_dr.boltdb.sharing import CheckChunk, CountLive, MarkDropped, SharedReader, keyspace_of
 from etcd_dr.boltdb.single_pages import Findings
 from etcd_dr.boltdb.source import OpenedSource, opened
-from etcd_dr.boltdb.tree import Image, Ints, Words
-from etcd_dr.boltdb.worker_pool import WorkerPool
-from etcd_dr.domain.database import DatabaseStatus, HashKv
+from etcd_dr.boltdb.tree import Ints, UnevenTree, Words
+from etcd_dr.boltdb.worker_pool import WorkerPool, spill_for
+from etcd_dr.domain.database import DatabaseStatus, HashKv, key_of
 from etcd_dr.domain.snapshots.usage import Figures, Usage
 from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
 
@@ -121,7 +123,7 @@ def examination(
 
     `stop` is called between pieces of work; what it raises passes through.
     """
-    database = open_database(source, findings)
+    database = open_database(source, findings, in_place=False)
     if database is None:
         return None
     reading = _Reading(Contents(findings))
@@ -260,7 +262,7 @@ def hash_kv_of(
 ) -> HashKv:
     """Return HashKV of a file. Raises SnapshotDamaged and RevisionUnavailable, and what `stop` raises."""
     findings = Findings()
-    database, bucket = open_records(source, findings)
+    database, bucket = open_records(source, findings, in_place=False)
     contents = Contents(findings)
     meta = database.bucket(_META_BUCKET)
     if meta is not None:
@@ -285,9 +287,9 @@ def hash_kv_of(
         ) from None
 
 
-def open_records(source: OpenedSource, findings: Findings) -> tuple[Database, Bucket]:
-    """Return an intact database, and its bucket `key`. Raises SnapshotDamaged."""
-    database = open_database(source, findings)
+def open_records(source: OpenedSource, findings: Findings, *, in_place: bool = True) -> tuple[Database, Bucket]:
+    """Return an intact database, and its bucket `key`; `in_place` as in `open_database`. Raises SnapshotDamaged."""
+    database = open_database(source, findings, in_place=in_place)
     bucket = database.bucket(KEY_BUCKET) if database is not None else None
     if bucket is None and not findings.error_count:
         findings.lost("bucket.missing", "root bucket", "no bucket `key`: not a database of etcd")
@@ -351,7 +353,7 @@ def bumped_hash_kv(compacted_hash: int, *, last_revision: int, bump: int) -> Has
 def records_of(source: OpenedSource, name: bytes) -> Iterator[tuple[bytes, bytes, int]]:
     """Yield key, value and the value's byte offset of each record of a top-level bucket. Raises SnapshotDamaged."""
     findings = Findings()
-    database = open_database(source, findings)
+    database = open_database(source, findings, in_place=False)
     bucket = database.bucket(name) if database is not None else None
     if database is not None and bucket is not None and not findings.error_count:
         for entry in entries_of(database.pages, bucket):
@@ -361,45 +363,97 @@ def records_of(source: OpenedSource, name: bytes) -> Iterator[tuple[bytes, bytes
     need_whole(source, findings)
 
 
+def living_records_of(
+    source: OpenedSource, pool: WorkerPool, *, stop: Callable[[], object] | None = None
+) -> Iterator[tuple[bytes, memoryview]]:
+    """Return each living key with its record, the newest first. Raises SnapshotDamaged, and what `stop` raises."""
+    findings = Findings()
+    database, bucket = open_records(source, findings, in_place=False)
+    reader = SharedReader(database.pages, bucket, pool, stop=stop)
+    results = reader.check(CheckChunk(values=False, hashes=True, sums=False), findings=findings)
+    need_whole(source, findings)
+    reader.perform(MarkDropped(sum(result.record_count for result in results)))
+    return ((key, record) for record in reader.living() if (key := key_of(record)))
+
+
 def find_records(
-    source: OpenedSource, words: Sequence[bytes], *, stop: Callable[[], object] | None = None
+    source: OpenedSource, words: Sequence[bytes], *, scratch: Path | None, stop: Callable[[], object] | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
     """Yield each living key that has one of the words at its beginning, with its record.
 
-    Raises SnapshotDamaged, and what `stop` raises, which is called now and then.
+    Raises SnapshotDamaged, FileUnreadable, and what `stop` raises, which is called now and then.
     """
-    findings = Findings()
-    database = open_database(source, findings)
-    bucket = database.bucket(KEY_BUCKET) if database is not None else None
-    need_whole(source, findings)
-    if database is None or bucket is None:
-        return
-    keyspace = Keyspace(database.pages, leaves_of(database.pages, bucket, order=RevisionKeys))
-    alive: dict[bytes, tuple[int, int]] = {}
-    for chunk in range(keyspace.chunk_count):
-        if stop is not None:
-            stop()
-        for records in keyspace.records(chunk, findings):
-            for key, place in _found_in(records, keyspace, database.pages.image, words):
-                alive.pop(key, None)
-                if place is not None:
-                    alive[key] = place
-    need_whole(source, findings)
-    for key, (start, end) in alive.items():
-        yield key, source.view[start:end]
+    with spill_for(source, directory=scratch) as spill:
+        try:
+            found = _Found(source, words, WordStore(spill), stop, look_later=True)
+        except UnevenTree:
+            found = _Found(source, words, WordStore(spill), stop, look_later=False)
+        marks, parts = DropMarks(found.count), Partitioning.of(found.count, at_once=MARKED_AT_ONCE)
+        for partition in range(parts.count):
+            hashes = (np.ascontiguousarray(rows[:, 0]) for rows in found.chunks())
+            parts.mark_dropped(hashes, partition, record_count=found.count, marks=marks)
+        base = 0
+        for rows in found.chunks():
+            for _, offset, size in rows[~marks.between(base, base + len(rows))].tolist():
+                [record] = source.read([offset], [size])
+                yield key_of(record), memoryview(record)
+            base += len(rows)
 
 
-def _found_in(
-    records: Records, keyspace: Keyspace, image: Image, words: Sequence[bytes]
-) -> Iterator[tuple[bytes, tuple[int, int] | None]]:
-    """Yield each key with a word, and where its record lies; None: it was deleted."""
-    keys, value = keyspace.user_keys(records), records.value
-    for row in _rows_with(image.pieces(keys.start, _HEAD_BYTES).tobytes(), words):
-        start = int(keys.start[row])
-        key = bytes(image.view[start : start + int(keys.size[row])])
-        if any(word in key for word in words):  # else it was in what lies behind the key
-            is_deletion = bool(records.keys.marked_sub[row] & 1)
-            yield key, None if is_deletion else (int(value[row]), int(records.elements.end[row]))
+class _Found:
+    """The records whose keys have one of some words, a row for each: tagged hash of the key, offset, size."""
+
+    def __init__(
+        self,
+        source: OpenedSource,
+        words: Sequence[bytes],
+        store: WordStore,
+        stop: Callable[[], object] | None,
+        *,
+        look_later: bool,
+    ) -> None:
+        self._words, self._store, self._stop, self._findings = words, store, stop, Findings()
+        self._segments, self.count = {}, 0
+        database = open_database(source, self._findings, in_place=False)
+        bucket = database.bucket(KEY_BUCKET) if database is not None else None
+        need_whole(source, self._findings)
+        if database is None or bucket is None:
+            return
+        self._keyspace = keyspace_of(database.pages, bucket, look_later=look_later)
+        for chunk in range(self._keyspace.chunk_count):
+            if len(rows := self._searched(chunk)):
+                self._segments[chunk] = store.append(rows)
+                self.count += len(rows) // 3
+        self._keyspace.release()
+        need_whole(source, self._findings)
+
+    def chunks(self) -> Iterator[Words]:
+        """Yield the rows in the order of their revisions."""
+        for chunk, segment in self._segments.items():
+            yield self._store.read(segment, otherwise=partial(self._searched, chunk)).reshape(-1, 3)
+
+    def _searched(self, chunk: int) -> Words:
+        if self._stop is not None:
+            self._stop()
+        parts = self._keyspace.records(chunk, self._findings)
+        return np.concatenate([self._rows_of(records).reshape(-1) for records in parts]).view(np.uint64)
+
+    def _rows_of(self, records: Records) -> Ints:
+        keys, view = self._keyspace.user_keys(records), records.image.view
+        rows = _rows_with(records.image.pieces(keys.start, _HEAD_BYTES).tobytes(), self._words)
+        hashes = {}
+        for row, start, size in zip(rows, keys.start[rows].tolist(), keys.size[rows].tolist(), strict=True):
+            key = bytes(view[start : start + size])
+            if any(word in key for word in self._words):  # else it was in what lies behind the key
+                hashes[row] = hash(key) & ~1
+        rows = list(hashes)
+        tagged = (
+            np.array(list(hashes.values()), dtype=np.int64)
+            | records.keys.take(np.array(rows, dtype=np.int64)).is_tombstone
+        )
+        value = records.value[rows]
+        offset = value + records.to_file[records.elements.owner[rows]]
+        return np.stack([tagged, offset, records.elements.end[rows] - value], axis=1)
 
 
 def _rows_with(heads: bytes, words: Sequence[bytes]) -> list[int]:
@@ -421,15 +475,21 @@ def later_records(
     Raises SnapshotDamaged, FileUnreadable, and what `stop` raises.
     """
     with opened(path) as source:
-        findings = Findings()
-        database, bucket = open_records(source, findings)
-        keyspace = Keyspace(database.pages, leaves_of(database.pages, bucket, order=RevisionKeys))
-        for chunk in range(max(0, keyspace.chunk_before(after)), keyspace.chunk_before(up_to) + 1):
+        for look_later in (True, False):
+            findings = Findings()
+            database, bucket = open_records(source, findings, in_place=False)
+            keyspace = keyspace_of(database.pages, bucket, look_later=look_later)
+            chunks = range(max(0, keyspace.chunk_before(after)), keyspace.chunk_before(up_to) + 1)
+            with suppress(UnevenTree):  # it must be met before anything is yielded
+                for chunk in chunks:
+                    keyspace.spans(chunk)
+                break
+        for chunk in chunks:
             for records in keyspace.records(chunk, findings):
                 if stop is not None:
                     stop()
                 need_whole(source, findings)
-                main, view = records.keys.main, source.view
+                main, view = records.keys.main, records.image.view
                 if len(wanted := np.flatnonzero((main > np.uint64(after)) & (main <= np.uint64(up_to)))):
                     places = zip(records.value[wanted].tolist(), records.elements.end[wanted].tolist(), strict=True)
                     digests = np.array([hash(view[start:end]) for start, end in places], dtype=np.int64)

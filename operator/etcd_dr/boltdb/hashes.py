@@ -2,13 +2,13 @@
 
 - `joined(crc(A), crc(B), len(B))` is crc(A + B), without reading the pieces again: the first value is multiplied by
   x^(8 len(B)) modulo the Castagnoli polynomial (reflected, as the CRC itself is).
-- Hashes are appended once and read often, segment by segment. Each process appends to a store of its own and reads
-  those of all; what is in a store never changes. Shared files are memory without a name (memfd): nothing is written to
-  a disk, and nothing is left behind.
+- Hashes, and whatever else there is one of for each record, are appended once and read often, segment by segment. Each
+  process appends to a file of its own (`worker_pool.Spill`) and reads those of all; what is in a file never changes.
 - Records are known by their tagged hashes (`Keyspace.key_hashes`) in record order: the higher bits tell keys apart, the
   lowest one marks a deletion. Which record is the last of its key is the question behind live keys and HashKV.
 - Keys are dealt into partitions by the highest bits of their hashes. A partition is answered alone, so that memory
-  stays small and partitions can be worked on side by side.
+  stays small and partitions can be worked on side by side. One that is large because a few keys have very many
+  records is reduced to the last ones while it is gathered.
 """
 
 from __future__ import annotations
@@ -16,32 +16,32 @@ from __future__ import annotations
 import mmap
 import os
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
 from importlib.machinery import PathFinder
 from importlib.util import find_spec, module_from_spec
 
 import numpy as np
-from numpy.typing import NDArray
 
 from etcd_dr.boltdb.tree import Flags, Ints, Words
+from etcd_dr.boltdb.worker_pool import Spill
 
 _CASTAGNOLI = 0x82F63B78
 _ONE = 1 << 31
 _BYTE = 1 << 23
 """x^8 in reflected bit order."""
-_MAX_STORED_HASHES = 6_000_000
-"""In all processes together: 48 MB."""
 
 Segment = tuple[int, int, int]
 """Whose store, where in it, and how many hashes."""
-COUNTED_AT_ONCE = 2_097_152
+COUNTED_AT_ONCE = 1_048_576
 """Records of a partition whose live keys are counted: one array of hashes, sorted in place."""
 MARKED_AT_ONCE = 524_288
 """Records of a partition whose last records are marked: that takes several arrays more."""
 _TAG = np.uint64(1)
 _WORTH_SHARING = 100_000
+_SPARE_ROOM = 16
 
 
 def _extension() -> Callable[..., int]:
@@ -102,79 +102,64 @@ def _power(place: int, digit: int) -> int:
     return multiplied(squared, _power(place, 1)) if digit % 2 else squared
 
 
-class PrivateHashStore:
-    """Keeps hashes in this process, segment by segment."""
+class WordStore:
+    """Keeps 64-bit words in files that several processes have open: that of `own` is appended to, all are read."""
 
-    def __init__(self, *, capacity: int = _MAX_STORED_HASHES) -> None:
-        self._segments: list[Words] = []
-        self._room = capacity
-
-    def append(self, hashes: Words) -> Segment | None:
-        """Keep some hashes and return where they are; None when there is no room for them."""
-        if len(hashes) > self._room:
-            return None
-        self._room -= len(hashes)
-        self._segments.append(hashes)
-        return 0, len(self._segments) - 1, len(hashes)
-
-    def read(self, segment: Segment) -> Words:
-        """Return the hashes of a segment; they are the caller's."""
-        return self._segments[segment[1]]
-
-
-class SharedHashStore:
-    """Keeps hashes in files that several processes have open: `files[own]` is appended to, all of them are read."""
-
-    def __init__(self, files: Sequence[int], own: int, *, capacity: int = _MAX_STORED_HASHES) -> None:
-        self._capacity_bytes = 8 * (capacity // len(files))
-        self._files = files
+    def __init__(self, spill: Spill, own: int = 0) -> None:
+        self._files, self._most_bytes = spill
         self._own = own
         self._end = 0
 
-    def append(self, hashes: Words) -> Segment | None:
-        if self._end + hashes.nbytes > self._capacity_bytes:
+    def append(self, words: Words) -> Segment | None:
+        """Keep some words and return where they are; None when there is no room for them."""
+        if self._most_bytes is not None and self._end + words.nbytes > self._most_bytes:
             return None
-        segment = (self._own, self._end, len(hashes))
-        rest = hashes.view(np.uint8).data
-        while rest:
-            written = os.pwrite(self._files[self._own], rest, self._end)
-            self._end += written
-            rest = rest[written:]
+        rest, end = words.view(np.uint8).data, self._end
+        try:
+            while rest:
+                written = os.pwrite(self._files[self._own], rest, end)
+                end += written
+                rest = rest[written:]
+        except OSError:  # the disk is full
+            return None
+        segment, self._end = (self._own, self._end, len(words)), end
         return segment
 
-    def read(self, segment: Segment) -> Words:
-        owner, offset, count = segment
-        hashes = np.empty(count, dtype=np.uint64)
-        rest = hashes.view(np.uint8).data
-        while rest:
-            done = os.preadv(self._files[owner], [rest], offset)
-            if done == 0:
-                raise EOFError("a stored segment is shorter than it was")
-            offset += done
-            rest = rest[done:]
-        return hashes
-
-
-HashStore = PrivateHashStore | SharedHashStore
+    def read(self, segment: Segment | None, *, otherwise: Callable[[], Words]) -> Words:
+        """Return the words of a segment. Where they were not kept, or the disk does not give them back, compute them again."""
+        if segment is not None:
+            owner, offset, count = segment
+            words = np.empty(count, dtype=np.uint64)
+            with suppress(OSError):
+                if os.preadv(self._files[owner], [words.view(np.uint8).data], offset) == words.nbytes:
+                    return words
+        return otherwise()
 
 
 class DropMarks:
-    """One byte per record: whether a compaction would drop it. In a file that several processes share, or alone."""
+    """One bit per record: whether a compaction would drop it. In a file that several processes share, or alone.
 
-    def __init__(self, file: int | None = None) -> None:
-        self._file = file
-        self._array: NDArray[np.uint8] | None = None
+    Each process has a row of bits of its own, because two that set bits of one byte could undo each other.
+    """
 
-    def array(self, record_count: int) -> NDArray[np.uint8]:
-        """Return the marks, all zero at first."""
-        if self._array is None:
-            if self._file is None:
-                self._array = np.zeros(record_count, dtype=np.uint8)
-            else:
-                size = max(1, record_count)
-                os.ftruncate(self._file, size)
-                self._array = np.frombuffer(mmap.mmap(self._file, size), dtype=np.uint8, count=record_count)
-        return self._array
+    def __init__(self, record_count: int, *, file: int = -1, own: int = 0, processes: int = 1) -> None:
+        size = processes * (record_count // 8 + 1)
+        if file >= 0:
+            os.ftruncate(file, size)
+        self._rows = np.frombuffer(mmap.mmap(file, size), dtype=np.uint8).reshape(processes, -1)
+        self._own = self._rows[own]
+
+    def mark(self, ordinals: Ints) -> None:
+        """Mark some records, given in rising order."""
+        if len(ordinals):
+            byte = ordinals >> 3
+            firsts = np.flatnonzero(np.append(True, byte[1:] != byte[:-1]))
+            self._own[byte[firsts]] |= np.bitwise_or.reduceat(np.uint8(0x80) >> (ordinals.astype(np.uint8) & 7), firsts)
+
+    def between(self, begin: int, end: int) -> Flags:
+        """Say for each record from ordinal `begin` to before `end` whether it is marked."""
+        bits = np.unpackbits(np.bitwise_or.reduce(self._rows[:, begin >> 3 : (end + 7) >> 3]))
+        return bits[begin & 7 :][: end - begin].view(np.bool_)
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,8 +185,47 @@ class Partitioning:
         belongs: Flags = hashes >> np.uint64(64 - self.bits) == np.uint64(partition)
         return belongs
 
+    def count_live(self, chunks: Iterable[Words], partition: int, *, record_count: int) -> int:
+        """Count the keys of a partition whose last record is not a deletion; `chunks` are the hashes of all records."""
+        room, filled = np.empty(record_count // self.count * 9 // 8 + _SPARE_ROOM, dtype=np.uint64), 0
+        for every in chunks:
+            hashes = every[self.has(every, partition)]
+            if filled + len(hashes) > len(room):
+                last = room[:filled][~superseded_or_deleted(room[:filled])]
+                room, filled = np.resize(last, max(len(room), len(last) * 5 // 4 + len(hashes))), len(last)
+            room[filled : filled + len(hashes)] = hashes
+            filled += len(hashes)
+        return _live_count(room[:filled])
 
-def live_count(hashes: Words) -> int:
+    def mark_dropped(
+        self, chunks: Iterable[Words], partition: int, *, record_count: int, marks: DropMarks, also: int | None = None
+    ) -> int:
+        """Return the same, and mark all other records of the partition; those with the hash `also` are not alive."""
+        ordinals, hashes = [np.zeros(0, dtype=np.int64)], [np.zeros(0, dtype=np.uint64)]
+
+        def keep_the_last() -> int:
+            ordinals[:], hashes[:] = [np.concatenate(ordinals)], [np.concatenate(hashes)]
+            gone = superseded_or_deleted(hashes[0])
+            if also is not None:
+                gone |= hashes[0] == np.uint64(also)
+            if gone.any():
+                marks.mark(ordinals[0][gone])
+                ordinals[0], hashes[0] = ordinals[0][~gone], hashes[0][~gone]
+            return len(hashes[0])
+
+        room, filled, base = record_count // self.count * 9 // 8 + _SPARE_ROOM, 0, 0
+        for every in chunks:
+            members = np.flatnonzero(self.has(every, partition))
+            ordinals.append(base + members)
+            hashes.append(every[members])
+            base, filled = base + len(every), filled + len(members)
+            if filled > room:
+                filled = keep_the_last()
+                room = max(room, filled * 5 // 4)
+        return keep_the_last()
+
+
+def _live_count(hashes: Words) -> int:
     """Count the keys of a partition whose last record is not a deletion.
 
     `hashes` come in record order; they are the caller's no longer.

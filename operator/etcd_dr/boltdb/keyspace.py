@@ -3,7 +3,8 @@
 - The bucket's keys are revisions, 17 bytes and 18 for a deletion; as two integers they are compared by the million. A
   key that is no revision is named by `malformed`; its numbers then mean nothing, but they are numbers.
 - A chunk is some leaves, about as many as hold 16000 records; its results do not depend on which process computes them
-  or in which order. However many records its pages turn out to hold, they are read in parts that stay small.
+  or in which order. However many records and bytes its pages turn out to hold, they are read in parts that stay small.
+- Offsets of records are those of `Records.image`: the file itself, unless the pages have a `window`.
 - `records` reads a chunk and checks what every use depends on (pages, layout, revision keys, order, bounds);
   `check_values` looks into the records themselves.
 - What is damaged is left out, with a finding.
@@ -22,13 +23,13 @@ from etcd_dr.boltdb.hashes import crc32c
 from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, UserKeys, fits_layout, judged, located
 from etcd_dr.boltdb.single_pages import Findings, shown
 from etcd_dr.boltdb.tree import (
-    HEADER_BYTES,
     Bytes,
     Elements,
     Flags,
     Image,
     Ints,
     Leaves,
+    LeavesBelow,
     Pages,
     PageSpans,
     Words,
@@ -41,8 +42,8 @@ WHERE = "bucket key"
 MAX_REVISION = (1 << 63) - 1
 _RECORDS_PER_CHUNK = 16_384
 _RECORDS_PER_PART = 32_768
+_BYTES_PER_PART = 9 << 20
 _LEAVES_PER_CHUNK = (128, 2_048)
-_SAMPLED_LEAVES = 64
 _HIGHEST = np.uint64(0xFFFF_FFFF_FFFF_FFFF)
 REVISION_KEY, TOMBSTONE_KEY = 17, 18
 """Bytes of a key, and of one that marks a deletion."""
@@ -137,10 +138,12 @@ class Records:
     heads: Bytes
     """The first bytes of each record."""
     keys: RevisionKeys
-    leaf: Ints
-    """Index among the bucket's leaves, by the elements' `owner`."""
+    image: Image
+    """The bytes that the elements lie in."""
     spans: PageSpans
     """The pages, by the elements' `owner`."""
+    to_file: Ints
+    """Likewise: what makes an offset in `image` one in the file."""
 
     @property
     def value(self) -> Ints:
@@ -154,7 +157,7 @@ class Records:
 class Keyspace:
     """The leaves of the bucket, cut into chunks."""
 
-    def __init__(self, pages: Pages, leaves: Leaves[RevisionKeys]) -> None:
+    def __init__(self, pages: Pages, leaves: Leaves[RevisionKeys] | LeavesBelow) -> None:
         self._pages = pages
         self.image = pages.image
         self._leaves = leaves
@@ -172,66 +175,73 @@ class Keyspace:
     def chunk_before(self, revision: int) -> int:
         """Return the last chunk that can hold a main revision up to this one; -1 when none can."""
         # Everything in a leaf sorts before the separator of the next one.
-        bound = np.uint64(min(max(revision, 0), MAX_REVISION))
-        leaf = int(np.searchsorted(self._leaves.lower.main, bound, side="right")) - 1
-        return leaf // self._leaves_per_chunk
+        return (self._leaves.count_up_to(min(max(revision, 0), MAX_REVISION)) - 1) // self._leaves_per_chunk
 
-    def records(self, chunk: int, findings: Findings) -> Iterator[Records]:
-        """Read the records of a chunk, part by part. Raises UnevenTree, see `tree`."""
-        begin = chunk * self._leaves_per_chunk
-        spans, leaf = self._spans(begin, begin + self._leaves_per_chunk, findings)
+    def records(self, chunk: int, findings: Findings, *, backwards: bool = False) -> Iterator[Records]:
+        """Read the records of a chunk, part by part; `backwards`: the last part first. Raises UnevenTree, see `tree`."""
+        leaves, spans, leaf = self._chunk(chunk, findings)
+        for first, last in sorted(_parts(spans), reverse=backwards):
+            records = _part(self._pages, spans.part(first, last), findings)
+            if len(records):
+                _check_order(records, leaves, leaf[first:], findings)
+            yield records
+
+    def spans(self, chunk: int) -> PageSpans:
+        """Return the sound leaves of a chunk. Damage is left to `records`. Raises UnevenTree."""
+        return self._chunk(chunk, Findings())[1]
+
+    def sizes(self, chunk: int) -> PageSpans:
+        """Return the leaves of a chunk for their sizes alone, unchecked: few headers are read. See `looked_at`."""
+        leaves, pages = self._leaves.part(self.first_leaf(chunk), self.first_leaf(chunk + 1)), self._pages
+        if leaves.spans is not None:
+            return leaves.spans
+        page, span = leaves.page, np.full_like(leaves.page, pages.page_size)
+        may_overflow = ~pages.claimed[np.minimum(page + 1, pages.limit - 1)]
+        span[may_overflow] *= 1 + np.minimum(
+            pages.headers(page[may_overflow])["overflow"].astype(np.int64), pages.limit
+        )
+        return PageSpans(page, page * pages.page_size, np.zeros_like(page), span)
+
+    def looked_at(self, sizes: PageSpans) -> tuple[PageSpans, Ints]:
+        """Return the sound ones among some leaves of `sizes`, and which ones those are. Raises UnevenTree."""
+        if isinstance(self._leaves, LeavesBelow):
+            return leaf_spans(self._pages.noting(Findings()), sizes.page, where=WHERE)
+        return sizes, np.arange(len(sizes))
+
+    def records_of(self, spans: PageSpans) -> Iterator[tuple[int, Records]]:
+        """Read any leaves, part by part, each with the index of its first leaf. Damage is left to `records`."""
         for first, last in _parts(spans):
-            yield self._part(spans.part(first, last), leaf[first:last], findings)
+            yield first, _part(self._pages, spans.part(first, last), Findings())
 
-    def all_leaves(self) -> tuple[PageSpans, Ints]:
-        """Return the sound leaves and their numbers, to draw a sample from. Raises UnevenTree."""
-        return self._spans(0, len(self._leaves), Findings())
+    def _chunk(self, chunk: int, findings: Findings) -> tuple[Leaves[RevisionKeys], PageSpans, Ints]:
+        """Return the leaves of a chunk with the next one, for its fence; the sound ones; and which ones those are."""
+        size = self._leaves_per_chunk
+        leaves = self._leaves.part(chunk * size, (chunk + 1) * size + 1)
+        if leaves.spans is not None:
+            return leaves, leaves.spans.part(0, size), np.arange(min(size, len(leaves)))
+        return leaves, *leaf_spans(self._pages.noting(findings), leaves.page[:size], where=WHERE)
 
-    def records_of(self, spans: PageSpans, leaf: Ints) -> Iterator[tuple[int, Records]]:
-        """Read some of those, part by part, each with the index of its first leaf. Damage is left to `records`."""
-        for first, last in _parts(spans):
-            yield first, self._part(spans.part(first, last), leaf[first:last], Findings())
+    def overflowing(self, spans: PageSpans) -> Words:
+        """Return, in turns, each page with overflow pages that are not claimed yet, and how many."""
+        overflow = spans.span // self._pages.page_size - 1
+        some = (overflow > 0) & isinstance(self._leaves, LeavesBelow)
+        return np.stack([spans.page[some], overflow[some]], axis=1).reshape(-1).view(np.uint64)
 
-    def _spans(self, begin: int, end: int, findings: Findings) -> tuple[PageSpans, Ints]:
-        page = self._leaves.page[begin:end]
-        if self._leaves.spans is not None:
-            return self._leaves.spans.part(begin, end), np.arange(begin, begin + len(page), dtype=np.int64)
-        spans, kept = leaf_spans(self._pages.noting(findings), page, where=WHERE)
-        return spans, kept + begin
-
-    def _part(self, spans: PageSpans, leaf: Ints, findings: Findings) -> Records:
-        elements = read_elements(self.image, spans, leaf=True, where=WHERE, findings=findings)
-        if elements.extra.any():
-            elements = _without_buckets(elements, spans, findings)
-        heads = self.image.pieces(elements.start, HEAD_BYTES)
-        keys = RevisionKeys.of_heads(heads, elements.key_size)
-        wrong = keys.malformed()
-        if wrong.any():
-            self._report_malformed_keys(elements, wrong, spans, findings)
-            elements, heads, keys = elements.kept(~wrong), heads[~wrong], keys.take(~wrong)
-        records = Records(elements, heads, keys, leaf, spans)
-        if len(records):
-            self._check_order(records, findings)
-        return records
-
-    def overflowing(self, records: Records) -> list[tuple[int, int]]:
-        """Return the pages that have overflow pages that are not claimed yet, and how many."""
-        if self._leaves.spans is not None:
-            return []
-        overflow = records.spans.span // self._pages.page_size - 1
-        some = overflow > 0
-        return list(zip(records.spans.page[some].tolist(), overflow[some].tolist(), strict=True))
+    def release(self) -> None:
+        """Give back what is mapped of the file, before other work takes memory."""
+        if self._pages.window is not None:
+            self._pages.window.close()
 
     def check_values(self, records: Records, keys: UserKeys, findings: Findings) -> None:
         """Judge the KeyValue of each record."""
         is_tombstone = records.keys.is_tombstone
         end = records.elements.end
-        fits = fits_layout(self.image, keys, end, main=records.keys.main, is_tombstone=is_tombstone)
+        fits = fits_layout(records.image, keys, end, main=records.keys.main, is_tombstone=is_tombstone)
         if fits.all():
             return
         for row in np.flatnonzero(~fits).tolist():
             complaint = judged(
-                self.image.view[int(records.value[row]) : int(end[row])],
+                records.image.view[int(records.value[row]) : int(end[row])],
                 main=int(records.keys.main[row]),
                 is_tombstone=bool(is_tombstone[row]),
             )
@@ -244,14 +254,14 @@ class Keyspace:
 
     def key_hashes(self, records: Records, keys: UserKeys, hasher: KeyHasher) -> Words:
         """Return the salted hash of each record's key; the lowest bit says whether the record is a deletion."""
-        hashes = hasher.hashes(self.image, keys, records.value, records.elements.end)
+        hashes = hasher.hashes(records.image, keys, records.value, records.elements.end)
         hashes &= ~np.uint64(1)
         hashes |= records.keys.marked_sub & np.uint64(1)
         return hashes
 
-    def checksum(self, elements: Elements, kept: Flags | None = None) -> tuple[int, int]:
+    def checksum(self, records: Records, kept: Flags | None = None) -> tuple[int, int]:
         """Return CRC-32C and size of keys and values in order, those under the mask or all."""
-        start, end = elements.start, elements.end
+        start, end = records.elements.start, records.elements.end
         if kept is not None:
             start, end = start[kept], end[kept]
         if len(start) == 0:
@@ -259,46 +269,66 @@ class Keyspace:
         is_break = np.flatnonzero(start[1:] != end[:-1])
         run_starts = start[np.concatenate([[0], is_break + 1])].tolist()
         run_ends = end[np.concatenate([is_break, [len(end) - 1]])].tolist()
-        view, extend, checksum = self.image.view, crc32c, 0
+        view, extend, checksum = records.image.view, crc32c, 0
         for run_start, run_end in zip(run_starts, run_ends, strict=True):
             checksum = extend(view[run_start:run_end], checksum)
         return checksum, sum(run_ends) - sum(run_starts)
 
-    def _check_order(self, records: Records, findings: Findings) -> None:
-        main, marked_sub = records.keys.main, records.keys.marked_sub
-        # A revision is stored once, deletion or not: the mark does not count here.
-        falling = np.zeros(len(records), dtype=np.bool_)
-        falling[1:] = ~(
-            (main[:-1] < main[1:]) | ((main[:-1] == main[1:]) & ((marked_sub[:-1] | np.uint64(1)) < marked_sub[1:]))
-        )
-        owner = records.elements.owner
-        is_first = np.ones(len(owner), dtype=np.bool_)
-        is_first[1:] = owner[1:] != owner[:-1]
-        firsts = np.flatnonzero(is_first)
-        lasts = np.concatenate([firsts[1:] - 1, [len(owner) - 1]])
-        low = self._leaves.lower.take(records.leaf[owner[firsts]])
-        falling[firsts] |= records.keys.take(firsts).before(low)
-        falling[lasts] |= ~records.keys.take(lasts).before(self._upper(records.leaf[owner[lasts]]))
-        for row in findings.sample(np.flatnonzero(falling)):
-            detail = f"{records.keys.text(row)} is outside its place"
-            findings.error("key.order", _place(records, row), detail)
 
-    def _upper(self, leaf: Ints) -> RevisionKeys:
-        """Return what each leaf's keys must stay below."""
-        fence = self._leaves.fence.take(np.minimum(leaf + 1, len(self._leaves) - 1))
-        is_last = leaf + 1 == len(self._leaves)
-        if is_last.any():
-            highest = RevisionKeys(np.array([_HIGHEST]), np.array([_HIGHEST]))
-            fence = RevisionKeys(fence.main.copy(), fence.marked_sub.copy())
-            fence.put(is_last, highest)
-        return fence
+def _part(pages: Pages, in_file: PageSpans, findings: Findings) -> Records:
+    image, spans = pages.load(in_file)
+    elements = read_elements(image, spans, leaf=True, where=WHERE, findings=findings)
+    if elements.extra.any():
+        elements = _without_buckets(elements, spans, findings)
+    heads = image.pieces(elements.start, HEAD_BYTES)
+    keys = RevisionKeys.of_heads(heads, elements.key_size)
+    wrong = keys.malformed()
+    if wrong.any():
+        _report_malformed_keys(image, elements, wrong, spans, findings)
+        elements, heads, keys = elements.kept(~wrong), heads[~wrong], keys.take(~wrong)
+    return Records(elements, heads, keys, image, spans, in_file.offset - spans.offset)
 
-    def _report_malformed_keys(self, elements: Elements, wrong: Flags, spans: PageSpans, findings: Findings) -> None:
-        for row in findings.sample(np.flatnonzero(wrong)):
-            start, size = int(elements.start[row]), int(elements.key_size[row])
-            key = self.image.view[start : start + size]
-            place = f"{WHERE}, page {spans.page[elements.owner[row]]}"
-            findings.lost("key.malformed", place, f"{shown(key)} is no revision")
+
+def _check_order(records: Records, leaves: Leaves[RevisionKeys], leaf: Ints, findings: Findings) -> None:
+    """`leaf` is the index among `leaves`, by the elements' `owner`."""
+    main, marked_sub = records.keys.main, records.keys.marked_sub
+    # A revision is stored once, deletion or not: the mark does not count here.
+    falling = np.zeros(len(records), dtype=np.bool_)
+    falling[1:] = ~(
+        (main[:-1] < main[1:]) | ((main[:-1] == main[1:]) & ((marked_sub[:-1] | np.uint64(1)) < marked_sub[1:]))
+    )
+    owner = records.elements.owner
+    is_first = np.ones(len(owner), dtype=np.bool_)
+    is_first[1:] = owner[1:] != owner[:-1]
+    firsts = np.flatnonzero(is_first)
+    lasts = np.concatenate([firsts[1:] - 1, [len(owner) - 1]])
+    low = leaves.lower.take(leaf[owner[firsts]])
+    falling[firsts] |= records.keys.take(firsts).before(low)
+    falling[lasts] |= ~records.keys.take(lasts).before(_upper(leaves, leaf[owner[lasts]]))
+    for row in findings.sample(np.flatnonzero(falling)):
+        detail = f"{records.keys.text(row)} is outside its place"
+        findings.error("key.order", _place(records, row), detail)
+
+
+def _upper(leaves: Leaves[RevisionKeys], leaf: Ints) -> RevisionKeys:
+    """Return what each leaf's keys must stay below."""
+    fence = leaves.fence.take(np.minimum(leaf + 1, len(leaves) - 1))
+    is_last = leaf + 1 == len(leaves)
+    if is_last.any():
+        highest = RevisionKeys(np.array([_HIGHEST]), np.array([_HIGHEST]))
+        fence = RevisionKeys(fence.main.copy(), fence.marked_sub.copy())
+        fence.put(is_last, highest)
+    return fence
+
+
+def _report_malformed_keys(
+    image: Image, elements: Elements, wrong: Flags, spans: PageSpans, findings: Findings
+) -> None:
+    for row in findings.sample(np.flatnonzero(wrong)):
+        start, size = int(elements.start[row]), int(elements.key_size[row])
+        key = image.view[start : start + size]
+        place = f"{WHERE}, page {spans.page[elements.owner[row]]}"
+        findings.lost("key.malformed", place, f"{shown(key)} is no revision")
 
 
 def _without_buckets(elements: Elements, spans: PageSpans, findings: Findings) -> Elements:
@@ -316,16 +346,15 @@ def _place(records: Records, row: int) -> str:
     return f"{WHERE}, page {records.spans.page[records.elements.owner[row]]}, {records.keys.text(row)}"
 
 
-def _leaves_per_chunk(pages: Pages, leaves: Leaves[RevisionKeys]) -> int:
+def _leaves_per_chunk(pages: Pages, leaves: Leaves[RevisionKeys] | LeavesBelow) -> int:
     """Return how many leaves hold about the records of a chunk, judged by a few of them."""
-    sample = leaves.page[:: max(1, len(leaves) // _SAMPLED_LEAVES)] * pages.page_size
-    counts = pages.image.pieces(sample, HEADER_BYTES)[:, 10:12].copy().view("<u2")
+    counts = pages.headers(leaves.sample)["count"]
     records = max(1, int(counts.mean())) if len(counts) else 1
     return min(max(_RECORDS_PER_CHUNK // records, _LEAVES_PER_CHUNK[0]), _LEAVES_PER_CHUNK[1])
 
 
 def _parts(spans: PageSpans) -> Iterator[tuple[int, int]]:
-    """Cut pages into runs of not too many records; a single page may exceed it."""
-    filled = np.cumsum(spans.count) // _RECORDS_PER_PART
+    """Cut pages into runs of not too many records and bytes; a single page may exceed it."""
+    filled = np.cumsum(spans.count) // _RECORDS_PER_PART + np.cumsum(spans.span) // _BYTES_PER_PART
     cuts = [0, *(np.flatnonzero(filled[1:] != filled[:-1]) + 1).tolist(), len(spans)]
     yield from pairwise(cuts)

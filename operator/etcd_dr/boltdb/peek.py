@@ -278,8 +278,8 @@ class FileVersions:
 
     def some_records(self, most: int) -> dict[bytes, bytes]:
         """Return records of keys that are alive by their places in the bucket, spread over those that were written last."""
-        found = [(place, record) for place, _, record in islice(self._live(), _MOST_LOOKED_AT)]
-        return {place: bytes(record) for place, record in found[:: -(-len(found) // most) or 1]}
+        places = [place for place, _, _ in islice(self._live(), _MOST_LOOKED_AT)]
+        return self.records_at(places[:: -(-len(places) // most) or 1])
 
     def records_at(self, places: Iterable[bytes]) -> dict[bytes, bytes]:
         """Return the records that are at these places; what a compaction dropped is left out."""

@@ -5,7 +5,8 @@
 - Phases follow one another: none begins before all results of the last one have been given. The first one,
   `CheckChunk`, says how many records each chunk has, and where the hashes of its keys are; with that `Table` records
   have ordinals.
-- What the stores of hashes have no room for is computed again for each partition: slower, and as small in memory.
+- What the stores of hashes have no room for is computed again for each partition: slower, and nearly as small in memory.
+- In memory stay a byte for each page, a bit for each record and process, and a few numbers for each branch and chunk.
 - Workers are only asked when the walk to the leaves found nothing wrong, so that they find the same leaves. A spawned
   worker repeats that walk instead of being sent the leaves: it is cheap, and both sides compute the same.
 - A worker (`python -m etcd_dr.boltdb.sharing NUMBER FILE QUEUE MARKS HASHES...`, or a fork) talks in lines of JSON: one
@@ -20,36 +21,28 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import asdict, dataclass, field
+from contextlib import suppress
+from dataclasses import asdict, dataclass
 from functools import cached_property, partial
+from itertools import pairwise
 from typing import Any, BinaryIO
 
 import numpy as np
-from numpy.typing import NDArray
 
 from etcd_dr.boltdb.buckets import Bucket, leaves_of
-from etcd_dr.boltdb.hashes import (
-    COUNTED_AT_ONCE,
-    MARKED_AT_ONCE,
-    DropMarks,
-    HashStore,
-    Partitioning,
-    PrivateHashStore,
-    Segment,
-    SharedHashStore,
-    joined,
-    live_count,
-    superseded_or_deleted,
-)
+from etcd_dr.boltdb.hashes import COUNTED_AT_ONCE, MARKED_AT_ONCE, DropMarks, Partitioning, Segment, WordStore, joined
 from etcd_dr.boltdb.keyspace import MAX_REVISION, WHERE, Keyspace, Records, RevisionKeys
-from etcd_dr.boltdb.keyvalue import KeyHasher
+from etcd_dr.boltdb.keyvalue import KeyHasher, UserKeys
 from etcd_dr.boltdb.single_pages import Findings, PlainFindings
-from etcd_dr.boltdb.tree import Flags, Image, Ints, Pages, UnevenTree, Words, claim
+from etcd_dr.boltdb.source import OpenedSource
+from etcd_dr.boltdb.tree import Flags, Image, Ints, Pages, UnevenTree, Words, claim, walk_above_leaves
 from etcd_dr.boltdb.usage import PrefixCount
-from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool
+from etcd_dr.boltdb.window import Window
+from etcd_dr.boltdb.worker_pool import Spill, TaskQueue, WorkerPool
 from etcd_dr.domain.snapshots.usage import Figures
+from etcd_dr.errors import FileUnreadable
 
-_NONE = np.zeros(0, dtype=np.int64)
+_NO_WORDS = np.zeros(0, dtype=np.uint64)
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,8 +101,10 @@ class Result:
     live_count: int = 0
     segment: Segment | None = None
     """Where the hashes of the chunk's keys were put."""
-    overflowing: list[tuple[int, int]] = field(default_factory=list)
-    """Leaves with overflow pages, and how many; only of leaves that the walk did not look at."""
+    usage: Segment | None = None
+    """Where its `PrefixCount.words` were put."""
+    overflowing: Segment | None = None
+    """Where its `Keyspace.overflowing` were put."""
     is_uneven: bool = False
     """The chunk holds branches: the tree must be walked to its end first."""
     findings: PlainFindings | None = None
@@ -132,13 +127,22 @@ class Table:
         return np.concatenate([[0], np.cumsum(self.counts, dtype=np.int64)])
 
 
+def keyspace_of(pages: Pages, bucket: Bucket, *, look_later: bool = True) -> Keyspace:
+    """Walk the tree of the bucket `key`. With `look_later` whoever reads its records may meet UnevenTree (see `tree`)."""
+    if look_later and bucket.root != 0:
+        return Keyspace(pages, walk_above_leaves(pages, bucket.root, order=RevisionKeys, where=bucket.where))
+    return Keyspace(pages, leaves_of(pages, bucket, order=RevisionKeys))
+
+
 class Worker:
     """Performs phases, in one process, on the keyspace of one file."""
 
-    def __init__(self, keyspace: Keyspace, store: HashStore, marks: DropMarks, hasher: KeyHasher) -> None:
+    def __init__(
+        self, keyspace: Keyspace, store: WordStore, hasher: KeyHasher, new_marks: Callable[[int], DropMarks] = DropMarks
+    ) -> None:
         self._keyspace = keyspace
         self._store = store
-        self._marks = marks
+        self._new_marks = new_marks
         self._hasher = hasher
         self.table = Table((), ())
         """What the check has found; set before any other phase."""
@@ -154,9 +158,10 @@ class Worker:
             return self._partitioning(phase).count
         return self._keyspace.chunk_count
 
-    def dropped(self) -> NDArray[np.uint8]:
-        """Return the marks of all records that a compaction would drop; zero where none is marked."""
-        return self._marks.array(self.table.record_count)
+    @cached_property
+    def dropped(self) -> DropMarks:
+        """The marks of all records that a compaction would drop, none at first."""
+        return self._new_marks(self.table.record_count)
 
     def perform(self, phase: Phase, queue: Iterable[int]) -> list[Result]:
         """Return the results for the numbers taken from the queue."""
@@ -166,7 +171,24 @@ class Worker:
             MarkDropped: self._mark_dropped,
             HashChunk: self._hash,
         }
-        return [performs[type(phase)](phase, number) for number in queue]
+        results = [performs[type(phase)](phase, number) for number in queue]
+        self._keyspace.release()
+        return results
+
+    def overflowing(self, checked: Result) -> tuple[Ints, Ints]:
+        """Return the leaves of a chunk that have overflow pages which are not claimed yet, and how many each has."""
+        keyspace = self._keyspace
+        words = self._store.read(
+            checked.overflowing, otherwise=lambda: keyspace.overflowing(keyspace.spans(checked.number))
+        )
+        return words[::2].view(np.int64), words[1::2].view(np.int64)
+
+    def count_by_prefix(self, checked: Sequence[Result]) -> dict[bytes, Figures]:
+        """Return keys, old revisions and their bytes by prefix, once `MarkDropped` has seen all records."""
+        return self.usage.figures(
+            (self._of_each_record(result.number, result.usage, self.usage.words), self.dropped.between(*ordinals))
+            for result, ordinals in zip(checked, pairwise(self.table.bases().tolist()), strict=True)
+        )
 
     def _partitioning(self, phase: CountLive | MarkDropped) -> Partitioning:
         # Where hashes are not kept each partition costs a pass over all records: fewer and larger ones, then.
@@ -177,18 +199,23 @@ class Worker:
     def _check(self, phase: CheckChunk, chunk: int) -> Result:
         findings = Findings()
         checksum = byte_count = record_count = last_revision = 0
-        overflowing: list[tuple[int, int]] = []
-        hashes: list[Words] = []
+        overflowing, hashes, usage = [_NO_WORDS], [_NO_WORDS], [_NO_WORDS]
         try:
             for records in self._keyspace.records(chunk, findings):
                 if phase.sums:
-                    part, part_bytes = self._keyspace.checksum(records.elements)
+                    part, part_bytes = self._keyspace.checksum(records)
                     checksum = joined(checksum, part, part_bytes)
                     byte_count += part_bytes
                 record_count += len(records)
                 last_revision = int(records.keys.main[-1]) if len(records) else last_revision
-                overflowing += self._keyspace.overflowing(records)
-                hashes += self._look_inside(phase, records, findings)
+                overflowing.append(self._keyspace.overflowing(records.spans))
+                looks_inside = phase.values and len(records) > 0 and last_revision > phase.values_behind
+                if looks_inside or phase.hashes or phase.usage:
+                    keys = self._keyspace.user_keys(records)
+                    if looks_inside:
+                        self._keyspace.check_values(records, keys, findings)
+                    hashes += [self._key_hashes(records, keys)] if phase.hashes else []
+                    usage += [self.usage.words(records, keys)] if phase.usage else []
         except UnevenTree:
             return Result(chunk, is_uneven=True)
         return Result(
@@ -197,54 +224,33 @@ class Worker:
             byte_count=byte_count,
             record_count=record_count,
             last_revision=last_revision,
-            segment=self._kept(hashes) if phase.hashes else None,
-            overflowing=overflowing,
+            segment=self._store.append(np.concatenate(hashes)) if phase.hashes else None,
+            usage=self._store.append(np.concatenate(usage)) if phase.usage else None,
+            overflowing=self._store.append(np.concatenate(overflowing)),
             findings=findings.to_plain(),
         )
 
-    def _look_inside(self, phase: CheckChunk, records: Records, findings: Findings) -> list[Words]:
-        looks_inside = phase.values and len(records) > 0 and int(records.keys.main[-1]) > phase.values_behind
-        if not (looks_inside or phase.hashes or phase.usage):
-            return []
-        keys = self._keyspace.user_keys(records)
-        if phase.usage:
-            self.usage.add(records, keys)
-        if looks_inside:
-            self._keyspace.check_values(records, keys, findings)
-        return [self._keyspace.key_hashes(records, keys, self._hasher)] if phase.hashes else []
-
-    def _kept(self, hashes: list[Words]) -> Segment | None:
-        return self._store.append(hashes[0] if len(hashes) == 1 else np.concatenate(hashes))
-
     def _count_live(self, phase: CountLive, partition: int) -> Result:
-        partitioning = self._partitioning(phase)
-        room = np.empty(self.table.record_count // partitioning.count * 9 // 8 + 1024, dtype=np.uint64)
-        filled = 0
-        for chunk in range(len(self.table.counts)):
-            every = self._hashes(chunk)
-            hashes = every[partitioning.has(every, partition)]
-            if filled + len(hashes) > len(room):  # one key with very many records
-                room = np.concatenate([room, np.empty(len(room) + len(hashes), dtype=np.uint64)])
-            room[filled : filled + len(hashes)] = hashes
-            filled += len(hashes)
-        return Result(partition, live_count=live_count(room[:filled]))
+        count = self.table.record_count
+        live = self._partitioning(phase).count_live(self._hashes(count), partition, record_count=count)
+        return Result(partition, live_count=live)
 
     def _mark_dropped(self, phase: MarkDropped, partition: int) -> Result:
-        members = list(self._members(self._partitioning(phase), partition, phase.end))
-        ordinals = np.concatenate([_NONE, *(ordinals for ordinals, _ in members)])
-        hashes = np.concatenate([_NONE.view(np.uint64), *(hashes for _, hashes in members)])
-        gone = superseded_or_deleted(hashes)
-        if phase.before_bump:
-            gone |= hashes == np.uint64(self._hasher.of_empty_key)
-        self.dropped()[ordinals[gone]] = 1
-        return Result(partition, live_count=int(np.count_nonzero(~gone)))
+        live = self._partitioning(phase).mark_dropped(
+            self._hashes(phase.end),
+            partition,
+            record_count=phase.end,
+            marks=self.dropped,
+            also=self._hasher.of_empty_key if phase.before_bump else None,
+        )
+        return Result(partition, live_count=live)
 
     def _hash(self, phase: HashChunk, chunk: int) -> Result:
         findings = Findings()
         base, checksum, byte_count = int(self.table.bases()[chunk]), 0, 0
         for records in self._keyspace.records(chunk, findings):
             kept = self._counts_in(phase, records, base)
-            part, part_bytes = self._keyspace.checksum(records.elements, None if kept.all() else kept)
+            part, part_bytes = self._keyspace.checksum(records, None if kept.all() else kept)
             checksum = joined(checksum, part, part_bytes)
             byte_count += part_bytes
             base += len(records)
@@ -255,30 +261,26 @@ class Worker:
         ordinals = base + np.arange(len(records), dtype=np.int64)
         kept = ordinals < phase.end
         if phase.compacted > base:
-            dropped = self.dropped()[base : base + len(records)].astype(np.bool_)
-            kept &= ~(dropped & (ordinals < phase.compacted))
+            kept &= ~(self.dropped.between(base, base + len(records)) & (ordinals < phase.compacted))
         if phase.at_compaction >= 0:
             kept &= ~((records.keys.main == phase.at_compaction) & records.keys.is_tombstone)
         return kept
 
-    def _members(self, partitioning: Partitioning, partition: int, end: int) -> Iterator[tuple[Ints, Words]]:
-        """Yield, chunk by chunk, ordinals and hashes of a partition's records below ordinal `end`."""
+    def _hashes(self, end: int) -> Iterator[Words]:
+        """Yield, chunk by chunk, the hashes of the records below ordinal `end`."""
         for chunk, base in enumerate(self.table.bases()[:-1].tolist()):
-            if base >= end:
-                break
-            hashes = self._hashes(chunk)[: end - base]
-            members = np.flatnonzero(partitioning.has(hashes, partition))
-            yield base + members, hashes[members]
+            if base < end:
+                yield self._of_each_record(chunk, self.table.segments[chunk], self._key_hashes)[: end - base]
 
-    def _hashes(self, chunk: int) -> Words:
-        segment = self.table.segments[chunk]
-        if segment is not None:
-            return self._store.read(segment)
-        parts = [
-            self._keyspace.key_hashes(records, self._keyspace.user_keys(records), self._hasher)
-            for records in self._keyspace.records(chunk, Findings())
-        ]
-        return np.concatenate(parts)
+    def _key_hashes(self, records: Records, keys: UserKeys) -> Words:
+        return self._keyspace.key_hashes(records, keys, self._hasher)
+
+    def _of_each_record(self, chunk: int, kept: Segment | None, words: Callable[[Records, UserKeys], Words]) -> Words:
+        def computed() -> Words:
+            parts = self._keyspace.records(chunk, Findings())
+            return np.concatenate([words(records, self._keyspace.user_keys(records)) for records in parts])
+
+        return self._store.read(kept, otherwise=computed)
 
 
 def _nothing() -> None:
@@ -306,17 +308,17 @@ class SharedReader:
         if any(result.is_uneven for result in results):
             # No bbolt writes a tree of uneven depth: walk it to its end first, and do all of it here.
             self._pool.stop()
-            self._pages.claimed[self._claimed_by_walk] = False
+            self._pages.claimed[np.unpackbits(self._claimed_by_walk, count=self._pages.limit).view(np.bool_)] = False
             self._keyspace, self._worker = self._begun(look_later=False)
             results = self.perform(phase)
         findings.merge(self._walk_findings)
         for result in results:
             if result.findings is not None:
                 findings.merge(Findings.from_plain(result.findings))
-        overflowing = [pair for result in results for pair in result.overflowing]
-        if overflowing:
-            page, overflow = np.array(overflowing, dtype=np.int64).T
-            claim(self._pages.noting(findings), page + 1, overflow - 1, where=WHERE)
+        for result in results:
+            page, overflow = self._worker.overflowing(result)
+            if len(page):
+                claim(self._pages.noting(findings), page + 1, overflow - 1, where=WHERE)
         self._table = Table([result.record_count for result in results], [result.segment for result in results])
         self._checked = results
         self._worker.table = self._table
@@ -362,8 +364,8 @@ class SharedReader:
             before, through = self.records_up_to(compact_revision - 1), self.records_up_to(compact_revision)
             is_whole &= (last <= before) | (first >= through)
         if compacted:
-            dropped = np.concatenate([[0], np.cumsum(self._worker.dropped(), dtype=np.int64)])
-            is_whole &= dropped[np.minimum(last, compacted)] == dropped[np.minimum(first, compacted)]
+            for chunk, (begin, behind) in enumerate(pairwise(np.minimum(bases, compacted).tolist())):
+                is_whole[chunk] &= not self._worker.dropped.between(begin, behind).any()
         in_part = np.flatnonzero(~is_whole & (first < end)).tolist()
         results = [result if whole else None for result, whole in zip(self._checked, is_whole.tolist(), strict=True)]
         for number, result in zip(in_part, self.perform(phase, numbers=in_part), strict=True):
@@ -372,7 +374,17 @@ class SharedReader:
 
     def count_by_prefix(self) -> dict[bytes, Figures]:
         """Return keys, old revisions and their bytes by prefix, once `MarkDropped` has seen all records."""
-        return self._worker.usage.figures(self._worker.dropped().view(np.bool_))
+        return self._worker.count_by_prefix(self._checked)
+
+    def living(self) -> Iterator[memoryview]:
+        """Yield the records that are not marked, the newest first, once `MarkDropped` has seen all."""
+        end = self._table.record_count
+        for chunk in self._until_stopped(reversed(range(self._keyspace.chunk_count))):
+            for records in self._keyspace.records(chunk, Findings(), backwards=True):
+                rows = np.flatnonzero(~self._worker.dropped.between(end - len(records), end))[::-1]
+                places = zip(records.value[rows].tolist(), records.elements.end[rows].tolist(), strict=True)
+                yield from (records.image.view[begin:behind] for begin, behind in places)
+                end -= len(records)
 
     def records_up_to(self, revision: int) -> int:
         """Return how many records have at most this main revision: the ordinal of the first later one."""
@@ -401,30 +413,32 @@ class SharedReader:
             {
                 "open": {
                     "size": image.size,
-                    "data_size": image.data_size,
                     "page_size": self._pages.page_size,
                     "high_water": self._pages.high_water,
                     "root": self._bucket.root,
                     "salt": self._salt.hex(),
+                    "most_bytes": self._pool.spill.most_bytes,
                 }
             }
         )
         self._walk_findings = Findings()
         pages = self._pages.noting(self._walk_findings)
-        claimed_before = self._pages.claimed.copy()
-        leaves = leaves_of(pages, self._bucket, order=RevisionKeys, look_later=look_later)
-        self._claimed_by_walk = self._pages.claimed & ~claimed_before
+        claimed_before = np.packbits(pages.claimed)
+        keyspace, hasher = keyspace_of(pages, self._bucket, look_later=look_later), KeyHasher(self._salt)
+        self._claimed_by_walk = np.packbits(pages.claimed) & ~claimed_before
         if self._walk_findings.is_incomplete:
             self._pool.stop()
-        keyspace, hasher = Keyspace(pages, leaves), KeyHasher(self._salt)
+        spill = self._pool.spill
         if not self._pool.has_workers:
-            return keyspace, Worker(keyspace, PrivateHashStore(), DropMarks(), hasher)
-        workers = [
-            Worker(keyspace, SharedHashStore(self._pool.hash_files, own=own), DropMarks(self._pool.marks_file), hasher)
-            for own in range(len(self._pool.hash_files))
-        ]
+            return keyspace, Worker(keyspace, WordStore(spill), hasher)
+        workers = [_sharing(keyspace, hasher, spill, self._pool.marks_file, own) for own in range(len(spill.files))]
         self._pool.fork(lambda number, requests, answers: _serve(workers[number], self._pool.queue, requests, answers))
         return keyspace, workers[0]
+
+
+def _sharing(keyspace: Keyspace, hasher: KeyHasher, spill: Spill, marks_file: int, own: int) -> Worker:
+    new_marks = partial(DropMarks, file=marks_file, own=own, processes=len(spill.files))
+    return Worker(keyspace, WordStore(spill, own), hasher, new_marks)
 
 
 def _serve(
@@ -449,18 +463,23 @@ def _serve(
             answers.flush()
 
 
-def _opened(task: dict[str, Any], *, file: int, store: SharedHashStore, marks: DropMarks) -> Worker:
-    """Make the worker of a spawned process. Findings of its walk are the caller's to report, who has made it too."""
-    image = Image(memoryview(mmap.mmap(file, task["size"], prot=mmap.PROT_READ)), data_size=task["data_size"])
-    pages = Pages.of(image, page_size=task["page_size"], high_water=task["high_water"], findings=Findings())
-    bucket = Bucket(b"key", WHERE, task["root"], 0, 0, 0)
-    keyspace = Keyspace(pages, leaves_of(pages, bucket, order=RevisionKeys, look_later=True))
-    return Worker(keyspace, store, marks, KeyHasher(bytes.fromhex(task["salt"])))
+def _main(number: int, file: int, queue: int, marks: int, *spill_files: int) -> None:
+    def opens(task: dict[str, Any]) -> Worker:
+        """Make the worker. Findings of its walk are the caller's to report, who has made it too."""
+        source = OpenedSource("", memoryview(mmap.mmap(file, task["size"], prot=mmap.PROT_READ)), file)
+        pages = Pages.of(
+            Image(source.view, data_size=source.data_size),
+            page_size=task["page_size"],
+            high_water=task["high_water"],
+            findings=Findings(),
+            window=Window(source),
+        )
+        keyspace = keyspace_of(pages, Bucket(b"key", WHERE, task["root"], 0, 0, 0))
+        hasher = KeyHasher(bytes.fromhex(task["salt"]))
+        return _sharing(keyspace, hasher, Spill(spill_files, task["most_bytes"]), marks, number)
 
-
-def _main(number: int, file: int, queue: int, marks: int, *hash_files: int) -> None:
-    opens = partial(_opened, file=file, store=SharedHashStore(hash_files, own=number), marks=DropMarks(marks))
-    _serve(None, TaskQueue(queue), sys.stdin.buffer, sys.stdout.buffer, opens)
+    with suppress(FileUnreadable):  # the caller reads the same again, and says so
+        _serve(None, TaskQueue(queue), sys.stdin.buffer, sys.stdout.buffer, opens)
 
 
 if __name__ == "__main__":

@@ -16,9 +16,10 @@ import mmap
 import os
 import stat
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import repeat
 from pathlib import Path
 
 from etcd_dr.domain.database import Trailer
@@ -27,7 +28,7 @@ from etcd_dr.errors import Cancelled, FileUnreadable
 TRAILER_BYTES = 32  # as in domain/snapshots/stream.py, which would take as long to load as all of this
 TRAILER_MODULUS = 512
 """etcdutl recognises a trailer by the size alone: it is 32 modulo 512 (snapshot/v3_snapshot.go, hasChecksum)."""
-_PIECE_BYTES = 64 << 20
+_PIECE_BYTES = 16 << 20
 _LOOK_EVERY_SECONDS = 0.1
 
 
@@ -54,6 +55,33 @@ class OpenedSource:
     def data_size(self) -> int:
         """Size in bytes of the database, the trailer left out."""
         return self.size - TRAILER_BYTES if self.has_trailer else self.size
+
+    def read(self, offsets: Sequence[int], sizes: Sequence[int]) -> list[bytes]:
+        """Return copies of some pieces inside the file, without mapping them. Raises FileUnreadable."""
+        if self.fd is None:
+            return [bytes(self.view[at : at + size]) for at, size in zip(offsets, sizes, strict=True)]
+        try:
+            pieces = list(map(os.pread, repeat(self.fd), sizes, offsets))
+        except OSError as error:
+            raise not_read_whole(self.name) from error
+        if sum(map(len, pieces)) < sum(sizes):
+            raise not_read_whole(self.name)
+        return pieces
+
+    def release(self, begin: int, end: int) -> None:
+        """Give mapped pages back to the system's cache, from a multiple of the page size on; they stay readable."""
+        if self.fd is not None and isinstance(mapped := self.view.obj, mmap.mmap):
+            with suppress(OSError):  # locked memory stays
+                mapped.madvise(mmap.MADV_DONTNEED, max(begin, 0), end - max(begin, 0))
+
+
+def not_read_whole(name: str) -> FileUnreadable:
+    """Return the error for bytes that were there when the file was opened, and cannot be had."""
+    return FileUnreadable(
+        "the file shrank, or the disk could not read all of it",
+        subject=name,
+        next_step="Look for input/output errors: dmesg | tail",
+    )
 
 
 @contextmanager
@@ -126,6 +154,7 @@ def _checked_trailer(source: OpenedSource, *, stop: Callable[[], object]) -> Tra
     for at in range(0, source.data_size, _PIECE_BYTES):
         stop()
         digest.update(source.view[at : min(at + _PIECE_BYTES, source.data_size)])
+        source.release(at, at + _PIECE_BYTES)
     return Trailer(present=True, digest=stored.digest, matches=digest.hexdigest() == stored.digest)
 
 

@@ -18,21 +18,26 @@ way.
 - Separators: each key of a subtree is at least its separator and below the next one (bbolt tx_check.go,
   recursivelyCheckPageKeyOrder). Branches are checked here, leaves where they are read, with `lower` and `fence`.
 - Depth may be uneven; more than 64 levels are taken for damage (a real tree has fewer than ten).
-- The leaves of a large bucket are most of its pages: with `look_later` the walk stops above them, and their headers are
+- The leaves of a large bucket are most of its pages: `walk_above_leaves` stops above them, and their headers are
   read together with their records, side by side. bbolt's trees are even; a branch that is met there is UnevenTree, and
   the tree must be walked to its end.
+- Nor is a list of very many kept then, which would grow with the file: their branches are checked a few at a time, and read
+  again when some of the leaves are asked for (`LeavesBelow`).
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, fields, replace
 from functools import partial
+from operator import is_
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
 from etcd_dr.boltdb.single_pages import BRANCH_FLAG, LEAF_FLAG, Findings, shown
+from etcd_dr.boltdb.window import Window
 
 if TYPE_CHECKING:
     from etcd_dr.boltdb.buckets import ByteKeys
@@ -54,6 +59,9 @@ BRANCH_ELEMENTS = np.dtype([("pos", "<u4"), ("key_size", "<u4"), ("child", "<u8"
 MAX_DEPTH = 64
 PAGE_HEADERS = np.dtype([("id", "<u8"), ("flags", "<u2"), ("count", "<u2"), ("overflow", "<u4")])
 _BRANCHES_AT_ONCE = 512
+_SAMPLED_LEAVES = 64
+_MOST_LEAVES_KEPT = 400_000
+"""Up to so many (10 MB) a list of the leaves is kept after all, which saves a tenth of the time."""
 K = TypeVar("K", "RevisionKeys", "ByteKeys")
 """Keys in a row, of the bucket `key` or of another one. They are immutable but for `put`."""
 
@@ -113,6 +121,11 @@ class PageSpans:
 
     def take(self, index: Ints | slice) -> PageSpans:
         return PageSpans(self.page[index], self.offset[index], self.count[index], self.span[index])
+
+    @classmethod
+    def joined(cls, parts: Sequence[PageSpans]) -> PageSpans:
+        """Return the pages of some parts, one at least, in a row."""
+        return cls(*(np.concatenate([getattr(part, each.name) for part in parts]) for each in fields(cls)))
 
     def __len__(self) -> int:
         return len(self.page)
@@ -221,18 +234,38 @@ class Pages:
     claimed: Flags
     """One flag per page below `limit`."""
     findings: Findings
+    window: Window | None = None
+    """None: all pages are read in place, and stay mapped."""
 
     @classmethod
-    def of(cls, image: Image, *, page_size: int, high_water: int, findings: Findings) -> Pages:
+    def of(
+        cls, image: Image, *, page_size: int, high_water: int, findings: Findings, window: Window | None = None
+    ) -> Pages:
         """Return the pages of a file with none entered but the two metas."""
         limit = min(high_water, image.data_size // page_size)
         claimed = np.zeros(limit, dtype=np.bool_)
         claimed[:2] = True
-        return cls(image, page_size, high_water, limit, claimed, findings)
+        return cls(image, page_size, high_water, limit, claimed, findings, window)
 
     def noting(self, findings: Findings) -> Pages:
         """Return the same pages, the same claims, with another list for findings."""
         return replace(self, findings=findings)
+
+    def load(self, spans: PageSpans) -> tuple[Image, PageSpans]:
+        """Return bytes that hold some pages, the file's or a copy, and where the pages lie in these."""
+        image, offset = self._load(spans.offset, spans.span)
+        return image, replace(spans, offset=offset)
+
+    def headers(self, page: Ints) -> NDArray[np.void]:
+        """Return the headers of some pages below `limit`, unchecked."""
+        image, offset = self._load(page * self.page_size, np.full_like(page, HEADER_BYTES))
+        return image.pieces(offset, HEADER_BYTES).reshape(-1).view(PAGE_HEADERS)
+
+    def _load(self, offset: Ints, size: Ints) -> tuple[Image, Ints]:
+        copy = None if self.window is None else self.window.move_to(offset, size)
+        if copy is None:
+            return self.image, offset
+        return Image(memoryview(copy), data_size=len(copy)), np.cumsum(size) - size
 
 
 class UnevenTree(Exception):
@@ -254,6 +287,20 @@ class Leaves(Generic[K]):
     def __len__(self) -> int:
         return len(self.page)
 
+    @property
+    def sample(self) -> Ints:
+        """A few of the pages, from all over the bucket."""
+        return self.page[:: max(1, len(self) // _SAMPLED_LEAVES)]
+
+    def part(self, begin: int, end: int) -> Leaves[K]:
+        """Return some of the leaves."""
+        some, spans = slice(begin, end), None if self.spans is None else self.spans.part(begin, end)
+        return Leaves(self.page[some], self.lower.take(some), self.fence.take(some), spans)
+
+    def count_up_to(self: Leaves[RevisionKeys], main: int) -> int:
+        """Return how many leaves have a separator of at most this main revision."""
+        return int(np.searchsorted(self.lower.main, np.uint64(main), side="right"))
+
 
 @dataclass(frozen=True, slots=True)
 class _Level(Generic[K]):
@@ -266,7 +313,7 @@ class _Level(Generic[K]):
     lower: K
     fence: K
 
-    def kept(self, mask: Flags) -> _Level[K]:
+    def kept(self, mask: Flags | slice) -> _Level[K]:
         page, branch, count, overflow = self.page[mask], self.branch[mask], self.count[mask], self.overflow[mask]
         return _Level(page, branch, count, overflow, self.lower.take(mask), self.fence.take(mask))
 
@@ -274,32 +321,109 @@ class _Level(Generic[K]):
         return PageSpans(self.page, self.page * page_size, self.count, (1 + self.overflow) * page_size)
 
 
-def walk(pages: Pages, root: int, *, order: type[K], where: str, look_later: bool = False) -> Leaves[K]:
-    """Return the leaves under a root page, each entered. `where` names the bucket in findings.
+class LeavesBelow:
+    """The leaves below the last branches of the bucket `key`, claimed and not looked at. Only the branches are kept."""
 
-    `look_later`: the leaves are claimed and not looked at, unless the root is one. A leaf beside branches, which no bbolt
-    writes, makes it walk to the end all the same.
-    """
-    ids, lower, fence = np.array([root], dtype=np.uint64), order.lowest(), order.lowest()
-    level, _ = _enter(pages, ids, lower=lower, fence=fence, where=where, is_root=True)
-    for _ in range(MAX_DEPTH):
-        if not level.branch.any():
-            break
-        is_even = bool(level.branch.all())
-        look_later = look_later and is_even
-        child, lower, fence, parent = _below(pages, level, order=order, where=where)
-        if look_later and _looks_like_leaf(pages, child):
-            kept = np.flatnonzero((child >= 2) & (child < pages.limit))
+    def __init__(self, pages: Pages, level: _Level[RevisionKeys], *, where: str) -> None:
+        self._pages, self._level, self._where = pages, level, where
+        self._left_out: dict[int, Ints] = {}
+        """Of a branch with children that could not be claimed: which ones."""
+        self._all: Leaves[RevisionKeys] | None = None
+        counts, samples = np.zeros(len(level.page), dtype=np.int64), []
+        parts: list[tuple[Ints, RevisionKeys, RevisionKeys]] = []
+        step = max(1, int(level.count.sum()) // _SAMPLED_LEAVES)
+        for begin in range(0, len(counts), _BRANCHES_AT_ONCE):
+            end = min(begin + _BRANCHES_AT_ONCE, len(counts))
+            child, lower, fence, parent = _below(
+                pages, self._branches(begin, end), order=type(level.lower), where=where
+            )
             _report_outside(pages, child, where=where)
+            kept = (child >= 2) & (child < pages.limit)
             page = child[kept].astype(np.int64)
-            free = claim(pages, page, np.zeros_like(page), where=where)
-            return Leaves(page[free], lower.take(kept[free]), fence.take(kept[free]), None)
-        entered, kept = _enter(pages, child, lower=lower, fence=fence, where=where, is_root=False)
-        if not is_even:  # leaves stay where they are
-            still = np.flatnonzero(~level.branch)
-            by_key = np.argsort(np.concatenate([still, parent[kept]]), kind="stable")
-            entered = _joined(level.kept(~level.branch), entered, by_key)
-        level = entered
+            kept[kept.copy()] = free = claim(pages, page, np.zeros_like(page), where=where)
+            for branch in set(parent[~kept].tolist()):
+                self._left_out[begin + branch] = np.flatnonzero(~kept[parent == branch])
+            counts[begin:end] = np.bincount(parent[kept], minlength=end - begin)
+            samples.append(page[free][::step].copy())
+            if level.count.sum() <= _MOST_LEAVES_KEPT:
+                separators = lower.take(kept)
+                parts.append((page[free], separators, separators if fence is lower else fence.take(kept)))
+        if parts:
+            numbers, lowers, fences = zip(*parts, strict=True)
+            lower = level.lower.joined(lowers)
+            fence = lower if all(map(is_, lowers, fences)) else lower.joined(fences)
+            self._all = Leaves(np.concatenate(numbers), lower, fence, None)
+        self._first = np.concatenate([[0], np.cumsum(counts)])
+        """The number of each branch's first leaf, and that of all leaves at the end."""
+        self.sample: Ints = np.concatenate(samples)
+
+    def __len__(self) -> int:
+        return int(self._first[-1])
+
+    def part(self, begin: int, end: int) -> Leaves[RevisionKeys]:
+        """Return some of the leaves, one at least. What is wrong with their branches has been reported."""
+        if self._all is not None:
+            return self._all.part(begin, end)
+        first = int(np.searchsorted(self._first, begin, side="right")) - 1
+        last = int(np.searchsorted(self._first, min(end, len(self))))
+        level, pages = self._branches(first, last), self._pages.noting(Findings())
+        parent, child, lower = _children(pages, level, order=type(level.lower), where=self._where)
+        fence = _fences(level, parent, lower, _are_first(parent))
+        kept = np.ones(len(child), dtype=np.bool_)
+        for branch in self._left_out.keys() & range(first, last) if self._left_out else ():
+            kept[np.searchsorted(parent, branch - first) + self._left_out[branch]] = False
+        index = np.flatnonzero(kept)[begin - self._first[first] : end - self._first[first]]
+        return Leaves(child[index].astype(np.int64), lower.take(index), fence.take(index), None)
+
+    def count_up_to(self, main: int) -> int:
+        """Return how many leaves have a separator of at most this main revision."""
+        branches = int(np.searchsorted(self._level.lower.main, np.uint64(main), side="right"))
+        begin, end = self._first[[max(branches - 1, 0), branches]].tolist()
+        return int(begin + (self.part(begin, end).count_up_to(main) if begin < end else 0))
+
+    def _branches(self, begin: int, end: int) -> _Level[RevisionKeys]:
+        """Return some branches, and the next one for its fence alone."""
+        level = self._level.kept(slice(begin, end + 1))
+        return replace(level, branch=np.arange(len(level.page)) < end - begin)
+
+
+def walk(pages: Pages, root: int, *, order: type[K], where: str) -> Leaves[K]:
+    """Return the leaves under a root page, each entered. `where` names the bucket in findings."""
+    return _to_the_leaves(pages, _root(pages, root, order=order, where=where), MAX_DEPTH, where=where)
+
+
+def walk_above_leaves(
+    pages: Pages, root: int, *, order: type[RevisionKeys], where: str
+) -> Leaves[RevisionKeys] | LeavesBelow:
+    """Return the same, the leaves claimed and not looked at, unless the root is one.
+
+    A leaf beside branches, which no bbolt writes, makes it walk to the end all the same.
+    """
+    level, levels_left = _root(pages, root, order=order, where=where), MAX_DEPTH
+    while levels_left and len(level.page) and level.branch.all():
+        if _is_above_leaves(pages, level):
+            return LeavesBelow(pages, level, where=where)
+        level, levels_left = _next_level(pages, level, where=where), levels_left - 1
+    return _to_the_leaves(pages, level, levels_left, where=where)
+
+
+def _root(pages: Pages, root: int, *, order: type[K], where: str) -> _Level[K]:
+    ids = np.array([root], dtype=np.uint64)
+    return _enter(pages, ids, lower=order.lowest(), fence=order.lowest(), where=where, is_root=True)[0]
+
+
+def _next_level(pages: Pages, level: _Level[K], *, where: str) -> _Level[K]:
+    child, lower, fence, parent = _below(pages, level, order=type(level.lower), where=where)
+    entered, kept = _enter(pages, child, lower=lower, fence=fence, where=where, is_root=False)
+    if level.branch.all():
+        return entered
+    still = np.flatnonzero(~level.branch)  # leaves stay where they are
+    return _joined(level.kept(~level.branch), entered, np.argsort(np.concatenate([still, parent[kept]]), kind="stable"))
+
+
+def _to_the_leaves(pages: Pages, level: _Level[K], levels_left: int, *, where: str) -> Leaves[K]:
+    while levels_left and level.branch.any():
+        level, levels_left = _next_level(pages, level, where=where), levels_left - 1
     if level.branch.any():
         pages.findings.lost("tree.depth", where, f"deeper than {MAX_DEPTH} levels")
         level = level.kept(~level.branch)
@@ -320,17 +444,25 @@ def leaf_spans(pages: Pages, page: Ints, *, where: str) -> tuple[PageSpans, Ints
     return PageSpans(page, page * pages.page_size, header["count"].astype(np.int64), span), kept
 
 
-def _looks_like_leaf(pages: Pages, child: Words) -> bool:
-    inside = child[(child >= 2) & (child < pages.limit)][:1].astype(np.int64)
-    header = pages.image.pieces(inside * pages.page_size, HEADER_BYTES).reshape(-1).view(PAGE_HEADERS)
-    return bool((header["flags"] == LEAF_FLAG).all())
+def _is_above_leaves(pages: Pages, level: _Level[K]) -> bool:
+    """Judge a level by the first children of its first and its last branch: some of them may be damaged."""
+    ends = level.kept(slice(None, None, max(1, len(level.page) - 1)))
+    parent, child, _ = _children(pages.noting(Findings()), ends, order=type(level.lower), where="")
+    inside = child[_are_first(parent) & (child >= 2) & (child < pages.limit)].astype(np.int64)
+    flags = pages.headers(inside)["flags"]
+    return bool(len(flags) == 0 or (flags == LEAF_FLAG).any())
+
+
+def _are_first(parent: Ints) -> Flags:
+    is_first = np.ones(len(parent), dtype=np.bool_)
+    is_first[1:] = parent[1:] != parent[:-1]
+    return is_first
 
 
 def _below(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> tuple[Words, K, K, Ints]:
     """Return, for all children of a level's branches: page id, separator, fence, index of the parent."""
     parent, child, lower = _children(pages, level, order=order, where=where)
-    is_first = np.ones(len(parent), dtype=np.bool_)
-    is_first[1:] = parent[1:] != parent[:-1]
+    is_first = _are_first(parent)
     _check_separators(pages, level, parent, lower, is_first, where=where)
     return child, lower, _fences(level, parent, lower, is_first), parent
 
@@ -344,10 +476,10 @@ def _children(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> 
     separators: list[K] = []
     # In parts, because the table of one level is as large as the number of leaves.
     for begin in range(0, len(branches), _BRANCHES_AT_ONCE):
-        part = spans.part(begin, begin + _BRANCHES_AT_ONCE)
-        elements = read_elements(pages.image, part, leaf=False, where=where, findings=pages.findings)
-        separator = order.read(pages.image, elements.start, elements.key_size)
-        _check_separator_form(pages, elements, part, separator, where=where)
+        image, part = pages.load(spans.part(begin, begin + _BRANCHES_AT_ONCE))
+        elements = read_elements(image, part, leaf=False, where=where, findings=pages.findings)
+        separator = order.read(image, elements.start, elements.key_size)
+        _check_separator_form(image, elements, part, separator, where=where, findings=pages.findings)
         parents.append(branches[elements.owner + begin])
         children.append(elements.extra)
         separators.append(separator)
@@ -363,12 +495,14 @@ def _fences(level: _Level[K], parent: Ints, lower: K, is_first: Flags) -> K:
     return fence
 
 
-def _check_separator_form(pages: Pages, elements: Elements, part: PageSpans, separator: K, *, where: str) -> None:
-    for index in pages.findings.sample(np.flatnonzero(separator.malformed())):
+def _check_separator_form(
+    image: Image, elements: Elements, part: PageSpans, separator: K, *, where: str, findings: Findings
+) -> None:
+    for index in findings.sample(np.flatnonzero(separator.malformed())):
         page = part.page[elements.owner[index]]
         start, size = int(elements.start[index]), int(elements.key_size[index])
-        key = pages.image.view[start : start + size]
-        pages.findings.error("key.malformed", f"{where}, page {page}", f"separator {shown(key)} is no revision")
+        key = image.view[start : start + size]
+        findings.error("key.malformed", f"{where}, page {page}", f"separator {shown(key)} is no revision")
 
 
 def _check_separators(pages: Pages, level: _Level[K], parent: Ints, lower: K, is_first: Flags, *, where: str) -> None:
@@ -404,7 +538,7 @@ def _enter(pages: Pages, ids: Words, *, lower: K, fence: K, where: str, is_root:
 
 def _headers(pages: Pages, page: Ints, *, where: str, is_root: bool) -> tuple[NDArray[np.void], Flags]:
     """Read page headers and say which of them are sound."""
-    header = pages.image.pieces(page * pages.page_size, HEADER_BYTES).reshape(-1).view(PAGE_HEADERS)
+    header = pages.headers(page)
     count = header["count"].astype(np.int64)
     overflow = header["overflow"].astype(np.int64)
     branch = header["flags"] == BRANCH_FLAG
@@ -453,9 +587,10 @@ def claim(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
         head = np.cumsum(1 + overflow) - (1 + overflow)
         every = np.repeat(page - head, 1 + overflow) + np.arange(total, dtype=np.int64)
     if not pages.claimed[every].any():
-        before = np.count_nonzero(pages.claimed)
+        around = pages.claimed[every.min(initial=pages.limit) : every.max(initial=0) + 1]
+        before = np.count_nonzero(around)
         pages.claimed[every] = True
-        if np.count_nonzero(pages.claimed) - before == total:
+        if np.count_nonzero(around) - before == total:
             return np.ones(len(page), dtype=np.bool_)
         pages.claimed[every] = False
     return _claimed_singly(pages, page, overflow, where=where)

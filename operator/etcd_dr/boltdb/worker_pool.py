@@ -1,4 +1,4 @@
-"""Worker processes that share the work on one large file, and how they are started.
+"""Worker processes that share the work on one large file, how they are started, and the files that they share.
 
 - All look at the same open file. The queue is a file that they read through one shared offset: the kernel hands each
   number out once.
@@ -11,6 +11,8 @@
   package where this process found it, and nothing in the current directory (`-P`): a database may be examined in a
   directory that another user fills.
 - Either way a worker is ended by SIGKILL or by the end of its input, and is waited for.
+- What is kept of each record of a large file goes to a disk, into files without a name: nothing is left behind. Where
+  none can be made, memory stands in up to a limit.
 - It imports nothing heavy.
 """
 
@@ -26,17 +28,20 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, cast
+from typing import Any, BinaryIO, NamedTuple, cast
 
 import etcd_dr
-from etcd_dr.boltdb.source import OpenedSource
-from etcd_dr.errors import FileUnreadable
+from etcd_dr.boltdb.source import OpenedSource, not_read_whole
 from etcd_dr.linux import memfd_create
 
 WORTHWHILE_BYTES = 48 << 20
 """Below this size a forked worker costs more than it brings."""
 _WORTHWHILE_BYTES_SPAWNED = 512 << 20
 """The same for a fresh interpreter, which takes a fifth of a processor second to start."""
+ON_DISK_FROM_BYTES = 128 << 20
+"""A smaller file has too few records to be worth a file on a disk."""
+MOST_BYTES_IN_MEMORY = 48 << 20
+"""Of all processes together."""
 _NUMBER = struct.Struct("<I")
 # One thread for numpy's linear algebra, which is not used here: others cost time and forbid a fork.
 _ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
@@ -56,6 +61,41 @@ def environment() -> dict[str, str]:
     found_in = str(Path(etcd_dr.__file__).resolve().parents[1])
     search = os.pathsep.join(filter(None, (found_in, os.environ.get("PYTHONPATH"))))
     return {**os.environ, "PYTHONPATH": search, **_ONE_THREAD}
+
+
+class Spill(NamedTuple):
+    """A file for each process, the caller's first, and how much each may hold; None: as much as its disk."""
+
+    files: Sequence[int]
+    most_bytes: int | None
+
+
+@contextmanager
+def spill_for(source: OpenedSource, *, directory: Path | None, processes: int = 1) -> Iterator[Spill]:
+    """Lend files for what is kept of a source's records; `directory` None is the system's temporary one."""
+    with ExitStack() as stack:
+        spill = None
+        if source.size >= ON_DISK_FROM_BYTES:
+            with suppress(OSError):
+                spill = Spill([_unnamed_file(directory, stack) for _ in range(processes)], None)
+        yield spill or Spill([_memory_file(stack) for _ in range(processes)], MOST_BYTES_IN_MEMORY // processes)
+
+
+def _unnamed_file(directory: Path | None, stack: ExitStack) -> int:
+    try:
+        file = os.open(directory or os.environ.get("TMPDIR") or "/tmp", os.O_TMPFILE | os.O_RDWR, 0o600)  # noqa: S108 - it has no name
+    except OSError:  # NFS has no such files
+        import tempfile  # noqa: PLC0415 - it takes a hundredth of the time of `snapshot status`
+
+        return stack.enter_context(tempfile.TemporaryFile(dir=directory)).fileno()
+    stack.callback(os.close, file)
+    return file
+
+
+def _memory_file(stack: ExitStack) -> int:
+    file = memfd_create("etcd-dr")
+    stack.callback(os.close, file)
+    return file
 
 
 class WorkerProcess:
@@ -150,18 +190,20 @@ class WorkerPool:
         self.stopped: list[WorkerProcess] = []
         self.queue = TaskQueue(-1)
         self.marks_file = -1
-        self.hash_files: list[int] = []
-        """One for each process; the caller's is the first."""
+        self.spill = Spill((), 0)
 
     @property
     def has_workers(self) -> bool:
         """Say whether any process would share the work."""
         return bool(self.workers) or self._to_fork > 0
 
-    def prepare(self, source: OpenedSource, *, processes: int | None, has_threads: bool = False) -> None:
+    def prepare(
+        self, source: OpenedSource, *, processes: int | None, has_threads: bool = False, scratch: Path | None = None
+    ) -> None:
         """Spawn the workers that are worth it for this source, or leave them for `fork`.
 
-        `processes` counts the caller; None chooses by size. `has_threads`: the caller is about to start some.
+        `processes` counts the caller; None chooses by size. `has_threads`: the caller is about to start some. `scratch`
+        is the directory of `spill`.
         """
         os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # without effect when numpy is loaded already
         forks = may_fork() and not has_threads
@@ -169,13 +211,14 @@ class WorkerPool:
         if processes is None and len(os.sched_getaffinity(0)) > 1:
             count = int(source.size >= (WORTHWHILE_BYTES if forks else _WORTHWHILE_BYTES_SPAWNED))
         # An embedded interpreter has no program to start.
-        if count == 0 or source.fd is None or not sys.executable:
+        if source.fd is None or not sys.executable:
+            count = 0
+        self.spill = self._stack.enter_context(spill_for(source, directory=scratch, processes=1 + count))
+        if count == 0 or source.fd is None:
             return
         self._source_name = source.name
-        files = [memfd_create("etcd-dr") for _ in range(3 + count)]
-        for file in files:
-            self._stack.callback(os.close, file)
-        self.queue, self.marks_file, self.hash_files = TaskQueue(files[0]), files[1], files[2:]
+        queue, self.marks_file = _memory_file(self._stack), _memory_file(self._stack)
+        self.queue, files = TaskQueue(queue), [queue, self.marks_file, *self.spill.files]
         if forks:
             self._to_fork = count
         else:
@@ -211,11 +254,7 @@ class WorkerPool:
             worker.kill()  # without effect on one that ended by itself, which keeps its own status
             worker.close()
             if worker.returncode == -signal.SIGBUS:
-                raise FileUnreadable(
-                    "the file shrank, or the disk could not read all of it",
-                    subject=self._source_name,
-                    next_step="Look for input/output errors: dmesg | tail",
-                )
+                raise not_read_whole(self._source_name)
         return answers
 
     def stop(self) -> None:

@@ -6,7 +6,7 @@ import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from etcd_dr.boltdb.hashes import Partitioning, crc32c, joined, live_count, superseded_or_deleted
+from etcd_dr.boltdb.hashes import DropMarks, Partitioning, crc32c, joined
 from etcd_dr.boltdb.keyspace import RevisionKeys
 from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, fits_layout, judged, located
 from etcd_dr.boltdb.tree import Image
@@ -104,18 +104,20 @@ def test_any_bit_of_a_key_and_another_salt_change_its_hash() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 40), st.booleans()), max_size=200), st.integers(0, 4))
 def test_only_the_last_put_of_a_key_lives_in_whichever_partition(writes: list[tuple[int, bool]], bits: int) -> None:
-    """The hashes are of few keys, spread over all bits, the lowest one for deletions."""
+    """The hashes are of few keys, spread over all bits, the lowest one for deletions; so partitions outgrow their room."""
     hashes = np.array(
         [(key * 0x9E3779B97F4A7C15 % (1 << 64)) & ~1 | deleted for key, deleted in writes], dtype=np.uint64
     )
     last, partitioning = {key: index for index, (key, _) in enumerate(writes)}, Partitioning(bits)
     gone = [index != last[key] or deleted for index, (key, deleted) in enumerate(writes)]
 
-    belongs = [partitioning.has(hashes, number) for number in range(partitioning.count)]
+    chunks, marks, numbers = np.array_split(hashes, 9), DropMarks(len(writes)), range(partitioning.count)
 
-    assert superseded_or_deleted(hashes.copy()).tolist() == gone
-    assert (sum(mask.astype(int) for mask in belongs) == 1).all()
-    assert sum(live_count(hashes[mask]) for mask in belongs) == live_count(hashes.copy()) == gone.count(False)
+    counted = [partitioning.count_live(chunks, number, record_count=0) for number in numbers]
+    marked = [partitioning.mark_dropped(chunks, number, record_count=0, marks=marks) for number in numbers]
+
+    assert marks.between(min(3, len(gone)), len(gone)).tolist() == gone[3:]
+    assert sum(counted) == sum(marked) == gone.count(False)
 
 
 def test_partitions_grow_with_the_records() -> None:

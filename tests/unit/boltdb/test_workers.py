@@ -1,4 +1,4 @@
-"""Worker processes change how long it takes, never what comes out; they can be stopped, and none is left behind."""
+"""Worker processes and limits of memory change how long it takes, never what comes out; no worker is left behind."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import faulthandler
 import json
 import os
 import signal
+import struct
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -19,21 +20,17 @@ import numpy as np
 import psutil
 import pytest
 
-from etcd_dr.boltdb import examine, hash_kv
-from etcd_dr.boltdb.buckets import leaves_of, open_database
-from etcd_dr.boltdb.examination import WantedResults, examination
-from etcd_dr.boltdb.hashes import DropMarks, PrivateHashStore, Segment, SharedHashStore, crc32c, joined
-from etcd_dr.boltdb.keyspace import Keyspace, RevisionKeys
-from etcd_dr.boltdb.keyvalue import KeyHasher
-from etcd_dr.boltdb.sharing import CheckChunk, CountLive, HashChunk, MarkDropped, Table, Worker
+from etcd_dr import boltdb
+from etcd_dr.boltdb import examine, hash_kv, hashes, keyspace, tree, window
+from etcd_dr.boltdb.examination import WantedResults, examination, later_records
 from etcd_dr.boltdb.single_pages import Findings
 from etcd_dr.boltdb.source import opened
-from etcd_dr.boltdb.tree import Words
 from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, environment, may_fork, worker_pool
 from etcd_dr.domain.database import DatabaseStatus, Examination
 from etcd_dr.errors import FileUnreadable
 from fakes.bolt_file import BoltFile, Shape
 from fakes.written_databases import long_history
+from rows import rows
 
 SHAPE = Shape(page_size=1024, leaf_records=1, branch_children=20)
 
@@ -224,59 +221,60 @@ def test_fork_serves_until_its_requests_end_and_says_by_its_status_who_else_ende
         assert (worker.returncode, psutil.pid_exists(worker.pid)) == (status, False)
 
 
-class ForgetfulStore(PrivateHashStore):
-    """A store that has room for every second chunk."""
-
-    def append(self, hashes: Words) -> Segment | None:
-        self._asked = getattr(self, "_asked", 0) + 1
-        return super().append(hashes) if self._asked % 2 else None
-
-
-@pytest.fixture
-def shared_store() -> Iterator[SharedHashStore]:
-    fd = os.memfd_create("test")
-    yield SharedHashStore([fd], own=0)
-    os.close(fd)
+def answers(path: Path) -> list[object]:
+    found = examine(path, with_hash_kv=True, with_usage=True, before_bump=True, check_trailer=True)
+    if not found.is_intact:
+        return [found]
+    with boltdb.open_versions(path, in_place=False) as versions:
+        living = [(key, bytes(record)) for key, record in versions.live()]
+    assert [(key, bytes(record)) for key, record in boltdb.living_records(path)] == living
+    assert list(boltdb.records_with(path, [b"/key/1"])) == [each for each in living[::-1] if b"/key/1" in each[0]]
+    later = [digest for *_, digests in later_records(path, after=3000, up_to=4000) for digest in digests.tolist()]
+    counted = examine(path).status, hash_kv(path, revision=4000, compact_revision=3000)
+    return [found, counted, living, later, list(boltdb.placed_records(path, b"meta"))]
 
 
-@pytest.mark.parametrize("kind", ["kept", "shared", "full", "forgetful"])
-def test_results_do_not_depend_on_where_hashes_are(database: Path, shared_store: SharedHashStore, kind: str) -> None:
-    stores = {
-        "kept": PrivateHashStore(),
-        "shared": shared_store,
-        "full": PrivateHashStore(capacity=0),
-        "forgetful": ForgetfulStore(),
-    }
-    history = long_history()
-    compacted, end = (sum(record.main <= revision for record in history.records) for revision in (3000, 4000))
-    with opened(database) as source:
-        file = open_database(source, Findings())
-        keyspace = Keyspace(file.pages, leaves_of(file.pages, file.bucket(b"key"), order=RevisionKeys, look_later=True))
-        worker = Worker(keyspace, stores[kind], DropMarks(), KeyHasher(b"salt of sixteen!"))
-        chunks, mark = range(keyspace.chunk_count), MarkDropped(end=end)
-
-        checked = worker.perform(CheckChunk(values=True, hashes=True), chunks)
-        worker.table = Table([result.record_count for result in checked], [result.segment for result in checked])
-        live = worker.perform(CountLive(), range(worker.queue_length(CountLive())))
-        worker.perform(mark, range(worker.queue_length(mark)))
-        hashed = worker.perform(HashChunk(end=end, compacted=compacted, at_compaction=3000), chunks)
-
-    checksum = crc32c(b"key")
-    for result in hashed:
-        checksum = joined(checksum, result.checksum, result.byte_count)
-    assert len(chunks) > 1
-    assert (sum(each.live_count for each in live), checksum) == (len(history.live_keys()), history.hash_kv(4000, 3000))
+POOL = sys.modules[WorkerPool.__module__]  # a function hides its name in the package
+COPIED = [(window, "MOST_REGIONS", 0), (tree, "_BRANCHES_AT_ONCE", 7), (keyspace, "_BYTES_PER_PART", 300_000)]
+COPIED += [(tree, "_MOST_LEAVES_KEPT", 0)]
+LIMITS = {
+    "pages are copied, a few at a time": ("sound", COPIED),
+    "damage is the same in copies": ("damaged", COPIED),
+    "a tree of uneven depth, too": ("uneven", COPIED),
+    "what has no room is computed again": ("sound", [(POOL, "MOST_BYTES_IN_MEMORY", 30_000), (hashes, "_WORTH_SHARING", 0)]),
+    "it waits on a disk": ("sound", [(POOL, "ON_DISK_FROM_BYTES", 0), (window, "REGION_BYTES", 1 << 17)]),
+}
 
 
-def test_stores_say_when_they_are_full() -> None:
-    """What has no room is refused as a whole, and what was kept stays readable."""
-    fds = [os.memfd_create("test") for _ in range(2)]
-    stores = [PrivateHashStore(capacity=10), SharedHashStore(fds, own=1, capacity=20)]
-    hashes = np.arange(5, dtype=np.uint64)
+@rows("bend, limits", LIMITS)
+def test_small_limits_change_no_answer(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bend: str, limits: list[tuple[object, str, int]]
+) -> None:
+    file = BoltFile(long_history().buckets(), Shape(1024, 2, 20, inline=False, late_leaf=bend == "uneven"))
+    if bend == "damaged":  # a leaf, and a reference to another one
+        file.page(file.leaves(b"key")[100]).count = 3
+        at = file.data.index(struct.pack("<IQ", 17, file.leaves(b"key")[700]))
+        struct.pack_into("<IQ", file.data, at, 17, file.leaves(b"key")[5])
+    (path := tmp_path / "file.db").write_bytes(file.sealed())
+    expected = answers(path)
 
-    for store in stores:
-        kept = store.append(hashes)
-        assert store.append(np.zeros(6, dtype=np.uint64)) is None
-        assert store.read(kept).tolist() == [0, 1, 2, 3, 4]
-    for fd in fds:
-        os.close(fd)
+    for limit in limits:
+        monkeypatch.setattr(*limit)
+
+    assert (answers(path), len(expected) == 1) == (expected, bend == "damaged")
+
+
+def test_little_stays_mapped_of_a_file_that_was_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (path := tmp_path / "file.db").write_bytes(bytes(32 << 20))
+    monkeypatch.setattr(window, "MOST_REGIONS", 2)
+    with opened(path) as source:
+        moved = window.Window(source)
+        for offset in range(0, source.size, 1 << 16):
+            assert (moved.move_to(np.array([offset]), np.array([1])), source.view[offset]) == (None, 0)
+        [mapped] = (each.rss for each in psutil.Process().memory_maps() if each.path == str(path))
+
+        os.truncate(path, 16 << 20)
+        with pytest.raises(FileUnreadable):
+            moved.move_to(np.arange(8) << 22, np.ones(8, dtype=np.int64))
+
+    assert mapped <= 3 * window.REGION_BYTES

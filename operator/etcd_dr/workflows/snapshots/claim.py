@@ -141,7 +141,7 @@ class Claim:
         if self.refusal is not None and content == EMPTY:
             raise self._refused("is empty")
         try:
-            with boltdb.open_versions(plain) as versions:
+            with boltdb.open_versions(plain, in_place=False) as versions:
                 likeness, snapshot = self._compare(content or EMPTY, versions.records_at)
         except StoreError as error:
             if self.refusal is not None:

@@ -70,6 +70,7 @@ def prove_intact(
         with_usage=with_usage,
         check_trailer=not trailer_verified,
         workers=1,
+        scratch=file.path.parent,
         stop=context.raise_if_cancelled,
     )
     status, errors = examination.status if examination.is_intact else None, examination.errors
@@ -273,6 +274,7 @@ class _Comparison:
                 revision=revision,
                 compact_revision=compact_revision,
                 workers=1,
+                scratch=self.file.path.parent,
                 stop=self.context.raise_if_cancelled,
             )
         return self.known[place]

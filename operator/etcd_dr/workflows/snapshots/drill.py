@@ -302,7 +302,9 @@ class _Drill:
     def _try_moment(self, plain: Path) -> list[DrillCheck]:
         """Restore and compare what was built of the snapshot; nothing of it counts for the snapshot itself."""
         apart, data_dir = replace(self, phases=[], checks=[]), plain.with_name("moment.etcd")
-        status = boltdb.examine(plain, with_hash_kv=True, stop=self.ports.context.raise_if_cancelled).status
+        status = boltdb.examine(
+            plain, with_hash_kv=True, scratch=plain.parent, stop=self.ports.context.raise_if_cancelled
+        ).status
         if status is None:
             return [DrillCheck("intact", "what was built of it cannot be read", passed=False)]
         try:
@@ -382,6 +384,7 @@ def _compare_with_next(asked: MomentToDrill, built: BuiltMoment, plain: Path, po
             plain,
             revision=expected.revision,
             compact_revision=expected.compact_revision,
+            scratch=plain.parent,
             stop=ports.context.raise_if_cancelled,
         )
     except RevisionUnavailable:  # more is left out than that snapshot's compaction had dropped

@@ -97,7 +97,7 @@ def _left(plain: Path, uids: set[str], context: Context) -> tuple[KubernetesLeft
     def others() -> Iterator[tuple[bytes, memoryview]]:
         nonlocal events
         words = (*WORDS, _EVENTS, SYSTEM_NAMESPACE)
-        for key, record in boltdb.records_with(plain, words, stop=context.raise_if_cancelled):
+        for key, record in boltdb.records_with(plain, words, scratch=plain.parent, stop=context.raise_if_cancelled):
             if is_event(key):
                 events += 1
             elif any(word in key for word in WORDS):
@@ -114,7 +114,7 @@ def _left(plain: Path, uids: set[str], context: Context) -> tuple[KubernetesLeft
 def _content(plain: Path, uids: set[str], cluster: str) -> ClusterContent:
     records = {}
     if not uids - {""}:
-        with boltdb.open_versions(plain) as versions:
+        with boltdb.open_versions(plain, in_place=False) as versions:
             records = versions.some_records(MOST_RECORDS)
     return ClusterContent.of(uids, records, cluster=cluster)
 
@@ -225,8 +225,9 @@ def _newest_sealed(plain: Path, context: Context, *, is_quick: bool) -> Sequence
     found: list[_Sealed] = []
     seen: Counter[tuple[bytes, str]] = Counter()
     enough: dict[bytes, tuple[bytes, ...]] = {}
-    with boltdb.open_versions(plain) as versions:
-        for number, (key, record) in enumerate(versions.live()):
+    with boltdb.open_versions(plain, in_place=False) as versions:
+        everything = boltdb.living_records(plain, scratch=plain.parent, stop=context.raise_if_cancelled)
+        for number, (key, record) in enumerate(versions.live() if is_quick else everything):
             if number % _STOP_EVERY == 0:
                 context.raise_if_cancelled()
                 if is_quick and number >= (_QUICK_LOOK if found else _QUICK_LOOK_FOR_ANY):
