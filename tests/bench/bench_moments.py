@@ -4,10 +4,10 @@ A million changes lie between the two, as a large Kubernetes cluster writes them
 update pods and make new ones. They are in 360 segments, ten seconds each, encrypted and signed by nobody. Store and file are
 directories of the same disk, so nothing waits for a network. Both are whole processes, in turns; the table has medians.
 
-Seen: 1.7 times as long, and twice the processor time. Reading and cutting the changes is 3 s of it, choosing and writing their pages 1.5 s,
-the SHA-256 of the whole file 1.2 s and the examination 0.7 s.
+The changes are read while the snapshot is fetched. The SHA-256 of the new file cannot begin before its pages are laid out, because
+the first two say where it ends; writing and examining them run beside it.
 
-Targets: at most 1.5 times as long as the snapshot alone, and at most 150 MB of private memory.
+Targets: at most 1.4 times as long as the snapshot alone, and at most 150 MB of private memory.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_moments.py [--rounds 3] [--smallest]
 """
@@ -53,7 +53,7 @@ from fakes.events import RecordingEvents, RecordingProgress
 from fakes.toolset import GivenToolset
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 
-TARGET = 1.5
+TARGET = 1.4
 MEMORY_TARGET_MB = 150
 LAYOUT = ClusterLayout(prefix="", cluster="bench")
 SHAPE = Shape("950k-pods", 950_000, 1024, make_value=pod_value)
