@@ -29,7 +29,7 @@ import ssl
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from functools import partial
+from functools import lru_cache, partial
 from ipaddress import ip_address, ip_network
 from pathlib import Path, PosixPath
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -458,7 +458,9 @@ def openssl_on(path: Path, words: str) -> str:
     return f"{printed_by(str(path))} | openssl {words}"
 
 
+@lru_cache(maxsize=16)
 def _private_key(pem: bytes, path: Path) -> PrivateKeyTypes:
+    """Return the key. Every connection reads the files anew, and validating an RSA key takes 50 to 130 ms."""
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - heavy, see above
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
 
