@@ -72,7 +72,9 @@ class ByHand:
         self._make(f"/api/v1/namespaces/{name}/pods/trial/binding", {"metadata": {"name": "trial"}, **target})
 
     def run(self, name: str) -> None:
-        self._api.merge(f"/api/v1/namespaces/{name}/pods/trial/status", {"status": {"phase": "Succeeded"}})
+        """As a kubelet says it first: the container has ended, and the phase is still Pending."""
+        ended = {"name": "trial", "image": "any", "imageID": "", "state": {"terminated": {"exitCode": 0}}}
+        self._api.merge(f"/api/v1/namespaces/{name}/pods/trial/status", {"status": {"containerStatuses": [ended]}})
 
     def ask_for_certificate(self, node: str) -> None:
         """As its kubelet does, and so in its name."""

@@ -110,7 +110,6 @@ class KubeApiServer:
         return True, any(subset.get("addresses") for subset in found.get("subsets") or ())
 
     def try_out(self, name: str, *, deadline: float) -> PodTrial:
-        self._ensure("/api/v1/namespaces", {"metadata": {"name": name}}, deadline)
         pods = f"/api/v1/namespaces/{name}/pods"
         try:
             pod = self._api.get(f"{pods}/{_POD}", seconds=deadline)
@@ -118,6 +117,7 @@ class KubeApiServer:
             try:
                 self._api.get(f"/api/v1/namespaces/{name}/serviceaccounts/default", seconds=deadline)
             except ResourceMissing:
+                self._ensure("/api/v1/namespaces", {"metadata": {"name": name}}, deadline)
                 return PodTrial("a new namespace has no account yet: kube-controller-manager makes it")
             servers = self._servers(deadline)
             if not servers:
@@ -151,7 +151,9 @@ class KubeApiServer:
 
     def _how_far(self, pod: Document, namespace: str, deadline: float) -> PodTrial:
         node, status = str(pod["spec"].get("nodeName") or ""), pod.get("status") or {}
-        if status.get("phase") in _RAN:
+        # The phase of a pod that has ended follows only once the kubelet has taken its sandbox down.
+        states = [each.get("state") or {} for each in status.get("containerStatuses") or () if each["name"] == _POD]
+        if status.get("phase") in _RAN or any(state.get("terminated", {}).get("exitCode") == 0 for state in states):
             return PodTrial("", node=node)
         if not node:
             conditions = [each for each in status.get("conditions") or () if each["type"] == "PodScheduled"]
