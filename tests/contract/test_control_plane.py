@@ -617,8 +617,25 @@ class TestStaticPod(RealProcessContract, FarDataContract):
         assert node.fence_writers() == ("kube-scheduler", "kube-apiserver")
         assert not rig.plane.writer_runs("m1", kind="kube-scheduler")
         assert node.api_access() == ApiAccess("https://m1:6443", b"kind: Config\n")
+        node.start_writers()
+        assert (rig.writer_runs(), rig.plane.writer_runs("m1", kind="kube-scheduler")) == (True, False)
         node.lift_fence()
         wait_for(lambda: rig.plane.writer_runs("m1", kind="kube-scheduler"))
+
+    def test_fenced_writer_that_runs_again_is_ended_with_etcd(self, rig: RealRig, node: Recovering) -> None:
+        """As one that a kubelet started once more before it saw the manifest go. One that is not fenced runs on."""
+        node.stop_etcd()
+        assert rig.plane.writer_runs("m1", kind="kube-scheduler")
+        with rig.plane.no_api_server_reached("m1"):
+            node.fence_writers()
+            node.lift_fence()
+            wait_for(lambda: rig.plane.writer_runs("m1", kind="kube-scheduler"))
+            name, top = "kube-scheduler.yaml", rig.files / "kubernetes"
+            (top / "manifests" / name).rename(top / aside_name(node.id) / name)
+
+            node.stop_etcd()
+
+            assert (rig.writer_runs(), rig.plane.writer_runs("m1", kind="kube-scheduler")) == (True, False)
 
     def test_kubelet_that_has_reached_no_api_server_is_no_obstacle(self, rig: RealRig, node: Recovering) -> None:
         """It ends no pod whose manifest is gone, and takes up no manifest that changed."""

@@ -185,6 +185,9 @@ class FakeNode:
 
         return self._do("lift_fence", deadline, lift)
 
+    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
+        self.lift_fence(recovery_id=recovery_id, deadline=deadline)
+
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
         return self._do("writer_log", deadline, lambda: self.writer_logs.get(name, ()))
 

@@ -36,7 +36,7 @@ def test_recovery_ends_with_a_pod_that_ran(world: RecoveryWorld) -> None:
     assert report.recovery_seconds is not None
     assert report.kubernetes_seconds is not None
     assert report.kubernetes_seconds >= report.recovery_seconds
-    assert [node.kubelet_restarts for node in world.plane.nodes] == [3, 2, 2]  # the first node goes ahead
+    assert [node.kubelet_restarts for node in world.plane.nodes] == [2, 2, 2]  # before etcd starts, and after
     assert {lead.holder for lead in world.kubernetes.leads.values()} == {""}
     assert (world.kubernetes.trials, len(world.kubernetes.deleted)) == ({}, 1)
 
@@ -50,6 +50,14 @@ def test_what_passes_by_itself_holds_up_nobody(world: RecoveryWorld) -> None:
     assert world.run().report.kubernetes_seconds is not None
     assert world.is_recovered()
     assert world.kubernetes.leads["kube-scheduler"] == new
+
+
+def test_kubelet_is_restarted_once_more_where_the_first_server_was_long_in_coming(world: RecoveryWorld) -> None:
+    """By then it asks for the API so rarely that the first pod would wait for it."""
+    world.kubernetes.failing[url("cp1")] = [ApiUnreachable("connection refused")] * 60
+
+    assert world.run().report.kubernetes["asked"] == "cp1"
+    assert [node.kubelet_restarts for node in world.plane.nodes] == [3, 2, 2]
 
 
 def test_silent_kubelet_and_webhook_that_leads_nowhere_are_named_with_their_remedies(world: RecoveryWorld) -> None:

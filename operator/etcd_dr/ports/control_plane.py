@@ -116,6 +116,9 @@ class Node(SeenNode, Protocol):
     def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
         """Bring back what `fence_writers` stopped for this recovery, in reverse order, and return the names."""
 
+    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
+        """Do the first part of `lift_fence`: what only works through a writer stays stopped until that is called."""
+
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
         """Return the end of the log of a writer, by the name that `fence_writers` has for it; empty
         where there is none."""

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -82,7 +84,7 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
 
 def joining(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     """Return a copy of the manifest with which etcd joins these members. Raises ManifestUnreadable."""
-    pod = _load(text)
+    pod = deepcopy(_load(text))
     container = _etcd_container(pod)
     settings = EtcdSettings(_command(container)[1:], _environment(container))
     if settings.problem:
@@ -122,7 +124,9 @@ def describe_pod(file: str, text: bytes) -> PodManifest:
     )
 
 
+@lru_cache(maxsize=64)
 def _load(text: bytes) -> dict[str, Any]:
+    """Return the pod, which callers share and must not change. Parsing takes as long as fetching it from its node."""
     try:
         pod = yaml.safe_load(text)
     except (yaml.YAMLError, UnicodeDecodeError) as error:

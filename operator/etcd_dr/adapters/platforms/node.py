@@ -59,6 +59,10 @@ class EtcdService(ABC):
     @abstractmethod
     def lift_fence(self) -> tuple[str, ...]: ...
 
+    def start_writers(self) -> None:
+        """Most platforms fence nothing but writers."""
+        self.lift_fence()
+
     @abstractmethod
     def writer_log(self, name: str) -> tuple[str, ...]: ...
 
@@ -168,6 +172,9 @@ class ShellNode:
 
     def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
         return self._at(deadline, recovery_id).lift_fence()
+
+    def start_writers(self, *, recovery_id: str, deadline: float) -> None:
+        self._at(deadline, recovery_id).start_writers()
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
         return self._at(deadline).writer_log(name)

@@ -31,12 +31,10 @@ for file in "$2"/*.y*ml "$2"/*/*.y*ml /root/*.y*ml; do
 done 2>/dev/null
 """
 
-# $1 the manifests directory, $2 the recovery's, then the files. What ran is noted first, and for good. Prints yes or no for each.
-MOVE_AWAY = """\
-manifests=$1 kept=$2 is_moved=
-shift 2
-mkdir -p -- "$kept"
-is_noted=
+# The arguments are the files. What ran is noted first, and for good. Prints yes or no for each.
+_MOVE_AWAY = """\
+if [ ! -d "$kept" ]; then mkdir -p -- "$kept"; fi
+is_moved= is_noted=
 for file in "$@"; do
   if [ -e "$kept/$file.ran" ]; then continue; fi
   if [ -e "$manifests/$file" ]; then echo yes; else echo no; fi > "$kept/$file.ran.part"
@@ -61,6 +59,20 @@ done
 if [ -n "$is_moved" ]; then settle "$manifests" "$kept"; fi
 for file in "$@"; do cat -- "$kept/$file.ran"; done
 """
+
+# $1 the manifests directory, $2 the one beside it, $3 the recovery's, $4 how many of the files that follow are only looked for.
+# Answers `ran` for the others, which are moved away, and as FIND_MANIFESTS for all.
+MOVE_AWAY = f"""\
+move_away() {{
+shift "$only_found"
+{_MOVE_AWAY}}}
+manifests=$1 beside=$2 kept=$3 only_found=$4
+shift 4
+section ran
+set -eu
+move_away "$@"
+set +eu
+{_FIND_MANIFESTS}"""
 
 # $1 the manifests directory, $2 the recovery's, then the files. Prints those that are in neither.
 MOVE_BACK = f"""\
@@ -164,7 +176,7 @@ fi
 """
 
 _CALM_SECONDS = 1
-"""For so long a container has to stay away that was ended here."""
+"""For so long a container has to stay away that was ended here in order."""
 
 # Ends containers whose manifests were moved away. $1 the seconds that the kubelet has for it, $2 those that each gets to end
 # in order when it is ended here, then for each one its name, its program, and a flag or nothing. Prints a line for each that
@@ -172,34 +184,46 @@ _CALM_SECONDS = 1
 #
 # The kubelet ends them, but none before it has reached an API server since its own start (pkg/kubelet/kubelet.go,
 # deletePod), and a kube-apiserver goes on for half a minute to drain its connections. So what runs after a moment is ended
-# here. A kubelet that has not seen yet that the manifest is gone starts it once more: it has to stay away for a while.
+# here. A kubelet that has not seen yet that the manifest is gone starts it once more: etcd has to stay away for a while.
+# What is killed at once is not waited for so: it is looked for again whenever etcd is stopped.
 #
 # Several pods may have containers of the same name. Ours is the one that its process' cgroup names, or the only one.
 END_CONTAINERS = (
     FIND
     + f"""\
-ours() {{
-  pid=$1 flag=$2
-  shift 2
-  for id in "$@"; do
-    if [ -n "$pid" ] && grep -q -- "$id" "/proc/$pid/cgroup" 2>/dev/null; then printf '%s\\n' "$id"; return; fi
+named_by_cgroup() {{
+  if [ -z "$1" ] || ! groups=$(cat "/proc/$1/cgroup" 2>/dev/null); then return 0; fi
+  for id in $2; do
+    case $groups in *"$id"*) printf '%s\\n' "$id"; return ;; esac
   done
-  if [ $# -eq 1 ] && {{ [ -n "$pid" ] || [ -z "$flag" ]; }}; then printf '%s\\n' "$1"; fi
+}}
+the_only() {{
+  if [ $# -eq 1 ]; then printf '%s\\n' "$1"; fi
 }}
 containers_of() {{
   if command -v crictl >/dev/null 2>&1; then
     crictl ps -q --name "^($1)\\$" --label io.kubernetes.pod.namespace=kube-system || true
   fi
 }}
+count_unexplained() {{
+  unexplained=0
+  for id in $any; do unexplained=$((unexplained + 1)); done
+  while [ $# -gt 0 ] && [ "$unexplained" -gt 0 ]; do
+    if [ -n "$(named_by_cgroup "$(find_process "$2" "$3" | head -n 1)" "$any")" ]; then unexplained=$((unexplained - 1)); fi
+    shift 3
+  done
+}}
 still_running() {{
-  any=$(containers_of "$names")  # most often none is left, and nothing needs to be asked of each
+  any=$(containers_of "$names")
+  count_unexplained "$@"  # most often processes explain all of them, and crictl need not be asked for each name
   while [ $# -gt 0 ]; do
     process=$(find_process "$2" "$3" | head -n 1) listed=
-    if [ -n "$any" ] && {{ [ -z "$process" ] || [ -n "$is_late" ]; }}; then listed=$(containers_of "$1"); fi
-    if [ -n "$process$listed" ]; then
-      container=$(ours "$process" "$3" $listed)
-      printf '%s %s %s\\n' "$1" "${{process:--}}" "${{container:--}}"
+    container=$(named_by_cgroup "$process" "$any")
+    if [ "$unexplained" -gt 0 ] && [ -z "$container" ] && {{ [ -z "$process" ] || [ -n "$is_late" ]; }}; then
+      listed=$(containers_of "$1")
+      if [ -n "$process" ] || [ -z "$3" ]; then container=$(the_only $listed); fi
     fi
+    if [ -n "$process$listed" ]; then printf '%s %s %s\\n' "$1" "${{process:--}}" "${{container:--}}"; fi
     shift 3
   done
 }}
@@ -225,11 +249,11 @@ while :; do
       for id in $containers; do bounded crictl stop --timeout "$grace" "$id" > /dev/null & done
       wait
       seconds_left
-      calm_from=$left
+      if [ "$grace" != 0 ]; then calm_from=$left; fi
     fi
     if [ $((begun - left)) -ge "$moment" ]; then is_late=1; fi
   fi
-  pause
+  pause 0.1
 done
 """
 )

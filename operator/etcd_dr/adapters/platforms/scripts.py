@@ -49,7 +49,7 @@ LC_ALL=C
 PATH=${PATH:-/usr/bin:/bin}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 export LC_ALL PATH
 umask 077
-pause() { sleep 0.25 2>/dev/null || sleep 1; }
+pause() { sleep "${1:-0.25}" 2>/dev/null || sleep 1; }
 settle() { sync -- "$@" 2>/dev/null || sync; }
 seconds_left() { read -r now _ < /proc/uptime; left=$((end - ${now%.*})); }
 bounded() { if command -v timeout >/dev/null 2>&1; then timeout "${seconds:-10}" "$@"; else "$@"; fi; }
@@ -458,7 +458,7 @@ AWAIT_THERE = (
 while [ -z "$(find_process "$1" "$2")" ]; do
   seconds_left
   if [ "$left" -le 0 ]; then exit {IS_ABSENT}; fi
-  pause
+  pause 0.1
 done
 """
 )

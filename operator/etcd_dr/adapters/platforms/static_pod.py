@@ -5,7 +5,8 @@
 - To join, a copy with other flags takes the manifest's place; the original waits as `etcd.yaml.original`.
 - Writers are the manifests of kube-apiserver (and others that were configured). kube-scheduler and
   kube-controller-manager write through it alone, and go and come with it: after a restore they would go on with caches
-  of the old state. Certificates, kubeconfigs and every other manifest are left as they are.
+  of the old state. Whenever etcd is stopped, those that this recovery has fenced are looked for again.
+  Certificates, kubeconfigs and every other manifest are left as they are.
 - A process is gone when neither crictl, where there is one, nor /proc shows it any more. A kubelet that has not reached
   an API server since its own start, as after a power cut that took the quorum, ends none: then its containers are ended
   here.
@@ -155,15 +156,20 @@ class StaticPodService(EtcdService):
         return (manifest.launch if manifest is not None else None), ""
 
     def fence_writers(self) -> tuple[str, ...]:
-        stopped = self._move_away(*self._fenced)
-        found = self._find(*stopped)
+        stopped, found = self._move_away(*self._fenced)
         containers = [(*self._container_of(file, found.get(file)), "") for file in stopped]
         self._end(*containers, wait=0, seconds=_WRITER_ENDS_SECONDS)
         return tuple(map(_name, stopped))
 
     def lift_fence(self) -> tuple[str, ...]:
-        files = reversed(self._fenced)
-        back = self.visit.output(pod_scripts.RAN, self.recovery_dir, *files).decode().splitlines()
+        return self._bring_back(self._fenced)
+
+    def start_writers(self) -> None:
+        self._bring_back(self._writers)
+
+    def _bring_back(self, files: Sequence[str]) -> tuple[str, ...]:
+        """Move back those of these that ran, the last one first, and return their names."""
+        back = self.visit.output(pod_scripts.RAN, self.recovery_dir, *reversed(files)).decode().splitlines()
         if back:
             self._move_back(*back)
         found = self._find(*back)
@@ -190,11 +196,17 @@ class StaticPodService(EtcdService):
         return None
 
     def stop(self) -> bool:
-        ran = bool(self._move_away(self._file))
-        if (manifest := self._manifest()) is not None:
-            etcd = (manifest.container, manifest.program, manifest.signature)
-            self._end(etcd, wait=_KUBELET_ENDS_ETCD_SECONDS, seconds=_ETCD_ENDS_SECONDS)
-        return ran
+        ran, found = self._move_away(self._file, also_find=self._fenced)
+        if self._file not in found:
+            return bool(ran)
+        manifest = self._read(*found.pop(self._file))
+        containers = [(manifest.container, manifest.program, manifest.signature)]
+        for file, located in found.items():
+            if located[0] == f"{self.recovery_dir}/{file}":
+                with suppress(NodeFault):  # the fence has reported a manifest that cannot be read
+                    containers.append((*self._container_of(file, located), ""))
+        self._end(*containers, wait=_KUBELET_ENDS_ETCD_SECONDS, seconds=_ETCD_ENDS_SECONDS)
+        return bool(ran)
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
         found = self._find(self._file).get(self._file)
@@ -234,10 +246,12 @@ class StaticPodService(EtcdService):
         self.visit.write_file(f"{self.recovery_dir}/{part}", copy, mode="600")
         self.visit.output(pod_scripts.TAKE_PLACE, *self._places(self._file), part)
 
-    def _move_away(self, *files: str) -> list[str]:
-        """Move these manifests away. Return those that were in place when this recovery did it first."""
-        ran = self.visit.output(pod_scripts.MOVE_AWAY, self._manifests_dir, self.recovery_dir, *files).split()
-        return [file for file, answer in zip(files, ran, strict=True) if answer == b"yes"]
+    def _move_away(self, *files: str, also_find: Sequence[str] = ()) -> tuple[list[str], dict[str, _Located]]:
+        """Move these manifests away. Return those that were in place when this recovery did it first, and what `_find`
+        says afterwards of them and of `also_find`."""
+        places, probe = (self._manifests_dir, self._beside, self.recovery_dir), Probe(self.visit, is_for_doctor=False)
+        answers = probe.ask(pod_scripts.MOVE_AWAY, *places, str(len(also_find)), *also_find, *files)
+        return [file for file, ran in zip(files, answers.lines("ran"), strict=True) if ran == "yes"], _found(answers)
 
     def _move_back(self, *files: str) -> None:
         places = (self._manifests_dir, self.recovery_dir)

@@ -28,6 +28,8 @@ from etcd_dr.workflows.recovery.work import NotYet, Work
 _LEADERS = ("kube-controller-manager", "kube-scheduler")
 _UNAUTHORIZED = 401
 _DROPPED_SECONDS = 20.0
+_KUBELET_ASKS_SECONDS = 8.0
+"""For so long after its start a kubelet asks an API that is away every few seconds; later only every 6 to 60."""
 _NOT_ETCD = "etcd was verified before and serves, so this has another cause."
 Answer = TypeVar("Answer")
 
@@ -109,16 +111,25 @@ def _api_server(
 
 
 def start_ahead(step: steps.StartAhead, work: Work) -> Facts:
-    """Lift the fence of this node, and go on until a pod has run. What goes wrong is only noted, a node that hangs too."""
+    """Lift the fence of this node, and go on until a pod has run. What goes wrong is only noted, a node that hangs too.
+
+    The kubelet is restarted while kube-apiserver starts: later it would be cut off in the middle of starting pods.
+    kube-scheduler and kube-controller-manager start once kube-apiserver answers. Started with it, they are refused
+    before it has read its roles, and ask for the lead again only after 2 to 4.4 s (client-go, leaderelection).
+    """
     clock, node = work.context.clock, work.node(step.node)
     ends_at = clock.monotonic() + step.deadline_seconds
     try:
-        writers = node.lift_fence(recovery_id=work.recovery_id, deadline=step.deadline_seconds)
+        node.start_writers(recovery_id=work.recovery_id, deadline=step.deadline_seconds)
         with _api_server(step.node, work, seconds=ends_at - clock.monotonic(), dropped_seconds=0) as asked:
+            node.restart_kubelet(deadline=step.deadline_seconds)
+            restarted_at = clock.monotonic()
             # Who is allowed anything is known before the last of its checks passes.
             asked.until(lambda server: server.unready(deadline=work.limits.call_deadline))
+            if clock.monotonic() - restarted_at > _KUBELET_ASKS_SECONDS:
+                node.restart_kubelet(deadline=step.deadline_seconds)
             ended = asked.until(partial(_end_leases, work=work))
-            node.restart_kubelet(deadline=step.deadline_seconds)
+            writers = node.lift_fence(recovery_id=work.recovery_id, deadline=step.deadline_seconds)
             facts = {"writers": ", ".join(writers), "ended_leases": ", ".join(ended), "asked": step.node}
             return facts | _try_out(asked)
     except _NotAsked as reason:
@@ -129,6 +140,8 @@ def start_ahead(step: steps.StartAhead, work: Work) -> Facts:
 
 def restart_kubelet(step: steps.RestartKubelet, work: Work) -> Facts:
     """Restart it; one that cannot be restarted this way is named, and nothing stops: it may be run by something else."""
+    if (work.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
+        return {"restarted": False, "why": "it was restarted after etcd was verified, and has run a new pod since"}
     try:
         return {"restarted": work.node(step.node).restart_kubelet(deadline=work.limits.node_deadline)}
     except NodeFault as error:
