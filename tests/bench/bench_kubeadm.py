@@ -1,7 +1,8 @@
 """From the confirmation of a restore until Kubernetes works, on three real kubeadm nodes whose etcd data is lost.
 
 The nodes, the S3 server and the command share the processors of this machine; a control plane of its own machines is
-quicker. Needs what `make kubeadm` builds.
+quicker. The floor is measured afterwards on the same nodes: from the first process of etcd, on data that is in place,
+with nothing fetched, stopped, copied or verified. Needs what `make kubeadm` builds.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_kubeadm.py [--smallest]
 """
@@ -13,19 +14,35 @@ import json
 import os
 import shutil
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from datetime import datetime
 from itertools import groupby
 from pathlib import Path
 from typing import Any
 
+from etcd_dr.adapters.kubernetes.control_plane import KubeApiServer, open_api_server
+from etcd_dr.errors import KubernetesError
+from etcd_dr.ports.kubernetes import ApiAccess
+from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.disasters import lose_data
 from real.kubeadm.fixtures import protected, why_not
+from real.kubeadm.machines import Machine, wait_for
 from real.kubeadm.protected import ProtectedCluster
 from real.peers.local_cluster import preferred_etcd_binaries
 from tools import kubeadm
 
 NODES = 3
+_LEADERS = ("kube-controller-manager", "kube-scheduler")
+_STOP = """
+for name; do mv /etc/kubernetes/manifests/$name.yaml /root/; done
+for name; do while ids=$(crictl ps -q --name "^$name$"); [ -n "$ids" ]; do crictl stop --timeout 0 $ids; done; done
+"""
+_START = """
+for name; do mv /root/$name.yaml /etc/kubernetes/manifests/; done
+until grep -qsx "$1" /proc/[0-9]*/comm; do sleep 0.05; done
+"""
 
 
 def main() -> int:
@@ -40,8 +57,8 @@ def main() -> int:
         return 0
     size = 1 if options.smallest else NODES
     with protected(size, kit=kit, etcd=preferred_etcd_binaries(os.environ), helm=Path(helm)) as cluster:
-        report = recovered(cluster)
-    print("\n".join(table(report)), flush=True)
+        report, floor = recovered(cluster), started(cluster.cluster)
+    print("\n".join(table(report, floor)), flush=True)
     return 0
 
 
@@ -59,8 +76,44 @@ def recovered(protected_cluster: ProtectedCluster) -> dict[str, Any]:
     return report
 
 
-def table(report: dict[str, Any]) -> Iterator[str]:
-    """Yield when each phase had ended, in seconds after the confirmation, and the three moments that people wait for."""
+def started(cluster: KubeadmCluster) -> tuple[float, float]:
+    """Stop the control plane and start it again; return the seconds until a new pod ran, and until all servers were ready."""
+    first, *others = machines = list(cluster.machines.values())
+
+    def until(machine: Machine, is_so: Callable[[KubeApiServer], object]) -> None:
+        def ask() -> bool:
+            try:
+                return bool(is_so(server))
+            except KubernetesError:
+                return False
+
+        access = ApiAccess(f"https://{machine.address}:6443", cluster.kubeconfig().read_bytes())
+        with cluster.network.entered(), closing(open_api_server(access)) as server:
+            wait_for(f"{machine.name}: Kubernetes", ask, seconds=300)
+
+    for machine in machines:
+        machine.run("sh", "-c", _STOP, "sh", *_LEADERS)
+    cluster.kubectl("delete", "lease", "-n", "kube-system", *_LEADERS)  # or they would be waited for
+    for machine in machines:
+        machine.run("sh", "-c", f"{_STOP}systemctl restart kubelet", "sh", "kube-apiserver", "etcd")
+    first.run("sh", "-c", _START, "sh", "etcd")
+    begun = time.monotonic()
+    for machine in others:
+        machine.run("sh", "-c", _START, "sh", "etcd")
+    first.run("sh", "-c", f"{_START}systemctl restart kubelet", "sh", "kube-apiserver")
+    until(first, lambda server: server.unready(deadline=5) is not None)
+    first.run("sh", "-c", _START, "sh", *reversed(_LEADERS))
+    until(first, lambda server: not server.try_out("floor", deadline=5).missing)
+    pod_seconds = time.monotonic() - begun
+    for machine in others:
+        machine.run("sh", "-c", _START, "sh", "kube-apiserver", *_LEADERS)
+    for machine in machines:
+        until(machine, lambda server: not server.unready(deadline=5))
+    return pod_seconds, time.monotonic() - begun
+
+
+def table(report: dict[str, Any], floor: tuple[float, float]) -> Iterator[str]:
+    """Yield when each phase had ended, in seconds after the last look, and the three moments that people wait for."""
     begun = datetime.fromisoformat(report["begun_at"])
     done = sorted((entry for entry in report["timeline"] if entry["kind"] == "done"), key=lambda entry: entry["step"])
     yield from ("| seconds | until |", "| ---: | --- |")
@@ -70,7 +123,11 @@ def table(report: dict[str, Any]) -> Iterator[str]:
     ended = datetime.fromisoformat(report["timeline"][-1]["at"])
     yield f"| {report['recovery_seconds']:.1f} | etcd was verified |"
     yield f"| {report['kubernetes_seconds']:.1f} | a new pod ran |"
-    yield f"| {(ended - begun).total_seconds():.1f} | everything was ready |"
+    ours = report["kubernetes_seconds"], (ended - begun).total_seconds()
+    yield f"| {ours[1]:.1f} | everything was ready |"
+    yield from ("", "| until | seconds | target | floor | to the floor |", "| --- | ---: | ---: | ---: | ---: |")
+    for name, seconds, target, least in zip(("a new pod", "everything ready"), ours, (10, 18), floor, strict=True):
+        yield f"| {name} | {seconds:.1f} | {target} | {least:.1f} | {seconds / least:.2f} |"
 
 
 def _kind(step: str) -> str:
