@@ -61,6 +61,7 @@ PROMISED = {
         | # | etcd was verified |
         | # | a new pod ran |
         | # | everything was ready |
+        | a new pod | # | # | # | # |
         """,
     "bench_leases": """
         round of 2 held leases: median # ms, slowest # ms, processor time # ms
