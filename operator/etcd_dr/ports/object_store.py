@@ -29,7 +29,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from etcd_dr.domain.signatures import NOT_ASKED, SignedRecord, Vouching
 from etcd_dr.domain.snapshots.manifest import StageFacts
@@ -39,8 +39,7 @@ MAKE_ONE = "Make one that signs: etcd-dr keygen --signing --to signing.key"
 Write = Callable[[bytes], object]
 
 
-@dataclass(frozen=True, slots=True)
-class StoreEntry:
+class StoreEntry(NamedTuple):
     """`locked_until` is the Object Lock retention, where the store shows it; `modified_at` is aware UTC."""
 
     key: str

@@ -18,25 +18,27 @@ keys with empty segments are read too: a script that joins `prod/` and `/etcd.db
 
 from __future__ import annotations
 
+import re
+
 from etcd_dr.errors import StoreError
 
 MAX_KEY_BYTES = 1024
 MAX_SEGMENT_BYTES = 200
+_PLAIN_KEY = re.compile(r"\w[\w.-]*(?:/\w[\w.-]*)*", re.ASCII)
+"""What etcd-dr calls its objects, of which a listing has tens of thousands."""
 
 
 def is_segment(text: str) -> bool:
     """Tell whether `text` may stand between two slashes of a key."""
     return (
-        text != ""
-        and not text.startswith(".")
-        and "/" not in text
-        and text.isprintable()
-        and len(text.encode()) <= MAX_SEGMENT_BYTES
+        text[:1] not in ("", ".") and "/" not in text and text.isprintable() and len(text.encode()) <= MAX_SEGMENT_BYTES
     )
 
 
 def is_key(text: str, *, has_gaps: bool = False) -> bool:
     """Tell whether `text` is a key by the rule above; `has_gaps`: segments before the last one may be empty."""
+    if len(text) <= MAX_SEGMENT_BYTES and _PLAIN_KEY.fullmatch(text):
+        return True
     *folders, name = text.split("/")
     segments = [*filter(None, folders), name] if has_gaps else [*folders, name]
     return all(map(is_segment, segments)) and len(text.encode()) <= MAX_KEY_BYTES

@@ -172,13 +172,28 @@ class FileTree:
 
     def walk(self, prefix: str) -> Iterator[StoreEntry]:
         """Yield the files whose path begins with the text `prefix`, in the order of keys."""
-        for key, found in self._entries(prefix[: prefix.rfind("/") + 1]):
-            if not key.startswith(prefix):
+        above = prefix[: prefix.rfind("/") + 1]
+        try:
+            with self.opened(above.split("/")[:-1]) as folder:
+                yield from self._below(folder, above, prefix[len(above) :])
+        except OSError as error:
+            self._raise_unless_gone(error, above)
+
+    def _below(self, folder: int, above: str, beginning: str = "") -> Iterator[StoreEntry]:
+        for name, facts in _entries(folder):
+            if not name.startswith(beginning):
                 continue
-            if found is None:
-                yield from self.walk(key)
-            else:
-                yield found
+            if facts is not None:
+                yield stored_file(above + name, facts)
+                continue
+            try:
+                deeper = _open_below(folder, name[:-1], create=False)
+                try:
+                    yield from self._below(deeper, above + name)
+                finally:
+                    os.close(deeper)
+            except OSError as error:
+                self._raise_unless_gone(error, above + name)
 
     def _open_root(self) -> int:
         try:
@@ -197,32 +212,35 @@ class FileTree:
                 next_step="Name the directory that the store lies in. To look into a file: etcd-dr snapshot status FILE",
             ) from error
 
-    def _entries(self, above: str) -> list[tuple[str, StoreEntry | None]]:
-        """Return what is in one folder, read at once so that no descriptor is held while a caller thinks.
+    def _raise_unless_gone(self, error: OSError, folder: str) -> None:
+        """Nothing was ever written below a folder that is not there, or the last of it has just been removed."""
+        if not isinstance(error, FileNotFoundError | NotADirectoryError):
+            raise self.translated(error, folder) from error  # which folder it is helps more than which was asked for
 
-        A folder is None, and its key ends with `/`: that is how it sorts among keys (`a-b` comes before `a/b`).
-        """
-        found: list[tuple[str, StoreEntry | None]] = []
-        try:
-            with self.opened(above.split("/")[:-1]) as folder:
-                for name in os.listdir(folder):  # noqa: PTH208 - pathlib knows no descriptors
-                    if not is_segment(name) or name == "lost+found":
-                        continue
-                    with contextlib.suppress(FileNotFoundError):
-                        facts = os.stat(name, dir_fd=folder, follow_symlinks=False)
-                        if stat.S_ISDIR(facts.st_mode):
-                            found.append((f"{above}{name}/", None))
-                        elif stat.S_ISREG(facts.st_mode):
-                            found.append((above + name, stored_file(above + name, facts)))
-        except (FileNotFoundError, NotADirectoryError):
-            return []  # nothing was ever written below it, or the last of it has just been removed
-        except PermissionError as error:
-            raise self.translated(error, above) from error  # which folder it is helps more than which was asked for
-        return sorted(found, key=lambda entry: entry[0])
+
+def _entries(folder: int) -> list[tuple[str, os.stat_result | None]]:
+    """Return the names in a folder, in the order of keys.
+
+    A folder has None, and its name ends with `/`: that is how it sorts among keys (`a-b` comes before `a/b`).
+    """
+    found: list[tuple[str, os.stat_result | None]] = []
+    with os.scandir(folder) as entries:
+        for entry in entries:
+            if not is_segment(name := entry.name) or name == "lost+found":
+                continue
+            if entry.is_dir(follow_symlinks=False):
+                found.append((f"{name}/", None))
+            elif entry.is_file(follow_symlinks=False):
+                try:
+                    found.append((name, entry.stat(follow_symlinks=False)))
+                except FileNotFoundError:
+                    continue
+    found.sort()
+    return found
 
 
 def stored_file(key: str, facts: os.stat_result) -> StoreEntry:
-    return StoreEntry(key, facts.st_size, datetime.fromtimestamp(facts.st_mtime_ns / 1e9, tz=UTC))
+    return StoreEntry(key, facts.st_size, datetime.fromtimestamp(facts.st_mtime_ns / 1e9, UTC))
 
 
 def sync_folder(folder: int) -> None:
@@ -309,16 +327,17 @@ class DirectoryObjectStore(FileTree):
             return stored
 
     def list(self, prefix: str) -> Iterator[StoreEntry]:
-        checked_prefix(prefix, store=self.url())
-        with self.translating(prefix):
-            yield from self.walk(prefix)
+        yield from self.walk(checked_prefix(prefix, store=self.url()))
 
     def list_folders(self, prefix: str) -> Iterator[str]:
         checked_folder(prefix, store=self.url())
-        with self.translating(prefix):
-            for key, found in self._entries(prefix):
-                if found is None and next(self.walk(key), None):
-                    yield key[len(prefix) : -1]
+        try:
+            with self.opened(prefix.split("/")[:-1]) as folder:
+                names = [name for name, facts in _entries(folder) if facts is None]
+        except OSError as error:
+            self._raise_unless_gone(error, prefix)
+            return
+        yield from (name[:-1] for name in names if next(self.walk(prefix + name), None))
 
     def delete(self, key: str) -> None:
         checked_key(key, store=self.url())

@@ -39,6 +39,7 @@ from datetime import datetime
 from email.utils import parsedate_to_datetime
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree as ET
 
 import boto3
 import botocore.session
@@ -298,6 +299,28 @@ def parse_time(text: Any) -> datetime:
     return told
 
 
+def _read_contents(response_dict: dict[str, Any], customized_response_dict: dict[str, Any], **_rest: object) -> None:
+    """Take the objects out of a page of a listing before botocore reads it: its own way takes six times as long.
+
+    What is not as expected is left to it.
+    """
+    with suppress(ET.ParseError, TypeError, ValueError):
+        page = ET.fromstring(response_dict["body"])  # noqa: S314 - as botocore does; expat bounds entities
+        space = page.tag[: page.tag.find("}") + 1]
+        contents, key, size, modified = (space + name for name in ("Contents", "Key", "Size", "LastModified"))
+        found = [
+            {
+                "Key": each.findtext(key, ""),
+                "Size": int(each.findtext(size, "")),
+                "LastModified": parse_time(each.findtext(modified, "")),
+            }
+            for each in page.findall(contents)
+        ]
+        if found:
+            page[:] = [each for each in page if each.tag != contents]
+            response_dict["body"], customized_response_dict["Contents"] = ET.tostring(page), found
+
+
 def region_is_borrowed(session: Any, section: S3Section) -> bool:
     """Tell whether the region of an endpoint of one's own is that of the AWS environment: it may be
     meant for AWS alone."""
@@ -339,6 +362,7 @@ def build_client(session: Any, section: S3Section, *, borrows_region: bool = Tru
     client.meta.events.register("before-call.s3.UploadPart", _leave_part_unsigned)
     if ":" in section.bucket:  # TENANT:BUCKET of Ceph, which botocore takes for a mistake
         client.meta.events.unregister("before-parameter-build.s3", validate_bucket_name)
+    client.meta.events.register("before-parse.s3.ListObjectsV2", _read_contents)
     _take_over_connections(client._endpoint.http_session, section)  # noqa: SLF001 - it has no public place
     return client
 
