@@ -51,7 +51,7 @@ def test_bytes_in_flight_stay_within_the_budget() -> None:
 
     for number, size in enumerate([10, 10, 10, 10, 40, 10, 20, 20], start=1):
         sender.submit(number, bytearray(size))
-        assert sum(sender._in_flight.values()) <= max(size, 30)
+        assert sum(map(len, sender._in_flight.values())) <= max(size, 30)
 
     assert len(sender.finish()) == 8
 
