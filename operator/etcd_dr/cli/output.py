@@ -31,7 +31,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from enum import StrEnum
-from functools import partial
+from functools import lru_cache, partial
 from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TextIO
 
@@ -59,6 +59,7 @@ _ANY_WIDTH = 1 << 30
 _GAP = 2
 _ROWS_AT_ONCE = 1000
 """A long table or list is measured and written in parts: as one text it would be larger than the database."""
+_RECENT_CELLS = 64  # most are those of the row above
 _COMFORTABLE_COLUMNS = 16
 _BEARABLE_COLUMNS = 10
 _WORD = re.compile(r"\S+")
@@ -176,7 +177,7 @@ def long_document_text(
         return document_text(output, {**document, key: some})
 
     # A mark stands for the items that follow, and tells what comes before and behind a part of the list.
-    mark = "and-more-items"
+    mark = f"and-more-{os.urandom(8).hex()}"  # no name in the document can be it
     marked = text([mark])
     head = marked.rindex("\n", 0, marked.rindex(mark)) + 1
     rest, begin = iter(items), 0
@@ -474,16 +475,25 @@ def _table_lines(table: Table, room: int) -> Iterator[list[Word]]:
             pairs = zip(headings, row, strict=True)
             yield from _pair_lines([pair for pair in pairs if pair[1][0]], room)
         return
+    padded = lru_cache(_RECENT_CELLS)(_padded)
+    are_right = [heading in table.right for heading in table.headings]
     for line in chain([headings], table.rows):
-        cells = [folded(text, width) for (text, _), width in zip(line, widths, strict=True)]
+        cells = [*map(padded, line, widths, are_right)]
         for number in range(max(map(len, cells))):
             words: list[Word] = []
-            for cell, (_, style), heading, width in zip(cells, line, table.headings, widths, strict=True):
-                piece = cell[number] if number < len(cell) else ""
-                space = (" " * (width - _width(piece)), "")
-                words += [space, (piece, style)] if heading in table.right else [(piece, style), space]
-                words.append((" " * _GAP, ""))
+            for cell, width in zip(cells, widths, strict=True):
+                words += cell[number] if number < len(cell) else [(" " * (width + _GAP), "")]
             yield words
+
+
+def _padded(cell: Word, width: int, is_right: bool) -> list[tuple[Word, ...]]:
+    """Return the lines of a cell, each as wide as its column and the gap behind it."""
+    lines: list[tuple[Word, ...]] = []
+    for piece in folded(cell[0], width):
+        space = " " * (width - _width(piece))
+        before, after = (space, " " * _GAP) if is_right else ("", space + " " * _GAP)
+        lines.append(((before, ""), (piece, cell[1]), (after, "")) if cell[1] else ((before + piece + after, ""),))
+    return lines
 
 
 def _fitted(natural: Sequence[int], least: Sequence[int], *, room: int) -> list[int] | None:

@@ -130,6 +130,11 @@ class Target:
         return type(self)(**(vars(self) | changes))
 
     @property
+    def may_name_keys(self) -> bool:
+        """False: nothing was said of `encryption`, and to ask for it would load every section."""
+        return vars(self)["encryption"] is not None
+
+    @property
     def shown_name(self) -> str:
         """Its name, or the one that it gets where no store knows it. Two StatefulSets must not share their journals."""
         pods = self.control_plane.in_pods if self.control_plane is not None else None

@@ -19,7 +19,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any
 
-from etcd_dr.cli.output import STYLE_OF, Cell, Page, Table, Word, facts, table
+from etcd_dr.cli.output import STYLE_OF, Cell, Output, Page, Table, Word, draw, facts, long_document_text, table
 from etcd_dr.cli.run import Place, Run, open_place, open_place_to_read
 from etcd_dr.cli.snapshots.usage import usage_page
 from etcd_dr.commands import Meant, SnapshotList, SnapshotShow
@@ -189,7 +189,7 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
     def page() -> Page:
         rows = (
             (
-                str(each.id),
+                each.manifest.id,
                 table_age(each.taken_at, now=now),
                 str(each.manifest.database.revision),
                 size(each.manifest.database.size_bytes),
@@ -221,18 +221,23 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
             old = table_age(left.newest_object_at, now=now)
             yield f"not committed: {left.name}: {objects}, {old} old"
 
-    def document() -> dict[str, Any]:
+    def document() -> Iterator[str]:
         from etcd_dr.domain.documents import as_document, catalogue_document
 
         places = [{"cluster": cluster, "store": there} for cluster, there, _ in elsewhere]
-        return {
-            **catalogue_document(catalogue, store=url),
+        beside = {
+            **catalogue_document(replace(catalogue, snapshots=()), store=url),
             "elsewhere": places,
             "needed_keys": as_document(needed),
             "changes": as_document(coverage(log, catalogue, now=now)),
         }
+        return long_document_text(run.output, beside, "snapshots", map(as_document, reversed(catalogue.snapshots)))
 
-    run.answer(document, page)
+    if run.output is Output.TABLE:
+        draw(run.screen, page())
+    else:
+        for piece in document():
+            run.screen.write(piece)
 
 
 def signer_word(snapshot: Snapshot) -> Word:
@@ -261,7 +266,7 @@ def _needed_keys(place: Place, snapshots: Sequence[Snapshot]) -> tuple[NeededKey
         return ()
     from etcd_dr.domain.snapshots.keys import KeysAtHand, needed_keys
 
-    if not place.has_settings:
+    if not (place.has_settings and place.target.may_name_keys):
         return needed_keys(snapshots, KeysAtHand(frozenset(), (), frozenset()))
     from etcd_dr.adapters.identity_files import known_keys
 
