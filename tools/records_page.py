@@ -20,6 +20,7 @@ from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.records import NOT_WRITTEN, Digest
 from etcd_dr.domain.recovery.journal import JournalEntry, RecoveryLock
 from etcd_dr.domain.snapshots.catalogue import Attestation, ClusterMarker, NewestSnapshots, Pin, RemovedSnapshot
+from etcd_dr.domain.snapshots.index import IndexHead
 from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
 from etcd_dr.domain.snapshots.proof import Proof
 from etcd_dr.domain.snapshots.schedule import SlotClaim, SlotDecision
@@ -39,6 +40,7 @@ RECORDS: Mapping[str, type[Model]] = {
     "vouched.json": Attestation,
     "cluster.json": ClusterMarker,
     "newest.json": NewestSnapshots,
+    "index": IndexHead,
     "removed": RemovedSnapshot,
     "changes": SegmentRecord,
     "upkeep.json": UpkeepRecord,

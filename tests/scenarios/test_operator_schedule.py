@@ -112,17 +112,19 @@ def test_store_that_is_late_to_list_gets_no_row_of_snapshots(world: OperatorWorl
 
 
 def test_reading_that_was_under_way_hides_no_snapshot(world: OperatorWorld) -> None:
-    """A slow listing that was begun before a snapshot was stored ends after it, with the catalogue of before."""
-    list_at_once = world.store.list
+    """A slow listing that was begun before a snapshot was stored ends after it: who asks meanwhile gets a new one."""
+    list_at_once, meanwhile = world.store.list, Thread(target=world.controller.refresh)
 
     def list_slowly(prefix: str) -> Iterator[StoreEntry]:
         world.store.list, found = list_at_once, list(list_at_once(prefix))
-        world.look_at_schedule()
+        world.take()
+        meanwhile.start()
         return iter(found)
 
     world.store.list = list_slowly
 
     world.controller.refresh()
+    meanwhile.join()
 
     assert world.scope.state.catalogue.newest == world.catalogue.snapshots[0]
 

@@ -236,7 +236,10 @@ def test_requests_grow_with_what_is_read_and_a_process_reads_each_record_once(wo
     newest = read_catalogue(world.archive, newest=5, with_proofs=False)
     assert ([s.taken_at for s in newest.snapshots], asked(world)["get"]) == ([at(f"19T{h}") for h in range(19, 24)], 5)
     first = read_catalogue(archive)
-    assert (len(first.snapshots), asked(world)) == (240, {"list": 1, "get": 480})
+    assert (len(first.snapshots), asked(world)) == (
+        240,
+        {"list": 1, "get": 480 + 1},
+    )  # and the index, which is not there
     assert (read_catalogue(archive), asked(world)) == (first, {"list": 1})
 
 

@@ -2,6 +2,7 @@
 
     <prefix>/v1/<cluster>/cluster.json
     <prefix>/v1/<cluster>/newest.json                                 the signed snapshots that no manifest names yet
+    <prefix>/v1/<cluster>/index                                       what the records of many snapshots say
     <prefix>/v1/<cluster>/upkeep.json                                 defragmentations (docs/upkeep.md)
     <prefix>/v1/<cluster>/snapshots/<snapshot id>/data
                                                  /manifest.json
@@ -39,7 +40,6 @@ PROOFS_FOLDER = "proofs/"
 NAME_FOR_THE_FIRST = "default"
 """What a cluster is called where none was named, and the store holds none."""
 
-_TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 _TIME = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _ID = re.compile(r"(?P<time>\d{8}T\d{6}Z)-(?P<token>[0-9a-f]{12})", re.ASCII)
 _CLUSTER_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
@@ -47,7 +47,8 @@ _CLUSTER_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 
 def time_text(moment: datetime) -> str:
     """Return an aware moment as UTC without colons: `20260820T030000Z`."""
-    return moment.astimezone(UTC).strftime(_TIME_FORMAT)
+    at = moment.astimezone(UTC)
+    return f"{at.year * 10_000 + at.month * 100 + at.day}T{at.hour * 10_000 + at.minute * 100 + at.second:06}Z"
 
 
 def parse_time_text(text: str) -> datetime:
@@ -83,7 +84,7 @@ class SnapshotId:
         match = _ID.fullmatch(text)
         if match is None:
             raise ValueError(f"not a snapshot id: {text[:80]!r}")
-        return cls(taken_at=parse_time_text(match["time"]), token=match["token"])
+        return cls(datetime.fromisoformat(match["time"]), match["token"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +113,11 @@ class ClusterLayout:
     def newest(self) -> str:
         """Which signed snapshots no manifest names yet."""
         return f"{self.root}newest.json"
+
+    @property
+    def index(self) -> str:
+        """What the records of many snapshots say, for those who would have to read them all."""
+        return f"{self.root}index"
 
     @property
     def upkeep(self) -> str:

@@ -91,7 +91,7 @@ Reader = Callable[[Any], Any]
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 
-def _once(function: Function) -> Function:
+def once(function: Function) -> Function:
     """Work out once for each type what `function` returns."""
     return cast("Function", cache(function))
 
@@ -128,7 +128,7 @@ class StoredRecord:
         raise FrozenInstanceError(f"cannot delete field {name!r}")
 
     def __eq__(self, other: object) -> bool:
-        return type(self) is type(other) and self.__dict__ == other.__dict__
+        return self.__class__ is other.__class__ and self.__dict__ == other.__dict__
 
     def __hash__(self) -> int:
         return hash(tuple(self.__dict__.values()))
@@ -138,7 +138,7 @@ class StoredRecord:
 
     def but(self, **changes: Any) -> Self:
         """Return it with other values in these fields."""
-        return type(self)(**{**self.__dict__, **changes})
+        return self.__class__(**{**self.__dict__, **changes})  # not `type`: see domain/columns.py
 
     @classmethod
     def read(cls, document: Any) -> Self:
@@ -169,12 +169,19 @@ class _Fields(NamedTuple):
     needed: frozenset[str]
 
 
-@_once
+@once
 def _fields(kind: type[StoredRecord]) -> _Fields:
     names = [name for name, said in kind.__annotations__.items() if not said.startswith("ClassVar")]
     return _Fields(
         {name: getattr(kind, name, None) for name in names}, frozenset(n for n in names if not hasattr(kind, n))
     )
+
+
+@once
+def field_types(kind: type[StoredRecord]) -> Mapping[str, Any]:
+    """Return the types of a record's fields, in their order."""
+    hints = get_type_hints(kind, include_extras=True)
+    return {name: hints[name] for name in _fields(kind).defaults}
 
 
 Record = TypeVar("Record", bound=StoredRecord)
@@ -300,7 +307,7 @@ def _checked(check: Reader, read: Reader, value: Any) -> Any:
     return check(read(value))
 
 
-@_once
+@once
 def _reader(annotation: Any) -> Reader:
     """Return what reads a value of this type from JSON, and raises ValueError for what does not fit to the letter."""
     if annotation in _SIMPLE:
@@ -319,19 +326,43 @@ def _reader(annotation: Any) -> Reader:
         read = others[0] if len(others) == 1 else partial(_any_of, others)
         return read if NoneType not in inner else lambda value: None if value is None else read(value)
     if kind is tuple:
-        return partial(_list, _reader(inner[0]))
+        return _remembering(partial(_list, _reader(inner[0])))
     if kind in (dict, Mapping):
         return partial(_mapping, _reader(inner[1]))
     if annotation is Digest:
         return lambda value: Digest.parse(_exact(str, value))
     if issubclass(annotation, StrEnum):
         return partial(_one_of, {each.value: each for each in annotation})
-    return _record_reader(annotation)
+    return _remembering(_record_reader(annotation))
+
+
+def _remembering(read: Reader) -> Reader:
+    """Return the same value for what was read last: one manifest has the members and the files of the one before."""
+    last: tuple[Any, Any] = (_remembering, None)
+
+    def remembered(document: Any) -> Any:
+        nonlocal last
+        said, value = last
+        if document != said:
+            value = read(document)
+            last = document, value
+        return value
+
+    return remembered
+
+
+def read_values(annotation: Any, documents: list[Any]) -> list[Any]:
+    """Return the values of a field of this type, as `StoredRecord.read` reads each. Raises ValueError."""
+    try:
+        return [*map(_reader(annotation), documents)]
+    except ValueError:
+        from pydantic import TypeAdapter  # noqa: PLC0415 - see above
+
+        return [*map(TypeAdapter(annotation).validate_python, documents)]
 
 
 def _record_reader(kind: type[StoredRecord]) -> Reader:
-    hints, needed = get_type_hints(kind, include_extras=True), _fields(kind).needed
-    readers = {name: _reader(hints[name]) for name in _fields(kind).defaults}
+    readers, needed = {name: _reader(each) for name, each in field_types(kind).items()}, _fields(kind).needed
 
     def read(document: Any) -> StoredRecord:
         found = {name: readers[name](value) for name, value in _exact(dict, document).items() if name in readers}
@@ -342,7 +373,7 @@ def _record_reader(kind: type[StoredRecord]) -> Reader:
     return read
 
 
-@_once
+@once
 def _model(kind: type[StoredRecord]) -> type[BaseModel]:
     """Return a pydantic model with the fields of a record."""
     from pydantic import AwareDatetime, ConfigDict, create_model  # noqa: PLC0415 - see above
@@ -358,15 +389,14 @@ def _of_model(kind: type[StoredRecord], model: BaseModel) -> Any:
     return kind(**{name: getattr(model, name) for name in model.model_fields_set})
 
 
-@_once
+@once
 def _marks(kind: type[StoredRecord]) -> Mapping[str, tuple[Any, ...]]:
     """Return how the types of some fields are annotated."""
-    hints = get_type_hints(kind, include_extras=True)
-    return {name: hint.__metadata__ for name, hint in hints.items() if get_origin(hint) is Annotated}
+    return {name: hint.__metadata__ for name, hint in field_types(kind).items() if get_origin(hint) is Annotated}
 
 
 def _document(record: StoredRecord) -> dict[str, Any]:
-    marks, defaults = _marks(type(record)), _fields(type(record)).defaults
+    marks, defaults = _marks(record.__class__), _fields(record.__class__).defaults
     return {
         name: as_json(value)
         for name, value in vars(record).items()
@@ -377,6 +407,8 @@ def _document(record: StoredRecord) -> dict[str, Any]:
 
 def as_json(value: Any) -> Any:
     """Return a record, or a value in one, as JSON has it."""
+    if type(value) in (str, int, bool, NoneType):
+        return value
     if isinstance(value, Digest | StrEnum):
         return str(value)
     if isinstance(value, datetime):

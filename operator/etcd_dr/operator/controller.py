@@ -55,6 +55,7 @@ from etcd_dr.workflows.readiness.terms import (
 )
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
+from etcd_dr.workflows.snapshots.index import renew_index
 from etcd_dr.workflows.snapshots.removal import pin_snapshot
 from etcd_dr.workflows.snapshots.retention import sweep_uploads
 from etcd_dr.workflows.snapshots.slots import SlotArbiter, sweep_claims
@@ -137,7 +138,7 @@ class ClusterController:
         return next((each for each in reversed(found) if each.manifest.labels.get(key) == value), None)
 
     def reverify(self) -> None:
-        """Verify a share of the stored snapshots again, oldest proof first."""
+        """Verify a share of the stored snapshots again, oldest proof first, and read the records of all."""
         scope = self._scope
         with scope.term() as term:
             if term is None:
@@ -146,6 +147,7 @@ class ClusterController:
                 stored = scope.read_catalogue().snapshots
                 for snapshot in choose_for_reverification(stored, fraction=scope.verified_fraction, now=scope.now()):
                     self._verify(snapshot, term)
+                renew_index(scope.archive)
                 scope.read_catalogue()
 
     def drill(self) -> None:
@@ -165,6 +167,8 @@ class ClusterController:
         with scope.term() as term:
             if term is None:
                 return
+            if not scope.state.store_was_asked:  # its listing would hold up the first reading, and with it readiness
+                self.refresh()
             with scope.job("sweep"), scope.deleting:
                 swept = sweep_uploads(scope.archive, grace=scope.target.upload_grace)
                 sweep_claims(scope.archive)

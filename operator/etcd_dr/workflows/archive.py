@@ -36,6 +36,8 @@ from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from etcd_dr.domain.snapshots.index import CatalogueIndex, IndexHead
+
 _PARALLEL_READS = 8
 _AT_ONCE_SECONDS = 0.001
 _CACHED_RECORDS = 50_000
@@ -45,12 +47,27 @@ Asked = TypeVar("Asked")
 Answer = TypeVar("Answer")
 
 
+class IndexMemory:
+    """What a process knows of a catalogue's index (workflows/snapshots/index.py); changed with its `lock` held.
+
+    `known` None: it was not asked for yet. `head` is that of the stored one; None: it was made here. `unstored`: how many entries the stored one lacks. `left_out`: the listings
+    that were read for it, and of which it can have no entry.
+    """
+
+    def __init__(self) -> None:
+        self.lock = threading.RLock()
+        self.known: CatalogueIndex | None = None
+        self.head: ReadRecord[IndexHead] | None = None
+        self.unstored = 0
+        self.left_out: frozenset[str] = frozenset()
+
+
 class RecordCache:
     """Remembers what was read and judged by name, size and time of change; oldest go first. Safe from any thread.
 
     `signed` are the snapshots that were seen and vouched for, by id, with digest and key; `removed` those that a signer
     says to have removed. So a process that goes on reading one store knows what was there, whatever the store says
-    later.
+    later. `has_changed_snapshots`: it wrote a record of one.
     """
 
     def __init__(self, most: int = _CACHED_RECORDS) -> None:
@@ -59,6 +76,8 @@ class RecordCache:
         self._records: OrderedDict[StoreEntry, object] = OrderedDict()
         self.signed: dict[str, tuple[str, str]] = {}
         self.removed: set[str] = set()
+        self.index = IndexMemory()
+        self.has_changed_snapshots = False
 
     def get(self, stored: StoreEntry) -> object | None:
         with self._mutex:
@@ -110,6 +129,7 @@ class Archive:
         """
         signed = self.store.signatures.sign(canonical_json(record), place=self.layout.place(key))
         self.store.put(key, signed, if_absent=if_absent)
+        self.cache.has_changed_snapshots |= key.startswith((self.layout.snapshots, self.layout.removed))
         return SignedRecord.of(signed)
 
     def write_once(

@@ -35,7 +35,8 @@ def test_what_was_written_is_read_without_pydantic() -> None:
     program = (
         "import sys\n"
         "from etcd_dr.domain.records import parse_record\n"
-        "from etcd_dr.workflows.snapshots.catalogue import Manifest\n"
+        "import etcd_dr.workflows.snapshots.catalogue\n"
+        "from etcd_dr.domain.snapshots.manifest import Manifest\n"
         "print(parse_record(Manifest, sys.stdin.buffer.read(), subject='').id, 'pydantic' in sys.modules)"
     )
 

@@ -29,6 +29,7 @@ from etcd_dr.domain.text import ago, count, plain, size, table_age
 from etcd_dr.errors import UsageError
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.index import renew_index
 from etcd_dr.workflows.snapshots.removal import (
     acknowledge_vanished,
     check_broken,
@@ -153,6 +154,7 @@ def _prune(
     run: Run, place: Place, policy: RetentionPolicy, options: SnapshotPrune
 ) -> tuple[RetentionOutcome, SweepOutcome]:
     archive = place.archive
+    renew_index(archive)
     catalogue = read_catalogue(archive)
     sweep = partial(sweep_uploads, archive, grace=place.target.upload_grace)
     # A machine whose configuration does not record cannot know how long the log is to be kept.

@@ -40,6 +40,7 @@ from etcd_dr.errors import Busy, MemberUnreachable, ProofFailed, UsageError
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.index import renew_index
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 from etcd_dr.workflows.watched.unwrap import inspect_file
 
@@ -97,6 +98,7 @@ def verify(run: Run, options: SnapshotVerify) -> int:
         open_place(run, run.context(switch, said_in_answer=("snapshot.verified",))) as place,
     ):
         ports = place.ports.with_identities()
+        renew_index(place.archive)
         catalogue = read_catalogue(place.archive)
         listed = catalogue.everything if options.everything else ()
         moment = None if listed else choose_moment(run, place, catalogue, selector, uses_content=False)

@@ -23,6 +23,7 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from functools import cached_property
 from itertools import accumulate
+from operator import attrgetter
 from types import MappingProxyType
 from typing import Annotated, Any, Literal
 
@@ -40,7 +41,15 @@ from etcd_dr.domain.snapshots.manifest import (
     recipients_of,
 )
 from etcd_dr.domain.snapshots.new_beginning import NewBeginning, open_beginning
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult, are_proving, newest_by_level
+from etcd_dr.domain.snapshots.proof import (
+    HIGHEST_FIRST,
+    Proof,
+    ProofLevel,
+    ProofOrigin,
+    ProofResult,
+    are_proving,
+    newest_by_level,
+)
 from etcd_dr.domain.text import IN_STEP, is_ahead
 
 _NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")  # an RFC 1123 label
@@ -148,11 +157,11 @@ class Snapshot:
 
     @property
     def taken_at(self) -> datetime:
-        return self.manifest.taken_at - self.clock_lead
+        return self.order[0]
 
     @property
     def finished_at(self) -> datetime:
-        return self.manifest.finished_at - self.clock_lead
+        return self.order[1]
 
     @property
     def lasting_keys(self) -> int | None:
@@ -171,13 +180,16 @@ class Snapshot:
     def is_pinned(self) -> bool:
         return self.pin is not None
 
-    @property
+    @cached_property
     def order(self) -> tuple[datetime, datetime, str]:
         """What snapshots are sorted by, oldest first.
 
         `taken_at` counts whole seconds: of two that were begun in one second, the one that was finished later is newer.
         """
-        return self.taken_at, self.finished_at, self.manifest.id
+        manifest, lead = self.manifest, self.clock_lead
+        if not lead:
+            return manifest.taken_at, manifest.finished_at, manifest.id
+        return manifest.taken_at - lead, manifest.finished_at - lead, manifest.id
 
     @property
     def stored_bytes(self) -> int:
@@ -226,8 +238,7 @@ class Snapshot:
     @cached_property
     def damage(self) -> str:
         """What is wrong with it, for a person; empty where nothing is known to be."""
-        watched = self.manifest.watched
-        if watched is not None and self.is_gone:
+        if self.is_gone and (watched := self.manifest.watched) is not None:
             return (
                 f"its file {watched.name} is not in {watched.store} any more, or clusters[].watch does not lead there"
             )
@@ -266,8 +277,8 @@ class Snapshot:
         """The highest level that passed, or None; a damaged snapshot has none."""
         if self.is_damaged:
             return None
-        passed = [level for level, proof in self.newest_proofs.items() if proof.passed]
-        return max(passed, key=lambda level: level.rank, default=None)
+        newest = self.newest_proofs
+        return next((level for level in HIGHEST_FIRST if level in newest and newest[level].passed), None)
 
 
 def misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> Mapping[str, Snapshot]:
@@ -276,7 +287,7 @@ def misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> M
     Only the date of an imported file was known of them, or, by `now`, their own is still to come; and one that was
     taken before that date has a higher revision.
     """
-    ordered = sorted(snapshots, key=lambda s: s.order)
+    ordered = sorted(snapshots, key=attrgetter("order"))
     doubtful = [s for s in ordered if _is_doubtful(s, now)]
     if not doubtful:
         return {}
@@ -299,6 +310,8 @@ def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) 
     """Return snapshots in order of time; what is misdated goes before the one that shows it."""
     listed = tuple(snapshots)
     shown_by = misdated(listed, now=now)
+    if not shown_by:
+        return tuple(sorted(listed, key=attrgetter("order")))
 
     def place(snapshot: Snapshot) -> tuple[tuple[datetime, datetime, str], bool, tuple[datetime, datetime, str]]:
         other = shown_by.get(snapshot.manifest.id)

@@ -50,6 +50,9 @@ class ProofLevel(StrEnum):
         return list(ProofLevel).index(self)
 
 
+HIGHEST_FIRST = tuple(reversed(ProofLevel))
+
+
 class ProofResult(StrEnum):
     """`inconclusive`: the question could not be answered (members unreachable, revision compacted away)."""
 
@@ -135,7 +138,8 @@ def newest_by_level(proofs: Iterable[AnyProof]) -> dict[ProofLevel, AnyProof]:
     """
 
     def weight(proof: AnyProof) -> tuple[bool, datetime, bool]:
-        return (proof.result is not ProofResult.INCONCLUSIVE, proof.at, proof.result is ProofResult.FAILED)
+        result = proof.result
+        return result is not ProofResult.INCONCLUSIVE, proof.at, result is ProofResult.FAILED
 
     return {proof.level: proof for proof in sorted(proofs, key=weight)}
 

@@ -28,7 +28,8 @@ from etcd_dr.ports.object_store import Signatures, StoreEntry
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import look_at_marker
-from etcd_dr.workflows.snapshots.catalogue import SnapshotFolder, read_catalogue
+from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.folders import SnapshotFolder
 from etcd_dr.workflows.snapshots.removal import ListedLine, list_lines, read_lines
 from etcd_dr.workflows.watched.store import read_ledger
 

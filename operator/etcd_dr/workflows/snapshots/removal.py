@@ -49,7 +49,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive, RecordReader
-from etcd_dr.workflows.snapshots.catalogue import list_folders
+from etcd_dr.workflows.snapshots.folders import list_folders
 
 _LINES_KEPT_FOR = timedelta(days=400)
 """How long lines are kept at least: a report of the same month a year ago can still be made."""

@@ -42,7 +42,7 @@ from etcd_dr.ports.object_store import UnfinishedUpload
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes
 from etcd_dr.workflows.changes.store import PrunedChanges, doubtful_names, prune_changes
-from etcd_dr.workflows.snapshots.catalogue import list_uncommitted, parse_folder_name
+from etcd_dr.workflows.snapshots.folders import list_uncommitted, parse_folder_name
 from etcd_dr.workflows.snapshots.removal import Lock, delete_objects, is_pinned, line_of, sweep_lines
 
 if TYPE_CHECKING:
