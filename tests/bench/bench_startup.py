@@ -7,8 +7,7 @@ command in Python gets below; etcdctl and rclone are programs in Go that people 
 Medians and the slowest of all calls, and the processor time of one call, in milliseconds; and how many times that of a
 bare Python it is, which is called in turns with each of them.
 
-Seen on two shared processors, as processor time beside `etcdctl version`: `--help` 1.5, `version` 2.3, `snapshot list` 24 (in a bucket
-44), `rclone version` 5.6, `aws --version` 29. More than half of a listing is pydantic, which reads records and settings.
+`boto3 client` makes one and asks nothing: no list of a bucket is quicker. Targets: 0.15 s for the directory, 0.4 s for S3.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_startup.py [--calls 15] [--smallest]
 """
@@ -52,6 +51,8 @@ def main() -> None:
     measure("python -c pass", BARE_PYTHON, calls)
     for name, command in stock_programs():
         measure(name, command, calls)
+    keys = "region_name='x', aws_access_key_id='x', aws_secret_access_key='x'"
+    measure("boto3 client", [sys.executable, "-c", f"import boto3; boto3.client('s3', {keys})"], calls)
     measure("etcd-dr --help", [*PROGRAM, "--help"], calls)
     measure("etcd-dr snapshot --help", [*PROGRAM, "snapshot", "--help"], calls)
     measure("etcd-dr version", [*PROGRAM, "version"], calls)

@@ -31,6 +31,12 @@ PROMISED = {
         | smallest, # MB | ours: hash_kv | # | # | # | # | # | # | # |
         smallest, # MB: ratio #, # MB private: …
         """,
+    "bench_catalogue": """
+        | rclone lsl | # | # | # | # |
+        | list, from the records | # | # | # | # |
+        | list | # | # | # | # |
+        | operator | # | # | # | # |
+        """,
     "bench_comparing": """
         # MB, # changes
         examining # s
