@@ -1,9 +1,8 @@
-"""Memory of `snapshot status`, `snapshot save` and `snapshot verify`, on 3 and 12 million small keys, and on 8 GB.
+"""Memory of `snapshot status`, `snapshot save` and `snapshot verify`, which is to be 200 MB at most whatever the size.
 
 A real etcd serves each file; its snapshot is compressed, encrypted and stored in a local S3 server. Both figures are sums
 over all processes of the command: private memory, and the peak resident set of each, of which `time -v` shows the largest.
 Files are written page by page, which takes seconds; `--scattered` shuffles their leaves, as years of writes do.
-Target: 200 MB whatever the size. `--large` needs 27 GB of disk.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_memory.py [--large | --file FILE | --smallest] [--scattered]
 """
@@ -49,6 +48,7 @@ def measure(file: Path, *words: str | Path) -> None:
 
 
 def bench(file: Path, binaries: EtcdBinaries) -> None:
+    BENCH_DIRECTORY.mkdir(exist_ok=True)
     measure(file, "status", file)
     with tempfile.TemporaryDirectory(dir=BENCH_DIRECTORY) as directory, WeedS3(Path(directory) / "weed") as s3:
         s3.make_bucket(BUCKET)
@@ -64,17 +64,15 @@ def bench(file: Path, binaries: EtcdBinaries) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--large", action="store_true", help="8 GB, 6 million keys")
+    parser.add_argument("--large", action="store_true", help="8 GB with 6 million keys; needs 27 GB of disk")
     parser.add_argument("--file", type=Path, help="a database of your own")
     parser.add_argument("--smallest", action="store_true", help="a tiny file, to see that all of it runs")
     parser.add_argument("--scattered", action="store_true")
     options, binaries = parser.parse_args(), preferred_etcd_binaries(os.environ)
     shapes = [Shape("tiny", 3000, 16)] if options.smallest else LARGE if options.large else SMALL_KEYS
-    BENCH_DIRECTORY.mkdir(exist_ok=True)
     print("| file | command | seconds | private MB | resident MB | target |\n|---|---|---|---|---|---|")
-    files = (written_file(shape, etcd=binaries.etcd.parent, scattered=options.scattered) for shape in shapes)
-    for file in [options.file] if options.file else files:
-        bench(file, binaries)
+    for shape in shapes[:1] if options.file else shapes:
+        bench(options.file or written_file(shape, etcd=binaries.etcd.parent, scattered=options.scattered), binaries)
 
 
 if __name__ == "__main__":

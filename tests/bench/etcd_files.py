@@ -80,16 +80,17 @@ def snapshot_file(shape: Shape, *, etcd: Path) -> Path:
 
 
 def written_file(shape: Shape, *, etcd: Path, scattered: bool) -> Path:
-    """Return a small database of etcd's own whose keys are replaced, page by page, with this many events, which compress well."""
+    """Return a small database of etcd's own whose keys are replaced, page by page, with this many; of small ones a tenth are events."""
     target = BENCH_DIRECTORY / f"{shape.name}{'-scattered' * scattered}.db"
     if target.exists():
         return target
     old, randomness = bytearray(snapshot_file(SMALLEST, etcd=etcd).read_bytes()[:-32]), np.random.default_rng(1)
-    one = bytes(8) + b"_" + bytes(8) + _field(1, b"/registry/events/default/00000000") + b"\x10....\x18....\x20\x01"
+    one = bytes(8) + b"_" + bytes(8) + _field(1, b"/registry/leases/default/00000000") + b"\x10....\x18....\x20\x01"
     one, first, noise = one + _field(5, bytes(shape.value_bytes)), len(old) // 4096, shape.value_bytes // 8
     each = 3670 // (16 + len(one))
     table = b"".join(struct.pack("<4I", 0, 16 * (each - n) + n * len(one), 17, len(one) - 17) for n in range(each))
-    empty = np.frombuffer((struct.pack("<QHHI", 0, LEAF, each, 0) + table + one * each).ljust(4096, b"\0"), np.uint8)
+    page = (one * each).replace(b"leases", b"events", each // 10)
+    empty = np.frombuffer((struct.pack("<QHHI", 0, LEAF, each, 0) + table + page).ljust(4096, b"\0"), np.uint8)
     leaves = (randomness.permutation if scattered else np.arange)(shape.key_count // each)
     with target.with_suffix(".part").open("wb") as file:
         file.write(old)

@@ -60,6 +60,7 @@ from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
 
 _META_BUCKET = b"meta"
 _REVISION_KEY = struct.Struct(">Qcq")  # main, '_', sub (mvcc/revision.go)
+_READ_AT_ONCE_BYTES = 1 << 20
 _HEAD_BYTES = 64
 """How far into a key words are looked for: behind the longest prefix, the name of the collection, and some names."""
 
@@ -394,9 +395,11 @@ def find_records(
             parts.mark_dropped(hashes, partition, record_count=found.count, marks=marks)
         base = 0
         for rows in found.chunks():
-            for _, offset, size in rows[~marks.between(base, base + len(rows))].tolist():
-                [record] = source.read([offset], [size])
-                yield key_of(record), memoryview(record)
+            _, offset, size = rows[~marks.between(base, base + len(rows))].T
+            cuts = np.flatnonzero(np.diff(np.cumsum(size) // _READ_AT_ONCE_BYTES)) + 1
+            for offsets, sizes in zip(np.split(offset, cuts), np.split(size, cuts), strict=True):
+                for record in source.read(offsets.tolist(), sizes.tolist()):
+                    yield key_of(record), memoryview(record)
             base += len(rows)
 
 

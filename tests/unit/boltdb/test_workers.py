@@ -241,7 +241,7 @@ LIMITS = {
     "pages are copied, a few at a time": ("sound", COPIED),
     "damage is the same in copies": ("damaged", COPIED),
     "a tree of uneven depth, too": ("uneven", COPIED),
-    "what has no room is computed again": ("sound", [(POOL, "MOST_BYTES_IN_MEMORY", 30_000), (hashes, "_WORTH_SHARING", 0)]),
+    "without room it is redone": ("sound", [(POOL, "MOST_BYTES_IN_MEMORY", 30_000), (hashes, "_WORTH_SHARING", 0)]),
     "it waits on a disk": ("sound", [(POOL, "ON_DISK_FROM_BYTES", 0), (window, "REGION_BYTES", 1 << 17)]),
 }
 
@@ -257,7 +257,6 @@ def test_small_limits_change_no_answer(
         struct.pack_into("<IQ", file.data, at, 17, file.leaves(b"key")[5])
     (path := tmp_path / "file.db").write_bytes(file.sealed())
     expected = answers(path)
-
     for limit in limits:
         monkeypatch.setattr(*limit)
 
@@ -272,7 +271,6 @@ def test_little_stays_mapped_of_a_file_that_was_read(tmp_path: Path, monkeypatch
         for offset in range(0, source.size, 1 << 16):
             assert (moved.move_to(np.array([offset]), np.array([1])), source.view[offset]) == (None, 0)
         [mapped] = (each.rss for each in psutil.Process().memory_maps() if each.path == str(path))
-
         os.truncate(path, 16 << 20)
         with pytest.raises(FileUnreadable):
             moved.move_to(np.arange(8) << 22, np.ones(8, dtype=np.int64))
