@@ -69,11 +69,6 @@ class Indexed(OperatorWorld):
         self.store.plant(self.layout.index, signed + b"\n" + body)
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> Indexed:
-    return Indexed(tmp_path)
-
-
 def fail_a_proof(world: Indexed) -> None:
     failed = with_proof(world.old[3], ProofLevel.STORED, ProofResult.FAILED, at=world.clock.now()).proofs[-1:]
     record_proofs(world.archive, world.old[3].id, failed)

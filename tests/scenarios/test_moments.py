@@ -20,11 +20,6 @@ from rows import rows
 from scenarios.moments_world import SECOND, RecordedWorld
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> RecordedWorld:
-    return RecordedWorld(tmp_path)
-
-
 def at(world: RecordedWorld, seconds: int) -> str:
     return time_document(world.base.taken_at + seconds * SECOND)
 

@@ -29,11 +29,6 @@ DEFINITION = "CustomResourceDefinition/widgets.example.com"
 OTHER_TYPE = found("Secret", data={"x": "Yg=="}, type="other")
 
 
-@pytest.fixture
-def world() -> ObjectsWorld:
-    return ObjectsWorld()
-
-
 DENIED = {
     "nothing is written where nobody sees what is": ("fail forbidden kind=Secret", "changed create refused"),
     "the namespace is no object of who has rights in it": ("fail forbidden kind=Namespace", "skip create create"),

@@ -35,11 +35,6 @@ DEFINITION = "CustomResourceDefinition/widgets.example.com"
 SECONDS = 60.0
 
 
-@pytest.fixture
-def world() -> ObjectsWorld:
-    return ObjectsWorld()
-
-
 def test_deleted_namespace_comes_back_once(world: ObjectsWorld) -> None:
     assert set(world.restore(*CONFIGS, SECRET).values()) == {Outcome.CREATED}
     written = list(world.server.written)

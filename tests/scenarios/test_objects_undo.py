@@ -165,11 +165,6 @@ class ShopWorld(RecordedWorld):
 SINCE = ("--since", "2026-08-01")
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> ShopWorld:
-    return ShopWorld(tmp_path)
-
-
 def test_deletion_is_undone_days_later(world: ShopWorld) -> None:
     """With the last state before it; what was deleted on purpose an hour earlier stays away."""
     created = {each.found.name: each.found for each in world.undo(SHOP).plan if each.action is ObjectAction.CREATE}

@@ -52,11 +52,6 @@ class CountedWorld(OperatorWorld):
         return [each.pin.fall.namespaces for each in self.catalogue.snapshots if each.pin and each.pin.fall]
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> CountedWorld:
-    return CountedWorld(tmp_path)
-
-
 def test_two_snapshots_tell_what_vanished_between_them_and_the_store_does_not(world: CountedWorld) -> None:
     """Whoever reads the bucket sees no name of a namespace; so a new process has nothing to compare with."""
     first = world.board.of("prod").objects

@@ -72,11 +72,6 @@ def days(ids: Iterable[SnapshotId]) -> list[int]:
     return [int(str(each)[6:8]) for each in ids]
 
 
-@pytest.fixture
-def world() -> FourDays:
-    return FourDays()
-
-
 def test_what_the_policy_does_not_keep_goes_with_its_manifest_first_and_leaves_a_line(world: FourDays) -> None:
     """A crash in between leaves data without a manifest, which is no snapshot any more, and never the reverse."""
     outcome = world.prune(keep_daily=2)

@@ -21,11 +21,6 @@ from rows import rows
 from scenarios.kept_world import KeptWorld
 
 
-@pytest.fixture
-def world() -> KeptWorld:
-    return KeptWorld()
-
-
 def plant(world: KeptWorld, words: str) -> list[Snapshot]:
     return [world.plant(each) for each in written(words)]
 

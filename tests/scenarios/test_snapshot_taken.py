@@ -28,11 +28,6 @@ from rows import bend, rows
 from scenarios.snapshot_world import SnapshotWorld
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> SnapshotWorld:
-    return SnapshotWorld(tmp_path)
-
-
 def consistent(outcome: SnapshotOutcome) -> Proof:
     return outcome.snapshot.newest_proofs[ProofLevel.CONSISTENT]
 

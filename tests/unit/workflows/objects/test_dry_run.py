@@ -20,11 +20,6 @@ from scenarios.objects_world import TROUBLES, ObjectsWorld
 DEPLOYMENT = owned("Deployment", "Widget", labels={"app": "shop"}, spec={"replicas": 3})
 
 
-@pytest.fixture
-def world() -> ObjectsWorld:
-    return ObjectsWorld()
-
-
 def show(each: StoredObject, world: ObjectsWorld | None) -> Shown:
     return show_object(each, world and world.server, token="t1")
 

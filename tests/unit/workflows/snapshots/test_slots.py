@@ -67,11 +67,6 @@ class SlotWorld(World):
         return [key for key in self.store.keys if key.endswith("/manifest.json")]
 
 
-@pytest.fixture
-def world() -> SlotWorld:
-    return SlotWorld()
-
-
 def test_claim_keeps_others_away_for_its_life_from_when_they_first_saw_it(world: SlotWorld) -> None:
     """They look now and then whether the wait can end: a quarter of a life, a minute at most."""
     assert isinstance(world.enter("a"), Entered)
