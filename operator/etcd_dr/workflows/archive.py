@@ -59,7 +59,7 @@ class IndexMemory:
         self.known: CatalogueIndex | None = None
         self.head: ReadRecord[IndexHead] | None = None
         self.unstored = 0
-        self.left_out: frozenset[str] = frozenset()
+        self.left_out: set[str] = set()
 
 
 class RecordCache:

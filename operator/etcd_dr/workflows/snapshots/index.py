@@ -13,8 +13,8 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Container, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import datetime
 from functools import cache
@@ -27,7 +27,6 @@ from etcd_dr.domain.snapshots.index import BLOCK_ENTRIES, CatalogueIndex, IndexB
 from etcd_dr.domain.snapshots.proof import Proof
 from etcd_dr.domain.text import is_ahead
 from etcd_dr.errors import EtcdDrError, ManifestInvalid, StoreError, StoreUnreachable
-from etcd_dr.ports.context import raise_if_cancelled
 from etcd_dr.workflows.archive import Archive, ReadRecord, RecordCache, RecordReader
 from etcd_dr.workflows.snapshots.folders import FolderEntry, FolderReader, SnapshotFolder, list_folders
 
@@ -68,18 +67,22 @@ def from_index(archive: Archive, folders: Sequence[SnapshotFolder], *, now: date
 def extend_index(archive: Archive, folders: Sequence[SnapshotFolder], *, now: datetime) -> None:
     """Add these committed folders, which are all that there are, to the index in memory, if enough of them are missing.
 
-    They are read a block at a time, so that no more than one is in memory as records. Raises Cancelled.
+    Where the store stops answering, it stays as it was. Raises Cancelled.
     """
     older, memory = folders[:-NEWEST_FROM_RECORDS], archive.cache.index
     if len(older) < WORTH_AN_INDEX:
         return
-    with memory.lock:
-        known, listed = _known(archive, now), {folder.digest: folder for folder in older}
-        missing = listed.keys() - known.rows.keys() - memory.left_out
-        if sum(_may_be_indexed(listed[each]) for each in missing) >= WORTH_AN_INDEX:
-            is_ours = memory.head is None or memory.head.known_key == archive.store.signatures.own_key
-            in_use = (each for each in known.blocks if len(listed.keys() & each.listings) >= _FEWEST_IN_USE)
-            _replace_blocks(archive, listed, kept=tuple(in_use) if is_ours else (), now=now)
+    with memory.lock, suppress(StoreUnreachable):
+        known, listed = _known(archive, now), {folder.digest for folder in older}
+        if len(_wanted(older, memory.left_out | known.rows.keys())) < WORTH_AN_INDEX:
+            return
+        is_ours = memory.head is None or memory.head.known_key == archive.store.signatures.own_key
+        kept = [each for each in known.blocks if is_ours and len(listed & {*each.listings}) >= _FEWEST_IN_USE]
+        wanted = _wanted(older, memory.left_out.union(*(each.listings for each in kept)))
+        blocks, left_out = _new_blocks(archive, wanted, now=now)
+        memory.head, memory.known = None, CatalogueIndex(now, (*kept, *blocks))
+        memory.left_out = (memory.left_out & listed) | left_out
+        memory.unstored += len(memory.known.rows.keys() - known.rows.keys())
 
 
 def renew_index(archive: Archive) -> None:
@@ -87,12 +90,13 @@ def renew_index(archive: Archive) -> None:
 
     Raises StoreError, Cancelled.
     """
-    now = archive.context.clock.now()
+    now, memory = archive.context.clock.now(), archive.cache.index
     older = _committed(archive)[:-NEWEST_FROM_RECORDS]
     if len(older) >= WORTH_AN_INDEX:
-        archive.cache.index.left_out = frozenset()
-        if failure := _replace_blocks(archive, {folder.digest: folder for folder in older}, kept=(), now=now):
-            raise failure
+        blocks, left_out = _new_blocks(archive, _wanted(older, set()), now=now)
+        with memory.lock:
+            memory.head, memory.known = None, CatalogueIndex(now, tuple(blocks))
+            memory.left_out, memory.unstored = left_out, len(older)
 
 
 def is_worth_storing(archive: Archive) -> bool:
@@ -161,43 +165,36 @@ def _read(archive: Archive, now: datetime) -> tuple[ReadRecord[IndexHead], Catal
     return None
 
 
-def _may_be_indexed(folder: SnapshotFolder) -> bool:
-    return folder.find(PIN_NAME) is None and folder.find(DATA_NAME) is not None
+def _wanted(folders: Sequence[SnapshotFolder], known: Container[str]) -> list[SnapshotFolder]:
+    """Return those whose listings are not known, and do not speak against an entry."""
+    return [f for f in folders if f.digest not in known and f.find(PIN_NAME) is None and f.find(DATA_NAME) is not None]
 
 
-def _replace_blocks(
-    archive: Archive, listed: dict[str, SnapshotFolder], *, kept: tuple[IndexBlock, ...], now: datetime
-) -> StoreError | None:
-    """Make blocks of the listed folders that those which are kept lack. Where the store stops answering, return why,
-    and leave the index as it was."""
-    memory, context, before = archive.cache.index, archive.context, _known(archive, now)
-    is_known = memory.left_out.union(*(block.listings for block in kept)).__contains__
-    wanted = [listing for listing, folder in listed.items() if not is_known(listing) and _may_be_indexed(folder)]
-    records, blocks, left_out = _SignerReader(replace(archive, cache=RecordCache(most=0))), [*kept], set()
-    reader = FolderReader(records, True, now)
-    for first in range(0, len(wanted), BLOCK_ENTRIES):
-        raise_if_cancelled(context.cancellation)
-        listings, made = wanted[first : first + BLOCK_ENTRIES], []
-        for listing, read in zip(listings, records.each(reader.read, [listed[each] for each in listings]), strict=True):
-            if isinstance(read.refused, StoreUnreachable):
-                return read.refused
-            if (entry := _entry(read, listed[listing], listing, records, now)) is not None:
-                made.append(entry)
-            elif not read.unreadable:
-                left_out.add(listing)
-        if made:
-            blocks.append(IndexBlock.of(made, subject=archive.store.url(archive.layout.index)))
-    index = CatalogueIndex(now, tuple(blocks))
-    is_refuted = bool(listed.keys() & before.rows.keys() - index.rows.keys())
-    with memory.lock:
-        memory.head, memory.known = None, index
-        memory.left_out = frozenset(listed.keys() & (memory.left_out | left_out))
-        memory.unstored += WORTH_AN_INDEX if is_refuted else len(index.rows.keys() - before.rows.keys())
-    return None
+def _new_blocks(
+    archive: Archive, folders: Sequence[SnapshotFolder], *, now: datetime
+) -> tuple[list[IndexBlock], set[str]]:
+    """Return blocks of these folders, and the listings of those that can be in none. No more than one block is in
+    memory as records. Raises StoreUnreachable, Cancelled."""
+    records, context = _SignerReader(replace(archive, cache=RecordCache(most=0))), archive.context
+    reader, blocks, left_out = FolderReader(records, True, now), [], set()
+    with context.phase(f"reading {len(folders)} snapshots") if len(folders) > BLOCK_ENTRIES else nullcontext():
+        for first in range(0, len(folders), BLOCK_ENTRIES):
+            context.raise_if_cancelled()
+            some, made = [*folders[first : first + BLOCK_ENTRIES]], []
+            for folder, read in zip(some, records.each(reader.read, some), strict=True):
+                if isinstance(read.refused, StoreUnreachable):
+                    raise read.refused
+                if (entry := _entry(read, folder, records, now)) is not None:
+                    made.append(entry)
+                elif not read.unreadable:
+                    left_out.add(folder.digest)
+            if made:
+                blocks.append(IndexBlock.of(made, subject=archive.store.url(archive.layout.index)))
+    return blocks, left_out
 
 
 class _SignerReader(RecordReader):
-    """Notes the known keys that signed the records of each snapshot, by their objects; empty where none did."""
+    """Notes of each record that it reads, by snapshot and object, the known key that signed it (or none) and its digest."""
 
     def __init__(self, archive: Archive) -> None:
         super().__init__(archive)
@@ -212,7 +209,7 @@ class _SignerReader(RecordReader):
 
 
 def _entry(
-    read: FolderEntry, folder: SnapshotFolder, listing: str, records: _SignerReader, now: datetime
+    read: FolderEntry, folder: SnapshotFolder, records: _SignerReader, now: datetime
 ) -> tuple[IndexEntry, Sequence[Proof]] | None:
     """Return what the index is to say of a snapshot; None: its records are needed."""
     snapshot, signers = read.snapshot, records.signers.pop(folder.name, {})
@@ -231,7 +228,7 @@ def _entry(
     if not signed_by and records.store.signatures.are_asked_for:
         return None
     entry = IndexEntry(
-        listing=listing,
+        listing=folder.digest,
         manifest=snapshot.manifest,
         proof_count=len(snapshot.proofs),
         digest=digest if signed_by else "",
