@@ -65,7 +65,8 @@ def test_commands_work_as_they_stand(
 
         damage_data(node)
         assess, run = RECOVER.splitlines()
-        assert set(ways) - set(printed(node.done(assess))) == set()
+        assessed = node.done(assess)
+        assert set(ways) - set(printed(assessed)) == set(), assessed
         recover(node, run)
         assert "before" in node.done("etcdctl get /kept")
 
@@ -79,10 +80,12 @@ def lay_backups(node: Room) -> None:
 
 
 def damage_data(node: Room) -> None:
-    """Cut etcd's database while its pod is away."""
+    """Cut etcd's database while its pod is away, and let it end in the kubelet's back-off: no look meets a start."""
     node.done("mv /etc/kubernetes/manifests/etcd.yaml .")
     node.wait_for("the end of etcd", 'test -z "$(crictl ps -q --name etcd)"')
-    node.done("truncate -s 9000 /var/lib/etcd/member/snap/db; mv etcd.yaml /etc/kubernetes/manifests/")
+    node.done("truncate -s 9000 /var/lib/etcd/member/snap/db; echo 600 > /var/lib/kubelet/back-off")
+    node.done(": > /var/lib/kubelet/etcd.log; mv etcd.yaml /etc/kubernetes/manifests/")
+    node.wait_for("its failure", 'test -s /var/lib/kubelet/etcd.log -a -z "$(crictl ps -q --name etcd)"')
 
 
 def recover(node: Room, command: str) -> None:
