@@ -156,7 +156,7 @@ def run_operator(name: str, file: Path, floor: float) -> None:
     try:
         wait_until(lambda: answers("readyz"), process=operator, log=log, deadline_seconds=600)
         wall, ticks = time.perf_counter() - begun, Path(f"/proc/{operator.pid}/stat").read_text().split()[13:15]
-        done = "index.stored" if "records" in name else "retention.applied"
+        done = "index.stored" if "records" in name else "snapshot.committed"
         wait_until(lambda: done in log.read_text(), process=operator, log=log, deadline_seconds=600)
         assert answers("metrics")
         [peak] = re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{operator.pid}/status").read_text())
