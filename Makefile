@@ -74,7 +74,7 @@ tools-ci: tools-all
 envtest: $(READY) ## a Kubernetes API with its controllers for the tests that need one: what is at hand, else built where Go is; minutes, once
 	@$(BIN)/python -m tools.envtest
 
-kubeadm: $(READY) ## what real kubeadm nodes are made of, for the tests on them; root and Go; a quarter of an hour, once
+kubeadm: $(READY) ## what real kubeadm nodes are made of, for the tests on them; needs root and Go; 4 minutes with micromamba, otherwise 15
 	@$(BIN)/python -m tools.kubeadm
 
 chart: $(READY) tools ## make anew what is made from the chart: schema, checks, README, plain manifests, golden rendering

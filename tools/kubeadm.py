@@ -51,7 +51,7 @@ def build(environ: Mapping[str, str]) -> Kit:
         if programs is None:
             if not is_installed():
                 raise NotServed("Go is not installed")
-            say("building Kubernetes' programs, once for all clones (some fifteen minutes)")
+            say("installing the Kubernetes programs, once for all clones")
             programs = kubernetes_programs.build(cache)
         node = cache.given_by(_disk_of(programs))
         if node is None:

@@ -1,4 +1,7 @@
-"""Builds what a kubeadm node runs from Go modules: Kubernetes' programs, crictl, CoreDNS, and a pause program."""
+"""Provides the programs that a kubeadm node runs: Kubernetes, crictl, CoreDNS and a pause program.
+
+Kubernetes comes from conda-forge if micromamba is installed. Everything else is built from Go modules.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,14 @@ from functools import partial
 from pathlib import Path
 
 from .go_modules import build_kubernetes, build_without_c, newest_release, require_kubernetes, source_of
-from .place import Place, run, say
+from .place import NotServed, Place, run, say
 
 MINOR = "1.34"
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 ON_NODES = ("kubelet", "kubeadm", "kubectl", "kube-proxy", "crictl")
 
+_KUBERNETES = (*CONTROL_PLANE, "kubelet", "kubeadm", "kubectl", "kube-proxy")
+_CONDA_PACKAGES = ("kubernetes-server", "kubernetes-node", "kubernetes-client")
 _CRICTL = "sigs.k8s.io/cri-tools"
 _COREDNS = "github.com/coredns/coredns"
 _COREDNS_MINOR = "1.14"
@@ -49,18 +54,40 @@ func main() {
 
 
 def build(cache: Place) -> Path:
-    """Build the newest release of `MINOR` into `kubernetes-<version>/`: some fifteen minutes on two processors."""
+    """Put the newest available release of `MINOR` into `kubernetes-<version>/` and return that directory."""
     with cache.partial() as scratch:
-        module = _new(scratch / "module")
-        version = require_kubernetes(module, MINOR)
-        whole = _new(scratch / f"kubernetes-{version.removeprefix('v')}")
-        for program in (*CONTROL_PLANE, *ON_NODES[:-1]):
-            work = partial(build_kubernetes, module, program, version=version)
-            _told(program, work).rename(whole / program)
+        whole = _install_kubernetes(scratch) or _build_kubernetes(scratch)
         _told("crictl", lambda: _crictl(_new(scratch / "crictl"), whole / "crictl"))
         _told("coredns", lambda: _coredns(_new(scratch / "coredns"), whole / "coredns"))
         _told("pause", lambda: _pause(_new(scratch / "pause"), whole / "pause"))
         return cache.put_directory(f"kubernetes-{MINOR}", whole)
+
+
+def _install_kubernetes(scratch: Path) -> Path | None:
+    """Return a directory with conda-forge's Kubernetes programs, or None if they cannot be installed."""
+    prefix = scratch / "conda"
+    packages = [f"{name}={MINOR}" for name in _CONDA_PACKAGES]
+    try:
+        run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", *packages)
+    except NotServed as reason:
+        say(f"cannot install Kubernetes from conda-forge ({reason}); building it takes about 15 minutes")
+        return None
+    version = run(prefix / "bin" / "kubeadm", "version", "-o", "short").strip()
+    directory = _new(scratch / f"kubernetes-{version.removeprefix('v')}")
+    for program in _KUBERNETES:
+        shutil.copy(prefix / "bin" / program, directory)
+    return directory
+
+
+def _build_kubernetes(scratch: Path) -> Path:
+    """Return a directory with the Kubernetes programs, built from Go modules."""
+    module = _new(scratch / "module")
+    version = require_kubernetes(module, MINOR)
+    directory = _new(scratch / f"kubernetes-{version.removeprefix('v')}")
+    for program in _KUBERNETES:
+        work = partial(build_kubernetes, module, program, version=version)
+        _told(program, work).rename(directory / program)
+    return directory
 
 
 def _told(program: str, work: Callable[[], Path]) -> Path:

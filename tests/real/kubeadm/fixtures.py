@@ -37,7 +37,7 @@ def why_not() -> str:
     if apart.returncode != 0:
         return f"kubeadm nodes are namespaces: {apart.stderr.decode().strip()}"
     if kubeadm.find(os.environ) is None:
-        return "nothing to make kubeadm nodes of: run `make kubeadm` (a quarter of an hour, once for all clones)"
+        return "the kubeadm node image is missing: run `make kubeadm` (once for all clones)"
     return ""
 
 
