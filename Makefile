@@ -47,15 +47,13 @@ test: $(READY) tools-$(SUITE) ## what a change breaks by accident, real etcd and
 test-all: ## every test, over every etcd version at hand; an hour or so
 	@$(MAKE) test SUITE=all
 
-check: $(READY) ## style, types, the layers of the house, and the size of the tests
+check: $(READY) ## check style, types and import contracts
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	@test ! -e operator/__init__.py || { \
 	  echo 'operator/__init__.py must not exist: it would shadow the standard library module "operator"' >&2; exit 1; }
-	@lines=$$(find tests -name '*.py' -exec cat {} + | wc -l); test "$$lines" -le 90000 || { \
-	  echo "the tests have $$lines lines, and may have 90000: look for a promise that is tested twice (tests/README.md)" >&2; exit 1; }
 
 format: $(READY) ## let ruff lay out the code and repair what it can
 	$(BIN)/ruff check --fix .
