@@ -91,7 +91,13 @@ def shared_libraries(programs: Iterable[Path], *, beside: Path | None = None) ->
     """
     environ = {**os.environ, "LD_LIBRARY_PATH": str(beside)} if beside else None
     listed = subprocess.run(["ldd", *programs], env=environ, capture_output=True, text=True, check=False)
-    return {found: Path(found) for found in re.findall(r"(/\S+) \(0x", listed.stdout)}
+    output = listed.stdout
+    if "statically linked" in output:
+        # ldd prints this for a position-independent program without libraries, such as conda-forge's Kubernetes. It
+        # still needs the dynamic loader, which ldd lists for any ordinary program.
+        shell = subprocess.run(["ldd", "/bin/sh"], capture_output=True, text=True, check=False).stdout
+        output += "".join(line for line in shell.splitlines(keepends=True) if "/ld-" in line)
+    return {found: Path(found) for found in re.findall(r"(/\S+) \(0x", output)}
 
 
 def _add_layer(
