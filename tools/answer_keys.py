@@ -211,6 +211,7 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "statements": "what a person said about members; where snapshots that nobody signed were trusted, the plan has "
         "`trusted_unsigned` with their ids, too",
     },
+    "restore --dry-run": {"result": (KitResult, "the worst result of the checks")},
     "recover run": {
         "state": (
             RecoveryState,

@@ -112,6 +112,26 @@ def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], 
     return pack(target, name=name, layers=[{"/": parts / "base"}, program], config=read_config({}), time=None)
 
 
+def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], etcd: Sequence[Path]) -> Path:
+    """Write an archive for tests that unpacks like a release, with this checkout's code and these etcd programs."""
+    python = _parts(environ) / "python"
+    [packages] = python.glob("lib/python3*/site-packages")
+    package = f"python/{packages.relative_to(python)}/etcd_dr"
+    contents = {
+        "bin/etcd-dr": _PROJECT / "deploy" / "archive" / "etcd-dr",
+        "python": python,
+        package: _PROJECT / "operator" / "etcd_dr",
+        f"{package}/manual": _PROJECT / "docs",
+        **{f"etcd/current/{program.name}": program.resolve() for program in etcd},
+    }
+    target = directory / f"{archive.NAME}-linux-{ARCHITECTURE}.tar.zst"
+    compressor = zstandard.ZstdCompressor(level=1)
+    with zstandard.open(target, "wb", cctx=compressor) as stream, tarfile.open(fileobj=stream, mode="w|") as files:
+        for name, source in contents.items():
+            files.add(source, f"{archive.NAME}/{name}")
+    return target
+
+
 def _parts(environ: Mapping[str, str]) -> Path:
     """Return a directory with `base` and `python`, without our own package; made once for all clones."""
     cache = Place(shared_cache(environ) / "image")

@@ -19,13 +19,13 @@ from etcd_dr.commands import ROOT
 
 _BEYOND = {"version", "demo", "docs", "keygen", "completion"}
 _FILE_ONLY = {"operator", "notify test", "config check", "config show", "config unit"}
-_ENCODING = {"snapshot save", "snapshot import"}
+_ENCODING = {"snapshot save", "snapshot import", "restore", "recover plan", "recover run", "recover resume"}
 _DECODING = {
     *("snapshot verify", "snapshot fetch", "snapshot status", "snapshot import", "watch", "drill run", "kit check"),
-    *("recover assess", "recover plan", "recover run", "recover resume"),
+    *("restore", "recover assess", "recover plan", "recover run", "recover resume"),
     *("objects list", "objects show", "objects diff", "objects history", "objects restore"),
 }
-_CHANGES_THE_CLUSTER = {"recover run", "recover resume", "recover abort"}
+_CHANGES_THE_CLUSTER = {"restore", "recover run", "recover resume", "recover abort"}
 """What must know whom it talks to, and refuses --insecure-skip-tls-verify."""
 _ETCDCTL = re.compile(r"(?<= )(?<! -- )etcdctl --endpoints=(?P<url>\S+)")  # not one that kubectl runs in a pod
 _END_OF_COMMAND = re.compile(r"[;|)`\n]|\.(?:\s|$)|, (?:then|or|and|which)\b| \(|:\s")
@@ -84,6 +84,7 @@ class Paste:
         if user := self.said.get("user"):
             yield _option("user", user.partition(":")[0])
         yield from self._options("password_file", "talosconfig", "context", "nodes", "store")
+        yield from self._options("ssh_node", "ssh_user", "ssh_option")
         yield from self._options("signer", "signing_key")
         if command in _ENCODING:
             yield from self._options("recipient", "recipients_file")

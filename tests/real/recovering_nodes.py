@@ -20,7 +20,7 @@ from real.peers.local_cluster import LocalCluster
 from real.slow_machine import PATIENT
 from scenarios.command_line import CommandLine
 
-_PROGRAM = (sys.executable, "-m", "etcd_dr.cli")
+PROGRAM = (sys.executable, "-m", "etcd_dr.cli")
 
 # It gives up after two minutes: nobody ends what is held by a run that was killed.
 _WAITING_ETCD = """\
@@ -147,7 +147,7 @@ class Nodes:
     def spawn(self, *words: str, term: str = "dumb") -> Conversation:
         environment = {**os.environ, "TERM": term}
         terminal = {"encoding": "utf-8", "timeout": 120, "dimensions": (40, 80)}
-        return Conversation(_PROGRAM[0], [*_PROGRAM[1:], *words], cwd=str(self.directory), env=environment, **terminal)
+        return Conversation(PROGRAM[0], [*PROGRAM[1:], *words], cwd=str(self.directory), env=environment, **terminal)
 
     def is_running(self, name: str) -> bool:
         found = find_process(runs_etcd_on(self.cluster.member(name).data_dir))

@@ -22,7 +22,7 @@ import yaml
 
 from real.chart_rig import CHART, PODS
 from real.kubeadm.machines import CommandFailed, wait_for
-from real.kubeadm.pods import EtcdSet
+from real.kubeadm.pods import KEEPER_IMAGE, EtcdSet
 from real.kubeadm.store import WeedBeside
 from real.recovery_parts import DYING
 from rows import bend, rows
@@ -189,6 +189,26 @@ DISASTERS = {
 @rows("reclaim, orders, advised, flags", DISASTERS)
 def test_set_is_recovered(story: Callable[..., Story], reclaim: str, orders: str, advised: str, flags: str) -> None:
     story(orders, reclaim=reclaim).recover(advised, *flags.split())
+
+
+@pytest.mark.matrix
+def test_set_is_restored_without_a_configuration_or_a_recipient(story):
+    lost = story("")
+    etcd = lost.etcd
+    recipient = etcd.run("keygen", "--to", "key").stdout.strip()
+    etcd.config.write_text(json.dumps(etcd.configuration() | {"encryption": {"recipients": [recipient]}}))
+    lost.dr("snapshot", "save")
+    program = ["env", "-u", "ETCD_DR_CONFIG", f"ETCD_DR_PODS_KEEPER_IMAGE={KEEPER_IMAGE}", f"{sys.prefix}/bin/etcd-dr"]
+    restore = ["restore", "--statefulset", f"{etcd.namespace}/etcd", "--store", "./store", "--identity", "key"]
+    dry_run = etcd.run(*restore, "--dry-run", program=program)
+    assert dry_run.returncode == 0, dry_run.stdout + dry_run.stderr
+    bend(lost, _ALL_LOST)
+    lost.kept, lost.client.pauses = lost.saved, False
+
+    result = etcd.run(*restore, "--roll-back", "--yes", "-o", "json", program=program)
+
+    assert result.returncode == 0, result.stderr
+    lost.is_whole(json.loads(result.stdout))
 
 
 @pytest.mark.matrix

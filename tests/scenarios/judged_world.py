@@ -39,6 +39,7 @@ from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.workflows.health.check_health import HealthWatch
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
+from etcd_dr.workflows.nodes.access import check_node_access
 from etcd_dr.workflows.nodes.examine import EtcdLook, examine_hosts, examine_talos
 from etcd_dr.workflows.readiness.kit import check_kit
 from etcd_dr.workflows.readiness.terms import read_store
@@ -126,10 +127,13 @@ class JudgedWorld(OperatorWorld):
         stored = self.stored()
         return {name: _found(evaluate(look(self, stored))) for name, look in LOOKS.items()}
 
+    def node_access(self):
+        return check_node_access(FakeControlPlane.of("m1", "m2", "m3"))
+
     def readiness(self) -> set[str]:
         """`etcd-dr readiness`. A store that fails is its error."""
         try:
-            return _against(judged(read_store(self.target, self.archive)))
+            return _against(judged(read_store(self.target, self.archive), nodes=self.node_access()))
         except StoreError as error:
             return {error.code}
 
@@ -147,7 +151,7 @@ class JudgedWorld(OperatorWorld):
             decoder=lambda: self.decoder,
             restorer=FakeRestorer(),
             host=FakeMemberHost(),
-            open_plane=lambda: FakeControlPlane.of("m1", "m2", "m3"),
+            check_nodes=self.node_access,
         )
         checks = check_kit(self.directory, ports=ports)
         return {check.name for check in checks if check.result in (KitResult.WARNING, KitResult.FAILED)}

@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.request import RecoveryAnswer, RecoverySpec, answer_of, spec_of
 from etcd_dr.domain.requests import Request, RequestKind, RequestOrder
+from etcd_dr.errors import IdentityMissing
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.recoveries import RecoveryController
 from etcd_dr.operator.requests import RequestParts
@@ -49,7 +50,8 @@ class WorldSession(Session):
 
     def look(self, choice: Choice) -> Look:
         survey = self._survey(choice.statements)
-        return Look(survey, propose_recovery(survey, options=choice.options), key_problem=self.world.key_problem)
+        key_error = IdentityMissing(self.world.key_problem) if self.world.key_problem else None
+        return Look(survey, propose_recovery(survey, options=choice.options), key_error=key_error)
 
     def plan(self, look: Look, options: PlanOptions, chosen: Candidate | None = None) -> Plan:
         self.world.plan = Session.plan(self, look, options)

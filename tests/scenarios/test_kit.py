@@ -28,6 +28,7 @@ from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, needed_keys
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, TopologyMember
 from etcd_dr.errors import EtcdDrError, NodeUnreachable, StoreMisconfigured, StoreUnreachable, ToolFailed, UsageError
 from etcd_dr.ports.machine import StartedProgram
+from etcd_dr.workflows.nodes.access import check_node_access
 from etcd_dr.workflows.readiness.kit import KitPorts, check_files, check_kit, make_kit
 from etcd_dr.workflows.recovery.status import lock_key
 from fakes.changes import RecordedLog
@@ -141,7 +142,7 @@ class KitWorld(World):
             restorer=self.restorer,
             host=self.host,
             start_program=self.program.started,
-            open_plane=(lambda: self.plane) if self.plane else None,
+            check_nodes=lambda: check_node_access(self.plane) if self.plane else (),
             interval=timedelta(hours=self.interval_hours) or None,
             keys_at_hand=self.keys,
         )

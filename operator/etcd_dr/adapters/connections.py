@@ -27,7 +27,7 @@ import os
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from functools import lru_cache, partial
 from ipaddress import ip_address, ip_network
@@ -35,6 +35,8 @@ from pathlib import Path, PosixPath
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 from urllib.parse import urlsplit
 from urllib.request import getproxies, proxy_bypass
+
+from pydantic import Field
 
 from etcd_dr.adapters.local_files import read_named
 from etcd_dr.config.connections import EtcdInPods, EtcdSection, in_brackets
@@ -164,9 +166,15 @@ class Endpoint:
 
 
 class HeldFile(PosixPath):
-    """A key of a Secret or a ConfigMap in the place of a file: a name for people, and a `body` that stays in memory."""
+    """A file whose `body` stays in memory: a key of a Secret or ConfigMap, or a node's file named `NODE:PATH`."""
 
     body: bytes
+
+
+class TunneledEtcd(EtcdSection):
+    """Settings for members that this machine cannot all reach directly. `tunnel_to` returns None for a direct one."""
+
+    tunnel_to: Callable[[Endpoint], Tunnel | None] = Field(exclude=True)
 
 
 def members_in_pods(section: EtcdSection) -> SetMembers | None:
@@ -187,6 +195,8 @@ def as_now(section: EtcdSection) -> EtcdSection:
 def locate(section: EtcdSection, url: str) -> Endpoint:
     """Return a member's URL with the way there. Raises ConfigError."""
     pods, endpoint = members_in_pods(section), parse_endpoint(url)
+    if isinstance(section, TunneledEtcd):
+        return replace(endpoint, tunnel=section.tunnel_to(endpoint))
     return endpoint if pods is None else pods.locate(endpoint)
 
 
@@ -455,7 +465,10 @@ def openssl_on(path: Path, words: str) -> str:
         return f"openssl {words} -in {path}"
     from etcd_dr.domain.nodes.clients import printed_by  # noqa: PLC0415 - only for etcd in pods
 
-    return f"{printed_by(str(path))} | openssl {words}"
+    if command := printed_by(str(path)):
+        return f"{command} | openssl {words}"
+    node, _, file = str(path).partition(":")
+    return f"openssl {words} -in {file} (on {node})"
 
 
 @lru_cache(maxsize=16)

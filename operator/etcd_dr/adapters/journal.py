@@ -36,7 +36,7 @@ from etcd_dr.domain.recovery.journal import (
     parse,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.errors import Busy, UsageError
+from etcd_dr.errors import Busy, FileUnreadable, UsageError
 from etcd_dr.ports.machine import FileSink
 
 _BLOCK_BYTES = 256 << 10  # two of them stay in the cache of a processor
@@ -208,6 +208,19 @@ class DirectoryWorkPlace:
                 shutil.rmtree(inside)
             else:
                 inside.unlink(missing_ok=True)
+
+
+def free_bytes_for(directory: Path) -> int:
+    """Return the disk space available to a directory that may not exist yet. Raises FileUnreadable."""
+    with _translated(directory):
+        existing = next(path for path in (directory, *directory.parents) if path.exists())
+        if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
+            raise FileUnreadable(
+                "is not a writable directory",
+                subject=str(existing),
+                next_step="Select another directory with --state-dir DIR.",
+            )
+        return shutil.disk_usage(existing).free
 
 
 class DirectoryWorkPlaces:

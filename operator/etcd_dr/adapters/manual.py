@@ -187,6 +187,7 @@ def _stem(word: str) -> str:
 
 PURPOSES: Mapping[str, Mapping[str, str]] = {
     "Bring back what was lost": {
+        "restore": "dry-run bucket",
         "recovery": "restore disaster rebuild rescue majority gone dead",
         "control-planes": "ssh login kubeadm nodes",
         "pods": "statefulset claim pvc bitnami apisix milvus kamaji keeper",

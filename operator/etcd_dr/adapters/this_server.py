@@ -18,12 +18,19 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, Server, server_started_by, with_settings
+from etcd_dr.domain.nodes.platforms import ETCD_UNITS
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.connections import Endpoint
 
 _UNITS = ("etc/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system", "lib/systemd/system")
 _CLIENT_PORT = 2379
+
+
+def may_run_etcd(root: Path = Path("/")) -> bool:
+    """Return whether this machine has a kubelet or an etcd unit. This is a quick test before the full detection."""
+    units = [root / directory / unit for directory in _UNITS for unit in ETCD_UNITS]
+    return any(map(_is_there, (root / "etc/kubernetes/manifests", root / "var/lib/kubelet/config.yaml", *units)))
 
 
 def find_server(root: Path = Path("/")) -> Server | None:

@@ -123,12 +123,9 @@ HINTS: Mapping[str, str] = {
     "member": "See the members: etcd-dr members. They are changed with etcdctl member",
     "objects delete": "Nothing in Kubernetes is deleted here, but with kubectl delete. What was: etcd-dr objects list --deleted",
     "objects describe": "See one object: etcd-dr objects show KIND/NAME -n NAMESPACE",
-    "restore": "Bring a deleted namespace or single objects back: etcd-dr objects restore -n NAMESPACE --before-deletion. "
-    "Rebuild the cluster, led step by step: etcd-dr recover run. "
-    "Only bring a snapshot back as a file: etcd-dr snapshot fetch --to FILE",
     "schedule": "Schedules are in the configuration: etcd-dr config show. The operator keeps them: etcd-dr docs install",
     "snapshot check": _PROVE,
-    "snapshot restore": "Rebuild the cluster, led step by step: etcd-dr recover run. "
+    "snapshot restore": "Restore the cluster: etcd-dr restore. "
     "By hand, with the N that etcd-dr snapshot fetch prints for its file: "
     "etcdutl snapshot restore FILE --data-dir NEW-DIRECTORY --bump-revision N --mark-compacted",
     "stats": "See how large each snapshot is: etcd-dr snapshot list. Everything about one: etcd-dr snapshot show ID",

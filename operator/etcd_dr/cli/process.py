@@ -49,13 +49,17 @@ ev_epoll1_linux.cc, EINTR): a signal every 50 ms kept it, and with it the main t
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """The context of one call. `usual_places` are tried when no configuration file is named."""
+    """The context of one call. `usual_places` are tried when no configuration file is named.
+
+    `detects_local_etcd` allows detecting an etcd that runs on this machine.
+    """
 
     environment: Mapping[str, str]
     stdin: TextIO
     stdout: TextIO
     stderr: TextIO
     usual_places: tuple[Path, ...] = USUAL_PLACES
+    detects_local_etcd: bool = False
 
     @classmethod
     def this_one(cls) -> Process:
@@ -68,7 +72,7 @@ class Process:
         sys.stdin = sys.stdin or open(0, closefd=False)  # noqa: SIM115 - open as long as the process is
         sys.stdout = sys.stdout or open(1, "w", closefd=False)  # noqa: SIM115 - open as long as the process is
         sys.stderr = sys.stderr or open(2, "w", closefd=False)  # noqa: SIM115 - open as long as the process is
-        return cls(os.environ, sys.stdin, sys.stdout, sys.stderr)
+        return cls(os.environ, sys.stdin, sys.stdout, sys.stderr, detects_local_etcd=True)
 
 
 def whoami() -> str:

@@ -27,8 +27,9 @@ from etcd_dr.commands import Objectives, Report
 from etcd_dr.config.layers import CLUSTER_VARIABLE, STORE_VARIABLE
 from etcd_dr.config.load import named_files, shareable_yaml
 from etcd_dr.domain.documents import as_document, chosen_document, judgement_document, time_document
+from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Difference
-from etcd_dr.domain.readiness.kit import CONFIG_NAME, KitCheck, KitFacts, KitFile, KitResult, worst
+from etcd_dr.domain.readiness.kit import CONFIG_NAME, NODES_CHECK, KitCheck, KitFacts, KitFile, KitResult, worst
 from etcd_dr.domain.readiness.objectives import ObjectivesReport
 from etcd_dr.domain.readiness.report import (
     Month,
@@ -44,9 +45,9 @@ from etcd_dr.domain.readiness.verdict import Readiness, ReadinessFacts, judge_re
 from etcd_dr.domain.signatures import SIGNERS_NAME, principal
 from etcd_dr.domain.snapshots.keys import needed_keys
 from etcd_dr.domain.text import ago, duration, long_duration, moment
-from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
+from etcd_dr.errors import Cancelled, EtcdDrError, Failure, MemberUnreachable, NodeError, UsageError
 from etcd_dr.web.rendering import render_report
-from etcd_dr.wiring.members import tripwire_terms
+from etcd_dr.wiring.members import node_access, tripwire_terms
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.wiring.toolset import make_encoder
 from etcd_dr.workflows.readiness.kit import check_files, check_kit, make_kit
@@ -118,11 +119,17 @@ def _history(history: RpoHistory) -> Facts:
 def readiness(run: Run) -> int:
     from etcd_dr.wiring.recovery import find_differences
 
+    nodes: tuple[NodeAccess, ...] = ()
+    try:
+        run.target(needs_nodes=True)
+    except (NodeError, MemberUnreachable) as error:
+        nodes = (NodeAccess("", "", Failure.of(error)),)
     with open_place(run) as place:
         seen = read_store(place.target, place.archive, with_recoveries=True)
+        nodes = nodes or node_access(place.target, place.context)
         source = seen.catalogue.newest_proven
         differences = find_differences(source, place.target, place.archive) if source is not None else ()
-    readiness = judged(seen, differences)
+    readiness = judged(seen, differences, nodes)
 
     def page() -> Page:
         yield (f"recoverable now: {readiness.answer.words}", STYLE_OF[readiness.answer])
@@ -136,9 +143,11 @@ def readiness(run: Run) -> int:
     return readiness.answer.exit_status
 
 
-def judged(seen: StoreReading, differences: tuple[Difference, ...] = ()) -> Readiness:
+def judged(
+    seen: StoreReading, differences: tuple[Difference, ...] = (), nodes: tuple[NodeAccess, ...] = ()
+) -> Readiness:
     """Return the verdict on what a store tells. `differences`: where the newest snapshot does not fit the nodes and
-    logins of today.
+    logins of today. `nodes` is the result of checking access to the nodes.
     """
     target, now = seen.target, seen.now
     facts = ReadinessFacts(
@@ -147,6 +156,7 @@ def judged(seen: StoreReading, differences: tuple[Difference, ...] = ()) -> Read
         catalogue=seen.catalogue,
         read_at=now,
         differences=differences,
+        node_access=nodes,
         keys_at_hand=known_keys(target.encryption),
         tripwire=tripwire_terms(target),
         policy=target.retention.policy,
@@ -316,7 +326,7 @@ def _tell_written(
 
 def create(run: Run, options: commands.KitCreate) -> None:
     program = find_program(options.archive)
-    run.target()  # with the members, which the kit names
+    run.configured_target()  # with the members, which the kit names
     with open_place(run) as place:
         kit = _kit_facts(place)
         configuration = shareable_yaml(place.target, cluster=place.cluster, signers=kit.signers)
@@ -390,9 +400,11 @@ def _kit_facts(place: Place) -> KitFacts:
 
 def check(run: Run, options: commands.KitCheck) -> int:
     kit = options.directory.absolute()
-    checks = list(_kit_checks(Run(run.options.but(config=kit / CONFIG_NAME), run.process), kit))
+    checks = list(_kit_checks(Run(run.options.but(config=kit / CONFIG_NAME), run.process, run.cleanup), kit))
     result = worst(checks)
     status, verdict = _VERDICTS[result]
+    if result is KitResult.WARNING and any(each.name == NODES_CHECK and each.result is result for each in checks):
+        verdict = "it is unknown whether this kit can recover the cluster, because node access was not checked"
 
     def page() -> Page:
         rows = (
@@ -415,7 +427,7 @@ def check(run: Run, options: commands.KitCheck) -> int:
 
 def _kit_checks(run: Run, kit: Path) -> Iterator[KitCheck]:
     try:
-        target = run.target()
+        target = run.target(needs_nodes=True)
     except EtcdDrError as error:
         yield KitCheck("configuration", KitResult.FAILED, str(error), error.next_step)
         yield from check_files(kit, ())

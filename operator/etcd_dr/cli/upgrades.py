@@ -146,7 +146,7 @@ def check(run: Run, options: UpgradeCheck) -> int:
             survey = survey_file(
                 coming, _named(run, options.from_, opened, context), asked=options.to, commands=platform
             )
-            report = _judged(run.target().name or options.from_, survey)
+            report = _judged(run.target_for_files().name or options.from_, survey)
         else:
             look = look_at(run, opened, context)
             place = _place_to_keep(look) if options.keep else None
@@ -354,14 +354,14 @@ def _of_member(
 
 def _of_directory(run: Run, path: Path, coming: ComingEtcd, ports: RehearsalPorts, *, deadline: float) -> Rehearsal:
     open_files, database = open_directory(path, ports.context, wal=run.environment.get("ETCD_WAL_DIR"))
-    write_database = write_file_at_rest(database, scratch=make_scratch(run.target()), context=ports.context)
+    write_database = write_file_at_rest(database, scratch=make_scratch(run.target_for_files()), context=ports.context)
     return rehearse_copy(
         coming,
         lambda into: copy_member(open_files, write_database, into=into),
         settings=WrittenSettings(),
         running=None,
         expected_bytes=2 * database.stat().st_size + _ROOM_BYTES,
-        cluster=run.target().shown_name,
+        cluster=run.target_for_files().shown_name,
         source=str(path),
         ports=ports,
         deadline=deadline,

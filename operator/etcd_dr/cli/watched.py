@@ -114,7 +114,7 @@ def _target(run: Run, place: str | None, opened: ExitStack) -> tuple[Target, boo
             "is one file", subject=place, next_step=f"Look into it: etcd-dr snapshot status {shlex.quote(place)}"
         )
     is_one = config is None or run.options.cluster is not None or len(config.clusters) == 1
-    base = run.target() if is_one else Target(encryption=run.encryption())
+    base = run.target_for_files() if is_one else Target(encryption=run.encryption())
     is_kept = run.options.store is not None
     if not is_kept:
         forgotten = opened.enter_context(tempfile.TemporaryDirectory(prefix="etcd-dr-watch-", dir=base.scratch_dir))

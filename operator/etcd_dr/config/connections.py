@@ -159,6 +159,10 @@ class NodeSection(Section):
         return text
 
 
+class LocalNodeSection(NodeSection):
+    """A node that was detected to be the machine that runs this command."""
+
+
 class SshSection(Section):
     """How nodes are logged in to. What is unset is for your own ssh configuration to say."""
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from etcd_dr.config.cluster import (
         ClusterSection,
     )
-    from etcd_dr.config.connections import EtcdSection
+    from etcd_dr.config.connections import EtcdSection, NodeSection
     from etcd_dr.config.model import Config, EncryptionSection
 
 
@@ -101,7 +101,9 @@ def resolve_target(config: Config | None, said: Said, environment: Mapping[str, 
     target = _with_store(target, config, said, environment)
     if target.store is not None and target.store.note:
         target = target.but(notes=(*target.notes, target.store.note))
-    return _with_keys(target, said)
+    if target.chart_secrets is not None:
+        target = _with_credentials_check(target, config, environment)
+    return _with_keys(_with_ssh(target, said), said)
 
 
 def resolve_all(config: Config) -> tuple[Target, ...]:
@@ -154,7 +156,8 @@ def _of_cluster(config: Config, cluster: ClusterSection) -> Target:
 
 
 def _settings(config: Config, *, name: str | None, store: StoreSection | None) -> Target:
-    return Target(name=name, store=store, upload_grace=config.operator.upload_grace, **_shared_with(config))
+    target = Target(name=name, store=store, upload_grace=config.operator.upload_grace, **_shared_with(config))
+    return target.but(chart_secrets=config.chart_secrets)
 
 
 def _shared_with(section: Config | ClusterSection) -> dict[str, Any]:
@@ -438,6 +441,73 @@ def _with_store(target: Target, config: Config | None, said: Said, environment: 
         folder_of=found.folder_of,
         notes=(*target.notes, *([f"{said_by}: {found.note}"] if found.note else [])),
     )
+
+
+def _with_credentials_check(target: Target, config: Config | None, environment: Mapping[str, str]) -> Target:
+    """Return the target with an error for its store if the credentials exist only in the chart's Secret."""
+    from etcd_dr.config.helm_values import has_aws_credentials  # noqa: PLC0415 - a command loads what it uses
+
+    secrets, store = target.chart_secrets, target.store
+    if config is None or secrets is None or not secrets.store_secret or store not in config.stores:
+        return target
+    if store.s3 is None or store.s3.credential_paths or store.s3.profile or has_aws_credentials(environment):
+        return target
+    return target.but(store_doubt=secrets.missing_store_credentials())
+
+
+def _with_ssh(target: Target, said: Said) -> Target:
+    """Return the target with the --ssh-* flags, which override the configured nodes. Raises UsageError."""
+    if not said.keys() & {"ssh_node", "ssh_user", "ssh_option"}:
+        return target
+    from etcd_dr.config.connections import SshSection  # noqa: PLC0415 - a command loads what it uses
+
+    plane = target.control_plane
+    if target.talos is not None or (plane is not None and plane.platform in ("local", "pods")):
+        raise UsageError(
+            f"the platform {target.runs_on} is not reached over ssh",
+            next_step="Remove --ssh-node, --ssh-user and --ssh-option.",
+        )
+    settings = plane.ssh.model_dump(exclude_unset=True) if plane is not None else {}
+    if "ssh_user" in said:
+        settings["user"] = said["ssh_user"]
+    # ssh uses the first value of an option, so the flags come first.
+    settings["options"] = (*said.get("ssh_option", ()), *settings.get("options", ()))
+    ssh = _section(SshSection, settings, UsageError("", subject="--ssh-user"))
+    nodes = _parse_ssh_nodes(said.get("ssh_node", ()))
+    if plane is None:
+        return target.but(ssh=ssh, ssh_nodes=nodes)
+    named = tuple(node if node.name else _named_like(node, plane.nodes) for node in nodes)
+    return target.but(control_plane=plane.model_copy(update={"ssh": ssh, "nodes": named or plane.nodes}))
+
+
+def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
+    """Return the nodes of --ssh-node [NAME=]ADDRESS. A name that is not specified is empty. Raises UsageError."""
+    from etcd_dr.config.connections import NodeSection  # noqa: PLC0415 - a command loads what it uses
+
+    nodes: list[NodeSection] = []
+    for text in (part.strip(STRAY) for value in values for part in value.split(",") if part.strip(STRAY)):
+        name, _, address = text.rpartition("=")
+        try:
+            node = NodeSection(name=name or "unnamed", address=address)
+        except ValidationError as error:
+            raise UsageError(
+                "is not a valid node",
+                subject=f"--ssh-node {text[:80]}",
+                next_step="Specify ADDRESS or NAME=ADDRESS, such as cp1=10.0.0.1. For another port, add "
+                "--ssh-option Port=2222.",
+            ) from error
+        if any(node.address == other.address or (name and name == other.name) for other in nodes):
+            raise UsageError("is specified twice", subject=f"--ssh-node {text}", next_step="Specify each node once.")
+        nodes.append(node.model_copy(update={"name": name}))
+    return tuple(nodes)
+
+
+def _named_like(node: NodeSection, configured: Iterable[NodeSection]) -> NodeSection:
+    """Return the configured node with this address or name, or else the node named after its address."""
+    from etcd_dr.domain.nodes.discovery import node_name  # noqa: PLC0415 - a command loads what it uses
+
+    default = node.model_copy(update={"name": node_name(node.address or "")})
+    return next((other for other in configured if node.address in (other.address, other.name)), default)
 
 
 def _with_keys(target: Target, said: Said) -> Target:

@@ -30,6 +30,7 @@ from pydantic import BaseModel, ValidationError
 
 from etcd_dr.config import NO_FIELDS
 from etcd_dr.config.fields import DIRECTORY, FromEnvironment
+from etcd_dr.config.helm_values import CHART_SECRETS, find_chart_values, read_chart_values
 from etcd_dr.config.mistakes import told_mistakes
 from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
@@ -187,9 +188,12 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
         raise ConfigError(str(error), subject=subject) from error
     if not isinstance(document, dict):
         raise ConfigError("must be a mapping with keys such as clusters and stores", subject=subject)
+    secrets = None
+    if (values := find_chart_values(document)) is not None:
+        document, secrets = read_chart_values(values, environment, file=subject)
     overrides = apply_environment(document, environment)
     try:
-        return Config.model_validate(document, context={DIRECTORY: directory})
+        return Config.model_validate(document, context={DIRECTORY: directory, CHART_SECRETS: secrets})
     except ValidationError as error:
         told = told_mistakes(error, document)
         beside = f" What lies over the file: {', '.join(overrides)}." if overrides else ""

@@ -12,7 +12,7 @@ from datetime import timedelta
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Annotated, Literal, Self
 
-from pydantic import AfterValidator, Field, PlainSerializer, field_validator, model_validator
+from pydantic import AfterValidator, Field, PlainSerializer, PrivateAttr, field_validator, model_validator
 
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.connections import in_brackets
@@ -26,6 +26,7 @@ from etcd_dr.config.fields import (
     Text,
     duration_text,
 )
+from etcd_dr.config.helm_values import CHART_SECRETS, ChartSecrets
 from etcd_dr.config.stores import StoreSection
 
 NAMESPACE_PATTERN = r"^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$"
@@ -346,6 +347,17 @@ class Config(Section):
     log: LogSection = LogSection.model_construct()
     kubernetes: KubernetesSection | None = None
     """Unset: the operator asks nothing of the Kubernetes API. In the chart, `{}` is enough."""
+
+    _chart_secrets: ChartSecrets | None = PrivateAttr(default=None)
+
+    @property
+    def chart_secrets(self) -> ChartSecrets | None:
+        """The Secrets that the configuration depends on, if it was read from Helm values."""
+        return self._chart_secrets
+
+    def model_post_init(self, context: object) -> None:
+        if isinstance(context, dict):
+            self._chart_secrets = context.get(CHART_SECRETS)
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -37,8 +37,10 @@ if TYPE_CHECKING:
         UpkeepSection,
         WatchSection,
     )
-    from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, TalosSection
+    from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, NodeSection, SshSection, TalosSection
+    from etcd_dr.config.helm_values import ChartSecrets
     from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection, TrustSection
+    from etcd_dr.domain.nodes.discovery import NodeSetup
     from etcd_dr.domain.nodes.distributions import Server
 
 
@@ -91,7 +93,7 @@ class Target:
     password: str | None = field(default=None, repr=False)
     store: StoreSection | None = None
     store_doubt: StoreMisconfigured | None = None
-    """Why the store must not be opened: what names it can be read in two ways."""
+    """Why the store must not be opened: its name is ambiguous, or its credentials exist only in a Secret."""
     watch: WatchSection | None = None
     """Another tool writes the snapshots, and none are taken."""
     watched_store: StoreSection | None = None
@@ -115,6 +117,16 @@ class Target:
     upkeep: UpkeepSection = _usual("cluster.UpkeepSection")
     labels: Mapping[str, str] = field(default_factory=dict)
     control_plane: ControlPlaneSection | None = None
+    ssh: SshSection | None = None
+    """The ssh settings from flags, for nodes that no `control_plane` describes."""
+    ssh_nodes: tuple[NodeSection, ...] = ()
+    """The nodes from --ssh-node, if there is no `control_plane`. The name is empty unless the flag specifies one."""
+    local_setup: NodeSetup | None = None
+    """How this machine runs etcd, if it was detected to be one of the nodes."""
+    chart_secrets: ChartSecrets | None = None
+    """Set if the configuration was read from Helm values."""
+    etcd_error: ConfigError | None = None
+    """The reason why `etcd` is None although the configuration specifies endpoints."""
     encryption: EncryptionSection = _usual("model.EncryptionSection")
     trust: TrustSection | None = None
     """Who vouches for what lies in the store; None: nobody is asked, and nothing is signed."""
@@ -145,6 +157,19 @@ class Target:
     def has_members(self) -> bool:
         """Whether anything says how the members are reached."""
         return self.etcd is not None or self.talos is not None
+
+    @property
+    def describes_cluster(self) -> bool:
+        """Whether the settings specify members, nodes or external backups."""
+        return self.has_members or any(part is not None for part in (self.discovery, self.control_plane, self.watch))
+
+    @property
+    def lacks_client_certificate(self) -> bool:
+        """Whether etcd needs TLS files that Helm values provide only inside the operator's pod."""
+        if self.chart_secrets is None or not self.chart_secrets.etcd_source or self.etcd is None:
+            return False
+        uses_tls = any(endpoint.startswith("https:") for endpoint in self.etcd.endpoints)
+        return uses_tls and self.etcd.cacert is None and self.etcd.cert is None
 
     @property
     def server(self) -> Server | None:
@@ -183,11 +208,14 @@ class Target:
 
     def need_etcd(self) -> EtcdSection:
         """Return how etcd is reached. Raises ConfigError where nothing says it."""
+        if self.etcd is None and self.etcd_error is not None:
+            raise self.etcd_error
         return _needed(
             self.etcd,
-            "no etcd endpoints are known",
-            "Name them with --endpoints https://HOST:2379 --cacert FILE --cert FILE --key FILE, with "
-            "ETCDCTL_ENDPOINTS and its siblings, or in a file given by --config. In pods: --statefulset NAMESPACE/NAME",
+            "no etcd endpoints are configured, and no etcd was detected on this machine",
+            "On a control-plane node, run the command as root. Otherwise, specify the cluster in one of these ways:\n"
+            "--endpoints https://HOST:2379 --cacert FILE --cert FILE --key FILE (or ETCDCTL_ENDPOINTS and related "
+            "variables)\n--ssh-node ADDRESS\n--statefulset NAMESPACE/NAME\n--config FILE",
         )
 
     @property
@@ -216,10 +244,9 @@ class Target:
         """Return how the nodes are reached. Raises ConfigError where nothing says it."""
         return _needed(
             self.control_plane,
-            "no way to the nodes that run etcd is known",
-            "Describe them under clusters[].control_plane in a file given by --config, or name a StatefulSet: "
-            "--statefulset NAMESPACE/NAME. "
-            "An example for each platform: etcd-dr docs control-planes",
+            "the nodes that run etcd are unknown",
+            "Specify each node with --ssh-node ADDRESS, a StatefulSet with --statefulset NAMESPACE/NAME, or "
+            "clusters[].control_plane in the file given by --config. For examples, run: etcd-dr docs control-planes",
         )
 
     def need_recipients(self) -> EncryptionSection:

@@ -121,6 +121,11 @@ def host_and_port(host: str, port: int | str) -> str:
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
+def without_host(text: str, host: str) -> str:
+    """Return the text with `HOST` in place of a host, so that messages about different hosts can be compared."""
+    return re.sub(rf"(?<![\w.-]){re.escape(host)}(?![\w-]|\.\w)", "HOST", text) if host else text
+
+
 def plain(text: str) -> str:
     """Return text that is safe on a terminal: control characters and other invisible ones are shown as escapes.
 

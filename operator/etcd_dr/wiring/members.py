@@ -17,7 +17,16 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.config import Target
 from etcd_dr.config.connections import EtcdSection, NodeSection, TalosSection
-from etcd_dr.errors import EtcdError, FileUnreadable, MemberTimeout, MemberUnreachable, UnsupportedFormat
+from etcd_dr.errors import (
+    ConfigError,
+    EtcdError,
+    Failure,
+    FileUnreadable,
+    KubernetesError,
+    MemberTimeout,
+    MemberUnreachable,
+    UnsupportedFormat,
+)
 from etcd_dr.ports.context import Clock, Context
 
 if TYPE_CHECKING:  # a command about snapshots loads nothing of nodes and recoveries
@@ -27,7 +36,7 @@ if TYPE_CHECKING:  # a command about snapshots loads nothing of nodes and recove
     from etcd_dr.config.fields import Section
     from etcd_dr.domain.health.findings.rule import ClusterRound
     from etcd_dr.domain.health.observation import Observation
-    from etcd_dr.domain.nodes.report import HostsObservation, TalosObservation
+    from etcd_dr.domain.nodes.report import HostsObservation, NodeAccess, TalosObservation
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
     from etcd_dr.domain.snapshots.facts import SnapshotFacts
     from etcd_dr.domain.snapshots.tripwire import TripwireTerms
@@ -150,11 +159,13 @@ def need_statefulset(target: Target) -> None:
 
 
 def _is_forwarded(target: Target) -> bool:
-    return (pods := _in_pods(target)) is not None and pods.is_forwarded
+    from etcd_dr.adapters.connections import TunneledEtcd
+
+    return isinstance(target.etcd, TunneledEtcd) or ((pods := _in_pods(target)) is not None and pods.is_forwarded)
 
 
 def patience(target: Target, section: Section, key: str) -> float:
-    """Return the seconds that a setting gives a member to answer: unless it is said, more through the Kubernetes API."""
+    """Return the seconds that a setting gives a member to answer: unless it is set, more through a tunnel."""
     usual: timedelta = getattr(section, key)
     return (
         _FORWARDED_SECONDS if key not in section.model_fields_set and _is_forwarded(target) else usual.total_seconds()
@@ -237,6 +248,34 @@ def open_control_plane(target: Target, context: Context) -> ControlPlane:
     from etcd_dr.adapters.platforms import open_nodes
 
     return open_nodes(target.need_control_plane(), context.cancellation)
+
+
+def node_access(target: Target, context: Context, *, starts_pods: bool = False) -> tuple[NodeAccess, ...]:
+    """Return whether this machine can work on each node. The result is empty if no nodes are known.
+
+    For etcd in pods, only the permissions are checked unless `starts_pods`: inspecting a volume starts a pod.
+    """
+    from etcd_dr.domain.nodes.report import NodeAccess
+    from etcd_dr.workflows.nodes.access import check_node_access, check_talos_access
+
+    try:
+        section = target.control_plane.in_pods if target.control_plane is not None else None
+        if section is not None and not starts_pods:
+            from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
+
+            with closing(open_statefulset(section)) as pods:
+                pods.raise_if_not_recoverable()
+            return (NodeAccess(section.statefulset, "Kubernetes API"),)
+        if target.control_plane is not None:
+            with closing(open_control_plane(target, context)) as plane:
+                return check_node_access(plane)
+        if target.talos is not None:
+            fleet = talos_nodes(target.talos, context)
+            fleet.raise_if_not_admin()
+            return check_talos_access(fleet)
+    except (ConfigError, EtcdError, KubernetesError) as error:
+        return (NodeAccess(error.subject or "nodes", "", Failure.of(error)),)
+    return ()
 
 
 def look_at_talos(

@@ -28,6 +28,7 @@ from etcd_dr.wiring.members import (
     connect_etcd,
     connect_members,
     need_statefulset,
+    node_access,
     open_control_plane,
     talos_nodes,
 )
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.archive import Archive
     from etcd_dr.workflows.readiness.kit import KitPorts
     from etcd_dr.workflows.recovery.plan import AssessPorts
+    from etcd_dr.workflows.recovery.prerequisites import RestoreCheckPorts
     from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
 
 
@@ -59,13 +61,27 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
         restorer=EtcdutlRestorer(programs),
         host=make_member_host(programs, context),
         start_program=partial(started, scratch=scratch),
-        open_plane=(lambda: open_control_plane(target, context)) if target.control_plane is not None else None,
-        has_machine_api=target.talos is not None,
+        check_nodes=partial(node_access, target, context, starts_pods=True),
         interval=schedule_interval(target, now=now),
         terms=readiness_terms(target, now=now),
         find_differences=partial(find_differences, target=target, archive=archive),
         keys_at_hand=known_keys(target.encryption),
         policy=target.retention.policy,
+    )
+
+
+def restore_check_ports(target: Target, archive: Archive, *, state_dir: Path) -> RestoreCheckPorts:
+    """Return the dependencies of `restore --dry-run`."""
+    from etcd_dr.adapters.etcd_programs import EtcdutlRestorer
+    from etcd_dr.adapters.journal import free_bytes_for
+    from etcd_dr.workflows.recovery.prerequisites import RestoreCheckPorts
+
+    return RestoreCheckPorts(
+        archive=archive,
+        decoder=lambda: make_decoder(target.encryption, tools=target.tools),
+        restorer=EtcdutlRestorer(etcd_programs(target)),
+        state_dir=state_dir,
+        local_free_bytes=partial(free_bytes_for, recoveries_dir(state_dir, archive.cluster)),
     )
 
 

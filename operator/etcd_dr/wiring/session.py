@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from etcd_dr import __version__
+from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.commands import PlanChoice
 from etcd_dr.config import Target
 from etcd_dr.domain.layout import ClusterLayout
@@ -25,7 +26,9 @@ from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import ByHand, ReplaceFiles
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.keys import derive_recipients
 from etcd_dr.domain.snapshots.selection import named_selector, trust_named
+from etcd_dr.domain.text import plain
 from etcd_dr.errors import (
     Cancelled,
     ConfigError,
@@ -58,6 +61,7 @@ from etcd_dr.workflows.recovery.plan import (
 )
 from etcd_dr.workflows.recovery.status import only_unfinished, read_lock
 from etcd_dr.workflows.recovery.work import RecoveryPorts
+from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.companions import choose_files, find_missing_companions, read_companions
 from etcd_dr.workflows.watched.look import read_newest_good
 from etcd_dr.workflows.watched.store import WatchedStore
@@ -133,17 +137,24 @@ def need_checked_members(target: Target) -> None:
 class Look:
     """What was seen once, and every way to recover from there. `lock` is of a recovery that has not ended.
 
-    `key_problem`: why no key at hand opens the snapshot that would be restored.
+    `restored_snapshot` is the snapshot that a restore would use. `key_error` is set if no available key decrypts it.
     """
 
     survey: Survey
     candidates: tuple[Candidate, ...]
     lock: RecoveryLock | None = None
-    key_problem: str = ""
+    restored_snapshot: Snapshot | None = None
+    key_error: EtcdDrError | None = None
 
     @property
     def assessment(self) -> Assessment:
         return self.survey.assessment
+
+
+def _restored_snapshot(candidates: Sequence[Candidate], survey: Survey) -> Snapshot | None:
+    targets = {candidate.target for candidate in candidates if candidate.way is Way.RESTORE}
+    snapshots = survey.catalogue.value.snapshots if survey.catalogue.value else ()
+    return next((snapshot for snapshot in snapshots if str(snapshot.id) in targets), None)
 
 
 def _completed(candidate: Candidate, completed: Callable[[str], str]) -> Candidate:
@@ -162,7 +173,8 @@ def _with_more(candidate: Candidate, reasons: Sequence[str], switches: Sequence[
 class Session:
     """`store` None: none is configured. `control_plane` None: no nodes are, or Talos drives them.
 
-    `by` is who makes its plans; `completed` makes our commands in a text ready to be pasted.
+    `by` is who makes its plans; `completed` makes our commands in a text ready to be pasted. `note` prints a line for
+    the user. `node_error` is the reason why a search for the nodes failed.
     """
 
     target: Target
@@ -174,6 +186,8 @@ class Session:
     without_store: bool = False
     by: str = ""
     completed: Callable[[str], str] = str
+    note: Callable[[str], None] = lambda _: None
+    node_error: EtcdDrError | None = None
 
     @property
     def archive(self) -> Archive:
@@ -191,12 +205,13 @@ class Session:
         tools = [program.version for program in find_restore_tools(etcd_programs(self.target))]
         logged = read_log(survey, self._log_reader(), options=choice.options) if self.store else None
         candidates = propose_recovery(survey, options=choice.options, tools=tools, logged=logged)
-        key_problem, told = self._try_key(candidates, survey)
+        restored = _restored_snapshot(candidates, survey)
+        key_error, told = self._try_key(restored)
         if survey.assessment.server is not None:  # its steps are commands, some of them ours
             candidates = tuple(_completed(each, self.completed) for each in candidates)
-        reasons, switches = [*filter(None, (told, unread))], [NAME_A_KEY] if key_problem else []
+        reasons, switches = [*filter(None, (told, unread))], [NAME_A_KEY] if key_error is not None else []
         candidates = tuple(_with_more(each, reasons, switches) for each in candidates)
-        return Look(survey, candidates, self.lock(), key_problem)
+        return Look(survey, candidates, self.lock(), restored, key_error)
 
     def with_identity(self, path: Path) -> Session:
         """Return the session with one more file that may open snapshots."""
@@ -253,23 +268,20 @@ class Session:
         except EtcdDrError:
             return None  # the run that would need it says so
 
-    def _try_key(self, candidates: Sequence[Candidate], survey: Survey) -> tuple[str, str]:
+    def _try_key(self, meant: Snapshot | None) -> tuple[EtcdDrError | None, str]:
         """Return why the snapshot of a restore cannot be opened here, and what is to be told of it: better now than
         when it is fetched.
 
         The restore stays possible where no key is at hand: a plan may be made on one machine and carried out on another.
         """
-        targets = {candidate.target for candidate in candidates if candidate.way is Way.RESTORE}
-        found = survey.catalogue.value.snapshots if survey.catalogue.value else ()
-        meant = next((s for s in found if str(s.id) in targets), None)
         if meant is None or self.store is None or not meant.manifest.is_encrypted:
-            return "", ""
+            return None, ""
         encryption, tools = self.target.encryption, self.target.tools
         problem = try_key(meant, self.archive, decoder=lambda: make_decoder(encryption, tools=tools))
         if problem is None:
-            return "", "a key at hand opens it"
+            return None, "a key at hand opens it"
         lacks_key = isinstance(problem, DecryptionFailed | IdentityMissing | RecipientInvalid | FileUnreadable)
-        return str(problem) if lacks_key else "", f"it cannot be opened here: {problem}"
+        return problem if lacks_key else None, f"it cannot be opened here: {problem}"
 
     def plan(self, look: Look, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None) -> Plan:
         """Return the plan of `chosen`, else of what `options` names or is recommended.
@@ -316,8 +328,32 @@ class Session:
 
     def check_encryption(self, plan: Plan) -> None:
         """Raise ConfigError, FileUnreadable, RecipientInvalid now where the plan's snapshots could not be encrypted."""
-        if not self.without_store and any(step.kind == "take-snapshot" for step in plan.steps):
-            make_encoder(self.target.need_recipients(), self.target.compression, tools=self.target.tools)
+        if not self._takes_snapshot(plan):
+            return
+        encryption = self.with_recipients_for(plan).target.need_recipients()
+        make_encoder(encryption, self.target.compression, tools=self.target.tools)
+        own = {*self.target.encryption.recipients, *known_keys(encryption).recipients}
+        if from_store := [recipient for recipient in encryption.recipients if recipient not in own]:
+            self.note(
+                f"note: new snapshots will be encrypted to {plain(', '.join(from_store))}, as listed in a stored "
+                "snapshot. If that is not your key, add --identity FILE or --recipient KEY."
+            )
+
+    def with_recipients_for(self, plan: Plan) -> Session:
+        """Return the session with recipients for the plan's snapshots, derived if none is configured."""
+        encryption = self.target.encryption
+        is_configured = not encryption.enabled or encryption.recipients or encryption.recipients_files
+        if is_configured or self.store is None or not self._takes_snapshot(plan):
+            return self
+        catalogue = read_catalogue(self.archive)
+        restored = (snapshot for snapshot in catalogue.everything if str(snapshot.id) == plan.facts.snapshot_id)
+        recipients = derive_recipients(known_keys(encryption), next(restored, catalogue.newest_proven))
+        return replace(
+            self, target=self.target.but(encryption=encryption.model_copy(update={"recipients": recipients}))
+        )
+
+    def _takes_snapshot(self, plan: Plan) -> bool:
+        return not self.without_store and any(step.kind == "take-snapshot" for step in plan.steps)
 
     def _find_lost(self, snapshot: Snapshot, *, put_back: Sequence[str] = ()) -> LostFiles:
         """Return which of a snapshot's companions the nodes lack, and whether they can be opened here.

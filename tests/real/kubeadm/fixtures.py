@@ -20,6 +20,7 @@ from real.kubeadm.protected import ProtectedCluster
 from real.kubeadm.store import WeedBeside
 from real.peers.local_cluster import EtcdBinaries
 from tools import kubeadm
+from tools.image_archive import build_archive_from_checkout
 
 _PROGRAMS = ("unshare", "nsenter", "ip", "ssh", "ssh-keygen", "openssl")
 
@@ -73,6 +74,26 @@ def kubeadm_cluster(kubeadm_kit: kubeadm.Kit, kube_etcd: EtcdBinaries) -> Iterat
     """Make a cluster of this test's own: `cluster = kubeadm_cluster(3)`; half a minute for each node."""
     with _network() as network:
         yield lambda size: _cluster(network, kubeadm_kit, kube_etcd, size=size)
+
+
+@pytest.fixture(scope="session")
+def release_archive(kubeadm_kit, kube_etcd, tmp_path_factory):
+    """The archive that users install, built from this checkout."""
+    programs = [path for path in (kube_etcd.etcd, kube_etcd.etcdctl, kube_etcd.etcdutl) if path is not None]
+    return build_archive_from_checkout(tmp_path_factory.mktemp("release"), environ=os.environ, etcd=programs)
+
+
+@pytest.fixture
+def make_site(kubeadm_kit, kube_etcd, release_archive, stock_program):
+    """Create one KubeadmSite or SystemdSite with this number of nodes."""
+    with _network() as network, WeedBeside(network.directory / "store", network) as store:
+
+        def create(site_type, size):
+            site = site_type(network, store, kit=kubeadm_kit, archive=release_archive, zstd=stock_program("zstd"))
+            site.create(size, kube_etcd)
+            return site
+
+        yield create
 
 
 @contextlib.contextmanager

@@ -196,11 +196,11 @@ class Machine:
 
     def run(self, *words: str | Path, said: str | IO[bytes] | None = None, seconds: float = 600) -> str:
         """Run a program on the machine as root, and return what it printed; raise CommandFailed if it fails."""
-        return finished([*self._enter(), *words], said=said, seconds=seconds)
+        return finished([*self.enter(), *words], said=said, seconds=seconds)
 
     def attempt(self, *words: str | Path, seconds: float = 60) -> subprocess.CompletedProcess[str]:
         """Run a program on the machine as root, whatever comes of it."""
-        return subprocess.run([*self._enter(), *words], capture_output=True, text=True, check=False, timeout=seconds)
+        return subprocess.run([*self.enter(), *words], capture_output=True, text=True, check=False, timeout=seconds)
 
     def wait_for(self, what: str, is_so: Callable[[], bool], *, seconds: float) -> None:
         """Return once `is_so`; raise when the deadline passes, with the end of what the machine said."""
@@ -213,7 +213,8 @@ class Machine:
     def _group(self) -> str:
         return f"{self._network.group}/{self.name}"
 
-    def _enter(self) -> list[str]:
+    def enter(self) -> list[str]:
+        """Return the words before a command that runs it on this machine as root."""
         assert self._init is not None, f"{self.name} is off"
         alone = ["env", "-i", _PATH, "HOME=/root", "TERM=dumb", "LANG=C.UTF-8"]
         return ["nsenter", f"--target={self._init.pid}", "--all", *alone]

@@ -176,7 +176,7 @@ class ProtectedCluster:
         return values | {"image": {"repository": f"{REGISTRY}/etcd-dr", "tag": "test", "pullPolicy": "Never"}}
 
     def _write_kit(self, config: dict[str, Any], secrets: dict[str, dict[str, bytes]]) -> None:
-        """Keep what helm's notes name, with the nodes and the private key."""
+        """Write a configuration for use outside the cluster, with its Secrets, the nodes and the private key."""
         for directory, files in secrets.items():
             (self.kit / directory).mkdir(exist_ok=True)
             for name, content in files.items():

@@ -182,7 +182,7 @@ def static_pod_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Pl
                 node, "systemctl", sys.executable, "-I", "-S", systemctl.__file__, state / "systemd.sock", "systemctl"
             )
             _play(stack, kubelet.__file__, manifests, state)
-            hosts[member.name] = stack.enter_context(_host(node, program))
+            hosts[member.name] = stack.enter_context(ssh_host(node, program))
         wait_for(lambda: all(member.is_running for member in cluster.members))
         cluster.wait_until_healthy()
         pods = {"manifests_dir": _MANIFESTS, "kubeconfig": "/mnt/kubernetes/admin.conf"}
@@ -214,7 +214,7 @@ def systemd_plane(cluster: LocalCluster, program: SshdProgram) -> Iterator[Plane
             for tool in ("systemctl", "journalctl"):
                 _script(node, tool, sys.executable, "-I", "-S", systemctl.__file__, state / "systemd.sock", tool)
             wait_for(lambda state=state: (state / "systemd.sock").exists())
-            hosts[member.name] = stack.enter_context(_host(node, program))
+            hosts[member.name] = stack.enter_context(ssh_host(node, program))
             for unit in _UNITS:
                 systemctl.ask(str(state / "systemd.sock"), ["systemctl", "start", "--no-block", unit])
         wait_for(lambda: all(member.is_running for member in cluster.members))
@@ -236,7 +236,8 @@ def _over_ssh(
     return Plane(cluster, root, control, cancellation, section, hosts)
 
 
-def _host(node: Path, program: SshdProgram) -> Sshd:
+def ssh_host(node: Path, program: SshdProgram, *, mounts: dict[str, Path] | None = None) -> Sshd:
+    """Return the ssh server of a node, which sees the node's directory at /mnt."""
     _script(node, "sudo", "sh", "-c", 'test "$1" = -n || exit 1; shift; test "$1" != -- || shift; exec "$@"', "sudo")
     path = f"{node / 'bin'}:{os.environ.get('PATH', '/usr/bin:/bin')}"
     # A driver ends containers: it must not find those of a machine that is a Kubernetes node itself.
@@ -246,7 +247,7 @@ def _host(node: Path, program: SshdProgram) -> Sshd:
         node / "ssh",
         program,
         environment={"PATH": path, "HOME": str(node)},
-        mounts={"/mnt": node, **hidden},
+        mounts={"/mnt": node, **hidden, **(mounts or {})},
         greeting=f"Welcome to {node.name}!",
     )
 
@@ -268,13 +269,17 @@ def _play(stack: contextlib.ExitStack, module: str, directory: Path, state: Path
     stack.callback(end)
 
 
-def write_pod(path: Path, name: str, command: list[str], *, data_dir: Path | None = None, version: str = "1") -> None:
+def write_pod(
+    path: Path, name: str, command: list[str], *, data_dir: Path | None = None, pki_dir: str = "", version: str = "1"
+) -> None:
     """Write the manifest of a static pod with one container, as far as a kubelet of ours reads it."""
     container: dict[str, Any] = {"name": name, "image": f"registry.example/{name}:{version}-0", "command": command}
     spec: dict[str, Any] = {"containers": [container], "hostNetwork": True}
-    if data_dir is not None:
-        container["volumeMounts"] = [{"name": "data", "mountPath": str(data_dir)}]
-        spec["volumes"] = [{"name": "data", "hostPath": {"path": str(data_dir), "type": "DirectoryOrCreate"}}]
+    for volume, directory in (("data", data_dir), ("certs", pki_dir)):
+        if directory:
+            host_path = {"path": str(directory), "type": "DirectoryOrCreate"}
+            container.setdefault("volumeMounts", []).append({"name": volume, "mountPath": str(directory)})
+            spec.setdefault("volumes", []).append({"name": volume, "hostPath": host_path})
     metadata = {"name": name, "namespace": "kube-system"}
     path.write_text(yaml.safe_dump({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}))
 

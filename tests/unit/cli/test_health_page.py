@@ -50,21 +50,34 @@ def test_verdict_comes_first_then_members_then_what_to_do() -> None:
 
 
 def test_what_is_the_same_of_several_members_is_said_once() -> None:
-    """Three silent members are one thing to do; a command for one host is not made one for two."""
-
     def silent(member: str, host: str, next_step: str) -> Finding:
         evidence = {"endpoint": f"https://{host}:2379", "error_code": "etcd.unreachable", "http": None}
         return Finding("member.unreachable", Severity.WARNING, "refused", next_step, member=member, evidence=evidence)
 
     hosts = {"m1": "10.0.0.1", "m2": "10.0.0.2"}
     alike = [silent(name, host, f"On {host}: see its log. From here: etcd-dr doctor") for name, host in hosts.items()]
-    apart = [silent(name, host, f"On {host}: see its log: talosctl -n {host} logs") for name, host in hosts.items()]
 
     [told] = for_people(alike)
 
     assert (told.member, told.next_step) == ("m1, m2", "On 10.0.0.1, 10.0.0.2: see its log. From here: etcd-dr doctor")
     assert told.evidence["endpoint"] == "https://10.0.0.1:2379, https://10.0.0.2:2379"
-    assert for_people(apart) == tuple(apart)
+
+
+def test_connection_error_that_differs_only_in_the_host_is_reported_once():
+    def finding(member, host, cause):
+        evidence = {"endpoint": f"https://{host}:2379", "error_code": "etcd.tls"}
+        hint = f"Run: openssl s_client -connect {host}:2379"
+        return Finding("member.tls", Severity.WARNING, f"{host}: {cause}", hint, member=member, evidence=evidence)
+
+    expired = finding("m3", "10.0.0.3", "expired")
+
+    shared, other = for_people(
+        [finding("m1", "10.0.0.1", "unknown CA"), finding("m2", "10.0.0.2", "unknown CA"), expired]
+    )
+
+    assert shared.member == "m1, m2"
+    assert shared.next_step == "Run: openssl s_client -connect HOST:2379\nReplace HOST with each of: 10.0.0.1, 10.0.0.2"
+    assert other == expired
 
 
 def test_page_fits_80_columns_and_is_free_of_foreign_escapes() -> None:

@@ -17,6 +17,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import re
 import ssl
@@ -470,11 +471,17 @@ def _from_network(error: Exception, *, call: str, subject: str) -> ApiUnreachabl
     said = words[:_DETAIL_LIMIT] or type(error).__name__
     context: dict[str, str | int | float | bool | None] = {"call": call, "kind": type(error).__name__}
     # A refused connection is a kind of this error in urllib3.
-    if type(error) is urllib3.exceptions.ConnectTimeoutError:
+    if type(error) is urllib3.exceptions.ConnectTimeoutError or _has_no_route(error):
         context["reason"] = "dropped"
     elif "CERTIFICATE_VERIFY_FAILED" in said:
         context["reason"] = "certificate"
     return ApiUnreachable(f"{call}: {said}", subject=subject, next_step=_AGAIN, context=context)
+
+
+def _has_no_route(error: Exception) -> bool:
+    """Return whether this machine has no route to the server, as when it reaches the nodes through a jump host."""
+    cause = error.__cause__
+    return isinstance(cause, OSError) and cause.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH)
 
 
 def _as_slow(error: KubernetesError, *, seconds: float) -> ApiSlow:

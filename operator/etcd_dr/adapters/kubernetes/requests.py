@@ -206,20 +206,13 @@ class KubernetesRequestApi:
 
 def need_recovery_rights(pods: StatefulSetApi) -> None:
     """Raise ApiDenied where the Role of a recovery is not bound: a look would take every claim for one that cannot be seen."""
-    for verb, wanted in (
-        ("patch", {"group": "apps", "resource": "statefulsets", "name": pods.name}),
-        ("create", {"resource": "pods"}),
-        ("create", {"resource": "pods", "subresource": "exec"}),
-    ):
-        review = {"spec": {"resourceAttributes": {"namespace": pods.namespace, "verb": verb, **wanted}}}
-        if not pods.api.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review)["status"]["allowed"]:
-            what = "/".join(filter(None, (wanted["resource"], wanted.get("subresource"))))
-            raise ApiDenied(
-                f"the operator may not {verb} {what} in namespace {pods.namespace}",
-                subject=str(pods),
-                next_step="Bind the Roles of a recovery, and take them back after it: "
-                "helm upgrade RELEASE CHART --reuse-values --set recovery.bind=true",
-            )
+    if permission := pods.missing_recovery_permission():
+        raise ApiDenied(
+            f"the operator may not {permission} in namespace {pods.namespace}",
+            subject=str(pods),
+            next_step="Bind the Roles of a recovery, and take them back after it: "
+            "helm upgrade RELEASE CHART --reuse-values --set recovery.bind=true",
+        )
 
 
 def _changes(kind: RequestKind, watch: Watch) -> Iterator[RequestChange]:

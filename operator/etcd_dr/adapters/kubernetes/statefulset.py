@@ -69,6 +69,29 @@ class StatefulSetApi:
         except ResourceMissing:
             return None
 
+    def missing_recovery_permission(self) -> str:
+        """Return a permission that a recovery needs and this login lacks, such as `create pods/exec`, or ""."""
+        for verb, wanted in (
+            ("patch", {"group": "apps", "resource": "statefulsets", "name": self.name}),
+            ("create", {"resource": "pods"}),
+            ("create", {"resource": "pods", "subresource": "exec"}),
+        ):
+            review = {"spec": {"resourceAttributes": {"namespace": self.namespace, "verb": verb, **wanted}}}
+            response = self.api.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review)
+            if not response["status"]["allowed"]:
+                return f"{verb} {'/'.join(filter(None, (wanted['resource'], wanted.get('subresource'))))}"
+        return ""
+
+    def raise_if_not_recoverable(self) -> None:
+        """Raise KubernetesError if the StatefulSet cannot be read, or if a permission for a recovery is missing."""
+        self.api.get(self.path)
+        if permission := self.missing_recovery_permission():
+            raise ApiDenied(
+                f"this login may not {permission} in namespace {self.namespace}",
+                subject=str(self),
+                next_step="Use a kubeconfig that has the Role for a recovery: etcd-dr docs pods",
+            )
+
     def need_gates(self) -> None:
         """Raise KubernetesError where the cluster is too old for a recovery."""
         told = self.api.get("/version").get("gitVersion", "")

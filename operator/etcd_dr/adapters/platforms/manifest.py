@@ -82,6 +82,12 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
     )
 
 
+def host_path(text: bytes, path: str) -> str:
+    """Return the host path of a file in the pod's first container. Raises ManifestUnreadable if it has none."""
+    pod = _load(text)
+    return _on_host(pod, _containers(pod)[0], path)
+
+
 def joining(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     """Return a copy of the manifest with which etcd joins these members. Raises ManifestUnreadable."""
     pod = deepcopy(_load(text))

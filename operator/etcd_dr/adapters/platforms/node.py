@@ -20,7 +20,8 @@ from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.examination import Probe
 from etcd_dr.adapters.platforms.member_files import ShellMemberFiles, read_member_records
 from etcd_dr.adapters.platforms.settings import config_to_join
-from etcd_dr.adapters.platforms.shell import Shell, SshShell, Visit
+from etcd_dr.adapters.platforms.shell import Shell, Visit
+from etcd_dr.adapters.platforms.this_host import open_shell
 from etcd_dr.adapters.programs import Write
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.domain.health.log_causes import has_served
@@ -313,10 +314,10 @@ def open_over_ssh(
     section: ControlPlaneSection, cancellation: Cancellation, *, make: Callable[..., EtcdService]
 ) -> NodeGroup:
     """Return the nodes of a platform that is reached over ssh; nothing is connected yet. `make` takes
-    a visit and the address."""
+    a visit and the address. A node that is this machine is driven without ssh."""
     nodes = []
     for node in section.nodes:
         address = node.address or node.name
-        shell = SshShell(node.name, address=address, settings=section.ssh, cancellation=cancellation)
+        shell = open_shell(node, section.ssh, cancellation)
         nodes.append(ShellNode(shell, partial(make, address=address.rpartition("@")[2])))
     return NodeGroup(section.platform, nodes)

@@ -27,6 +27,7 @@ import subprocess
 import tempfile
 import threading
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Protocol
@@ -61,7 +62,9 @@ _LOGIN_REFUSED = re.compile(
     r"|no supported authentication methods",
     re.IGNORECASE,
 )
-_HOST_UNKNOWN = re.compile(r"host key verification failed|remote host identification has changed", re.IGNORECASE)
+_HOST_KEY_CHANGED = re.compile(r"remote host identification has changed|host key for .* has changed", re.IGNORECASE)
+_HOST_KEY_REVOKED = re.compile(r"revoked host key|host key .* revoked", re.IGNORECASE)
+_HOST_KEY_REJECTED = re.compile(r"host key verification failed", re.IGNORECASE)
 
 
 class Shell(Protocol):
@@ -258,7 +261,13 @@ class SshShell:
             words += ["-p", str(settings.port)]
         if settings.identity_file is not None:
             words += ["-i", str(settings.identity_file)]
+        words += [f"-o{option}" for option in settings.options]
         return shlex.join([*words, f"{settings.user}@{self._address}" if settings.user else self._address])
+
+    def forward_command(self, destination: str, *, options: Sequence[str] = ()) -> list[str]:
+        """Return the command that connects its standard streams to `host:port` as the node sees it."""
+        program, *arguments = self._ssh()
+        return [program, *(f"-o{option}" for option in options), *arguments, "-W", destination, "--", self._address]
 
     def _try_by_hand(self) -> str:
         return f"Try it by hand: {self.login} true"
@@ -306,11 +315,17 @@ class SshShell:
             next_step = "Let this user run sudo without a password on the node, or log in as root."
         elif _LOGIN_REFUSED.search(errors):
             message = "the login is refused"
-        elif _HOST_UNKNOWN.search(errors):
-            message = "the host key is not the one that is known"
+        elif _HOST_KEY_CHANGED.search(errors):
+            message = "the ssh host key has changed"
             next_step = (
-                f"Compare the key's fingerprint with one that you trust, then add it to known_hosts. {next_step}"
+                "If the node was reinstalled, verify its new fingerprint and remove the old key from known_hosts. "
+                f"This command shows both:\n{self.login} true"
             )
+        elif _HOST_KEY_REVOKED.search(errors):
+            message = "the ssh host key is revoked"
+        elif _HOST_KEY_REJECTED.search(errors):
+            message = "the ssh host key is unknown"
+            next_step = f"Connect to each node once, verify its fingerprint, and accept the key:\n{self.login} true"
         elif done.status in (_SSH_FAILED, -9, -15):
             kind, message = NodeUnreachable, "no connection"
         else:

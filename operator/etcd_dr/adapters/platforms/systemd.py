@@ -158,7 +158,7 @@ class Unit:
 
     def server(self, environment_files: Iterable[str]) -> Server | None:
         """Return the server of a distribution that it starts; None: it starts something else."""
-        server = server_started_by(self._command(self._environment(environment_files)))
+        server = server_started_by(self.command(self.environment(environment_files)))
         return replace(server, environment_files=self.environment_files) if server is not None else None
 
     def settings(self, environment_files: Iterable[str], *, script: bytes = b"") -> tuple[str, EtcdSettings]:
@@ -166,15 +166,16 @@ class Unit:
 
         `script` is the program itself where it is one.
         """
-        environment = self._environment(environment_files)
-        command = self._command(environment)
+        environment = self.environment(environment_files)
+        command = self.command(environment)
         program = command[0] if command else ""
         is_etcd = PurePosixPath(program).name == "etcd"
         hidden = hidden_by(program, script) if is_etcd else f"the unit starts {program or 'nothing'}, not etcd itself"
         variables = {name: value for name, value in environment.items() if name.startswith("ETCD_")}
         return program, EtcdSettings(command[1:] if is_etcd else (), variables, hidden=hidden)
 
-    def _environment(self, files: Iterable[str]) -> dict[str, str]:
+    def environment(self, files: Iterable[str]) -> dict[str, str]:
+        """Return the unit's variables, given the contents of its environment files."""
         try:
             assignments = shlex.split(self.get("Environment"))
         except ValueError:
@@ -184,7 +185,7 @@ class Unit:
             environment |= parse_environment_file(content)
         return environment
 
-    def _command(self, environment: Mapping[str, str]) -> list[str]:
+    def command(self, environment: Mapping[str, str]) -> list[str]:
         """Return the words of the last command that it starts, variables put in."""
         found = _ARGV.findall(self.get("ExecStart"))
         words: list[str] = []

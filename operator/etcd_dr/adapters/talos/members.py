@@ -55,7 +55,14 @@ from etcd_dr.config.connections import TalosSection
 from etcd_dr.domain.cluster import Alarm, KeyCount, MemberList, MemberStatus
 from etcd_dr.domain.database import DatabasePeek, HashKv
 from etcd_dr.domain.health.observation import NOT_ASKED, Answer, Certificate, CertificateRole, HttpProbe, MemberMetrics
-from etcd_dr.domain.nodes.talos import DATABASE_FILE, ETCD_SPEC, MACHINE_CONFIG, etcd_quota_bytes, started_with
+from etcd_dr.domain.nodes.talos import (
+    DATABASE_FILE,
+    ETCD_SPEC,
+    MACHINE_CONFIG,
+    TalosRole,
+    etcd_quota_bytes,
+    started_with,
+)
 from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits, companion_name
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.domain.snapshots.stream import StreamCheck
@@ -192,6 +199,16 @@ class TalosNodes:
     def cluster_id(self) -> int:
         """Return what stands for the cluster where etcd's own id is not known. Raises ConfigError."""
         return authority_id(self.context())
+
+    def raise_if_not_admin(self) -> None:
+        """Raise AccessDenied unless the talosconfig has the role that a recovery needs. Raises ConfigError."""
+        context = self.context()
+        if TalosRole.ADMIN not in own_certificate(context).roles:
+            raise AccessDenied(
+                f"the talosconfig does not have the role {TalosRole.ADMIN}, which a recovery requires",
+                subject=context.origin,
+                next_step="Specify a talosconfig with that role: --talosconfig FILE",
+            )
 
     def nodes(self) -> Sequence[str]:
         context = self.context()

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import TypeVar
+
 from etcd_dr.cli.recovery.session import open_session
-from etcd_dr.cli.recovery.wizard import Questions, agree_on_plan
+from etcd_dr.cli.recovery.wizard import Questions
 from etcd_dr.cli.run import Run, confirm
 from etcd_dr.commands import RecoverRelease
 from etcd_dr.domain.nodes.platforms import platform_named
@@ -15,6 +18,7 @@ from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.wiring.session import Choice, Session
 from etcd_dr.workflows.recovery.run import end_hold
 
+Agreement = TypeVar("Agreement", bound=tuple[Session, Plan] | None)
 _SECONDS = 120.0
 _HELD = "new pods wait behind a scheduling gate, and so do those whose etcd kept ending; pods in which etcd runs go on"
 
@@ -51,17 +55,19 @@ def release(run: Run, options: RecoverRelease) -> None:
         run.answer(document, f"{_name(session)} has its own template and update strategy{started}")
 
 
-def agree_while_held(session: Session, questions: Questions, choice: Choice) -> tuple[Session, Plan] | None:
-    """As `agree_on_plan`; a StatefulSet is held first if the user wants, and released where no plan comes of it."""
+def agree_while_held(
+    session: Session, questions: Questions, choice: Choice, *, agree: Callable[[Session, Questions, Choice], Agreement]
+) -> Agreement:
+    """Return the result of `agree`; a StatefulSet is held first if the user wants, and released where no plan comes of it."""
     plane, screen = session.control_plane, questions.screen
     if plane is None or not platform_named(plane.platform).makes_members_anew:
-        return agree_on_plan(session, questions, choice)
+        return agree(session, questions, choice)
     screen.line("A StatefulSet starts etcd on an empty claim within seconds, and that may begin an empty cluster.")
     screen.line(f"While it is held, {_HELD}.")
     is_wanted = questions.choose(f"Hold {_name(session)} before anything else", ("yes", "no"), default="yes") == "yes"
     has_held, agreed = is_wanted and plane.hold(stops_failing=True, deadline=_SECONDS), None
     try:
-        agreed = agree_on_plan(session, questions, choice)
+        agreed = agree(session, questions, choice)
     finally:
         for warning in end_hold(plane) if has_held and agreed is None else ():
             screen.line(plain(session.completed(f"warning: {warning}")))

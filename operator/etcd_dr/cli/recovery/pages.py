@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from itertools import groupby
 from threading import Lock
+from urllib.parse import urlsplit
 
 from etcd_dr.cli.output import STYLE_OF, Cell, Page, Part, Screen, Table, facts, table
 from etcd_dr.cli.snapshots.verify import difference_lines
@@ -30,7 +31,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import RecoveryReport, found_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.steps import AwaitJoined, MembersWait, Step, TalosAwaitReady
-from etcd_dr.domain.text import ago, count, duration, moment, plain, size
+from etcd_dr.domain.text import ago, count, duration, moment, plain, size, without_host
 from etcd_dr.paste import Paste
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 
@@ -113,9 +114,7 @@ def members_page(assessment: Assessment, *, in_full: bool = True) -> Page:
         for member in assessment.members:
             yield ["", f"{member.name or member.node}:", *(f"  {sentence}" for sentence in member.evidence)]
     else:
-        ill = (m for m in assessment.members if m.evidence and (m.cause or not m.verdict.answers))
-        last = ((m.name or m.node, m.evidence[-1].removeprefix(f"{m.node}: ")) for m in ill)
-        yield from merged(f"{name}: {told}" for name, told in last)
+        yield from _member_problems(assessment.members)
     yield _listed("what would tell:", [*merged(assessment.would_tell, named="MEMBER")])
     source, *notes = assessment.notes or ("",)
     if not in_full:
@@ -131,6 +130,19 @@ def members_page(assessment: Assessment, *, in_full: bool = True) -> Page:
     if assessment.last_alive_at is not None:
         known.append(f"last known to serve {ago(assessment.last_alive_at, now=assessment.assessed_at)}")
     yield ["", *([", ".join(known)] if known else []), source, *notes]
+
+
+def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
+    """Yield the problem of each unhealthy member. A problem that differs only in the host is listed once."""
+    problems: dict[str, list[tuple[str, str]]] = {}
+    for member in members:
+        if member.evidence and (member.cause or not member.verdict.answers):
+            problem = member.evidence[-1].removeprefix(f"{member.node}: ")
+            host = urlsplit(member.endpoint).hostname or ""
+            problems.setdefault(without_host(problem, host), []).append((member.name or member.node, problem))
+    for shared, affected in problems.items():
+        texts = {problem for _, problem in affected}
+        yield f"{', '.join(name for name, _ in affected)}: {texts.pop() if len(texts) == 1 else shared}"
 
 
 def _member_table(members: Iterable[MemberAssessment]) -> Table:
@@ -175,20 +187,28 @@ def candidate_page(
             yield ""
         yield candidate_block(candidate, number=number, paste=paste, known=known, in_full=in_full)
         known = {*known, *candidate.reasons}
-    impossible: dict[tuple[Way, str], list[Candidate]] = {}
+    impossible: dict[str, list[Candidate]] = {}
     for candidate in candidates:
         is_said = candidate.way is Way.NOTHING and any(told and told in candidate.obstacle for told in known)
         if not candidate.is_possible and not is_said:
-            impossible.setdefault((candidate.way, candidate.obstacle), []).append(candidate)
+            impossible.setdefault(candidate.obstacle, []).append(candidate)
     if impossible:
         yield [*([""] if possible else []), "not possible:"]
     told: set[str] = set()
-    for (way, obstacle), alike in impossible.items():
-        targets = ", ".join(candidate.target for candidate in alike if candidate.target)
-        yield f"  {WAY_WORDS[way]}{f' ({targets})' if targets else ''}: {obstacle}"
+    for obstacle, alike in impossible.items():
+        yield f"  {_method_names(alike)}: {obstacle}"
         hands = [need for each in alike for need in each.manual_steps if need not in told]
-        yield from ((f"    by hand: {need}", "doubtful") for need in hands)
+        yield from ((f"    by hand: {need}", "doubtful") for need in merged(dict.fromkeys(hands)))
         told.update(hands)
+
+
+def _method_names(candidates: Sequence[Candidate]) -> str:
+    """Return each kind of method once, with its targets."""
+    names = []
+    for way in dict.fromkeys(candidate.way for candidate in candidates):
+        targets = ", ".join(each.target for each in candidates if each.way is way and each.target)
+        names.append(f"{WAY_WORDS[way]} ({targets})" if targets else WAY_WORDS[way])
+    return "; ".join(names)
 
 
 def candidate_block(

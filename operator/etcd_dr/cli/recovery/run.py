@@ -7,7 +7,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -31,8 +31,8 @@ from etcd_dr.cli.recovery.pages import (
     status_page,
     status_table,
 )
-from etcd_dr.cli.recovery.session import open_session
-from etcd_dr.cli.recovery.wizard import Questions, confirm_plan
+from etcd_dr.cli.recovery.session import NodeSearch, open_session
+from etcd_dr.cli.recovery.wizard import Questions, agree_on_plan, confirm_plan
 from etcd_dr.cli.run import Run, confirm
 from etcd_dr.commands import (
     RecoverAbort,
@@ -54,6 +54,7 @@ from etcd_dr.domain.recovery.journal import (
 )
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.source_choice import flags_naming
+from etcd_dr.domain.recovery.steps import ByHand
 from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.wiring.session import NAME_A_KEY, NO_CHOICE, Choice, Session, parse_plan_choice, parse_statements
@@ -89,7 +90,7 @@ def said_again(choice: Choice, chosen: Candidate) -> str:
 
 def assess(run: Run, options: RecoverAssess) -> None:
     choice = Choice(parse_statements(options.lost, options.intact))
-    with open_session(run) as session:
+    with open_session(run, nodes=NodeSearch.OPTIONAL) as session:
         look = session.look(choice)
         known = said_of_members(look.assessment)
         ways = candidate_page(look.candidates, paste=run.paste, known=known, in_full=options.verbose)
@@ -99,11 +100,11 @@ def assess(run: Run, options: RecoverAssess) -> None:
 
 def plan(run: Run, options: RecoverPlan) -> None:
     choice = parse_plan_choice(options.choice)
-    with open_session(run) as session:
+    with open_session(run, nodes=NodeSearch.OPTIONAL) as session:
         look = session.look(choice)
         made = session.plan(look, choice.options)
         said, known = said_again(choice, made.chosen), said_of_members(look.assessment)
-        if look.key_problem and made.way is Way.RESTORE:
+        if look.key_error is not None and made.way is Way.RESTORE:
             said += f" {NAME_A_KEY}"
         ways = [
             answer_lines(made),
@@ -144,7 +145,11 @@ def run_recovery(run: Run, options: RecoverRun) -> None:
         )
     screen = Screen(run.stderr)
     with open_session(
-        run, state_dir=options.state_dir, without_store=options.without_store, changes_cluster=True
+        run,
+        state_dir=options.state_dir,
+        without_store=options.without_store,
+        changes_cluster=True,
+        nodes=NodeSearch.OPTIONAL,
     ) as opened:
         session = opened
         cluster, cancellation = session.layout.cluster, session.context.cancellation
@@ -159,7 +164,7 @@ def run_recovery(run: Run, options: RecoverRun) -> None:
             session.check_encryption(made)
         questions = Questions(run.stdin, screen, subject=cluster, cancellation=cancellation)
         if made is None:
-            agreed_on = agree_while_held(session, questions, choice)
+            agreed_on = agree_while_held(session, questions, choice, agree=agree_on_plan)
             if agreed_on is None:
                 return
             session, agreed = agreed_on
@@ -167,14 +172,19 @@ def run_recovery(run: Run, options: RecoverRun) -> None:
             agreed = made
             if not options.yes:
                 confirm_plan(made, questions)
-        outcome = run_plan(
-            agreed,
-            session.ports(ask_for_hands=None if options.yes else questions.has_done),
-            by=whoami(),
-            facts_now=lambda: session.facts_now(agreed),
-            on_entry=_shown(run, RunPage(screen, agreed)),
-        )
-        _answer(run, session, outcome)
+        execute_plan(run, session, agreed, ask_for_hands=None if options.yes else questions.has_done)
+
+
+def execute_plan(run: Run, session: Session, plan: Plan, *, ask_for_hands: Callable[[ByHand], bool] | None) -> None:
+    """Run a confirmed plan, show its progress and print the outcome."""
+    outcome = run_plan(
+        plan,
+        session.with_recipients_for(plan).ports(ask_for_hands=ask_for_hands),
+        by=whoami(),
+        facts_now=lambda: session.facts_now(plan),
+        on_entry=_shown(run, RunPage(Screen(run.stderr), plan)),
+    )
+    _answer(run, session, outcome)
 
 
 def _plan_first(choice: Choice) -> str:
@@ -193,7 +203,12 @@ def _going_on(take_over: bool, trust_unsigned: Sequence[str] | None) -> list[str
 def resume(run: Run, options: RecoverResume) -> int:
     said = _going_on(options.take_over, options.trust_unsigned)
     with open_session(
-        run, state_dir=options.state_dir, without_store=options.without_store, changes_cluster=True, said=said
+        run,
+        state_dir=options.state_dir,
+        without_store=options.without_store,
+        changes_cluster=True,
+        nodes=NodeSearch.OPTIONAL,
+        said=said,
     ) as session:
         cluster, cancellation = session.layout.cluster, session.context.cancellation
         questions = Questions(run.stdin, Screen(run.stderr), subject=cluster, cancellation=cancellation)
@@ -210,6 +225,8 @@ def resume(run: Run, options: RecoverResume) -> int:
             )
         made = known_plan(recovery_id, ports.journal)
         session.need_nodes(made)
+        with_recipients = session.with_recipients_for(made)
+        ports = with_recipients.ports(trust_unsigned=options.trust_unsigned or (), ask_for_hands=ask_for_hands)
         before = JournalProgress.of(ports.journal.entries(recovery_id))
         outcome = resume_recovery(
             recovery_id,
@@ -229,7 +246,12 @@ def abort(run: Run, options: RecoverAbort) -> int:
     look_first = "at how far it is: etcd-dr recover status"
     said = _going_on(options.take_over, options.trust_unsigned)
     with open_session(
-        run, state_dir=options.state_dir, without_store=options.without_store, changes_cluster=True, said=said
+        run,
+        state_dir=options.state_dir,
+        without_store=options.without_store,
+        changes_cluster=True,
+        nodes=NodeSearch.OPTIONAL,
+        said=said,
     ) as session:
         ports, cluster = session.ports(trust_unsigned=options.trust_unsigned or ()), session.layout.cluster
         recovery_id = session.unfinished(options.recovery)

@@ -43,15 +43,23 @@ from etcd_dr.wiring.session import Choice, Look, Session
 Answer = TypeVar("Answer")
 
 _CANNOT_BE_SEEN = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, MemberVerdict.SAID_LOST)
-_BEGIN_AGAIN = "Begin again whenever you like: etcd-dr recover run"
 _STATEMENTS = {"l": Statement.LOST, "i": Statement.INTACT, "--lost": Statement.LOST, "--intact": Statement.INTACT}
 
 
 class Questions:
     """Asks on a terminal. `subject` is what was being done, for the error when it is stopped."""
 
-    def __init__(self, stdin: TextIO, screen: Screen, *, subject: str, cancellation: Cancellation) -> None:
+    def __init__(
+        self,
+        stdin: TextIO,
+        screen: Screen,
+        *,
+        subject: str,
+        cancellation: Cancellation,
+        retry_command: str = "etcd-dr recover run",
+    ) -> None:
         self.screen = screen
+        self.retry_hint = f"To start again, run: {retry_command}" if retry_command else "Run the command again."
         self._stdin = stdin
         self._subject = subject
         self._cancellation = cancellation
@@ -116,7 +124,7 @@ class Questions:
         return said.strip()
 
     def _stopped(self) -> Cancelled:
-        return Cancelled("was stopped before anything was changed", subject=self._subject, next_step=_BEGIN_AGAIN)
+        return Cancelled("was stopped before anything was changed", subject=self._subject, next_step=self.retry_hint)
 
 
 def agree_on_plan(session: Session, questions: Questions, choice: Choice) -> tuple[Session, Plan] | None:
@@ -127,7 +135,7 @@ def agree_on_plan(session: Session, questions: Questions, choice: Choice) -> tup
     _title(questions.screen, 1, "What is known")
     questions.screen.line("Looking at the members, the nodes and the store. Nothing is changed by looking.")
     look = _look(session, questions, choice)
-    asked = _ask_about_unseen(look, questions, choice)
+    asked = ask_about_unseen(look, questions, choice)
     if asked != choice:
         choice, look = asked, _look(session, questions, asked)
     if any(each.way is Way.RESTORE and each.is_recommended for each in look.candidates):
@@ -146,9 +154,9 @@ def agree_on_plan(session: Session, questions: Questions, choice: Choice) -> tup
         candidate = next(each for each in look.candidates if each.way is Way.RESTORE)
         draw(questions.screen, candidate_block(candidate))
         if not candidate.is_possible:
-            raise NothingPossible(candidate.obstacle, subject=look.assessment.cluster, next_step=_BEGIN_AGAIN)
+            raise NothingPossible(candidate.obstacle, subject=look.assessment.cluster, next_step=questions.retry_hint)
     if candidate.needs:
-        choice = _confirm_needs(candidate, questions, choice)
+        choice = confirm_needs(candidate, questions, choice)
         look = session.look(choice)
         questions.stop_if_cancelled()
     plan = session.plan(look, choice.options, None if candidate.needs else candidate)
@@ -167,9 +175,9 @@ def _ask_for_key(session: Session, look: Look, questions: Questions, choice: Cho
             )
         return path if said else None
 
-    while look.key_problem:
+    while look.key_error is not None:
         questions.screen.line()
-        questions.screen.line(plain(f"The snapshot is encrypted, and no key here opens it: {look.key_problem}"))
+        questions.screen.line(plain(f"The snapshot is encrypted, and no key here opens it: {look.key_error}"))
         path = questions.ask("Which file has the key (nothing: go on without it)", parse)
         if path is None:
             break
@@ -185,7 +193,8 @@ def _look(session: Session, questions: Questions, choice: Choice) -> Look:
     return look
 
 
-def _ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice:
+def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice:
+    """Ask about the data of each member that cannot be inspected, and return the choice with the answers."""
     statements = dict(choice.statements)
     for member in look.assessment.members:
         if member.verdict not in _CANNOT_BE_SEEN or member.name in statements:
@@ -258,7 +267,7 @@ def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
     return candidate.way is options.way and candidate.is_ready and options.member in ("", candidate.target)
 
 
-def _confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) -> Choice:
+def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) -> Choice:
     """Have each option confirmed that a way needs, and return the choice with them. Raises Cancelled."""
     statements, options = dict(choice.statements), replace(choice.options, way=candidate.way)
     if candidate.way is Way.RESTORE and options.selector is None:
@@ -270,7 +279,7 @@ def _confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) -
         questions.screen.line(f"This way needs your confirmation: {reason}")
     for said in candidate.needs:
         if questions.choose(f"Do you confirm: {said}", ("yes", "no")) == "no":
-            raise Cancelled("was not confirmed, so nothing was changed", subject=said, next_step=_BEGIN_AGAIN)
+            raise Cancelled("was not confirmed, so nothing was changed", subject=said, next_step=questions.retry_hint)
         option, _, value = said.rpartition(" ")
         if option in _STATEMENTS:
             statements[value] = _STATEMENTS[option]
@@ -296,6 +305,12 @@ def confirm_plan(plan: Plan, questions: Questions) -> None:
         draw(screen, plan_page(plan, in_full=True))
     _title(screen, 4, "Your confirmation")
     screen.line(f"It loses: {loss_words(plan.chosen.loss)}")
+    ask_for_confirmation(plan, questions)
+
+
+def ask_for_confirmation(plan: Plan, questions: Questions) -> None:
+    """Return after the user has typed the cluster's name and the plan's digest. Raises Cancelled."""
+    screen = questions.screen
     if any(step.kind == "talos-wipe" for step in plan.steps):
         screen.line("Nodes are WIPED, which cannot be undone. Before that their data is copied here; every step is")
         screen.line("written down before and after, and an interrupted recovery can be resumed.")

@@ -90,7 +90,7 @@ def verify(run: Run, options: SnapshotVerify) -> int:
         return _answer_examined(run, examine_file(run, Path(named), full=True))
     selector = parse_choice(options.meant, default="latest")
     try:
-        run.target()  # notes how the members are reached
+        run.target_for_files()  # notes how the members are reached
     except MemberUnreachable as error:  # DNS knows them, and does not answer: the store has the rest
         run.note(f"note: {error}")
     with (

@@ -23,6 +23,7 @@ from etcd_dr.domain.documents import chosen_document, exact_document
 from etcd_dr.domain.health.cluster_view import ClusterView, ListedMember, alarm_kinds, status_of
 from etcd_dr.domain.health.observation import Certificate, EndpointObservation, Observation
 from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
+from etcd_dr.domain.text import without_host
 from etcd_dr.domain.upkeep.record import Defragmentation
 from etcd_dr.errors import AccessDenied, ConfigError, Failure
 
@@ -99,16 +100,33 @@ class Finding:
 def for_people(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Return findings in their order, what is the same of several members as one that names them all.
 
-    A next step that is the same but for the node that it begins with (`On HOST: `) is the same one.
+    Next steps count as the same if they differ only in the node that they start with (`On HOST: `). For a failed
+    connection, any other mention of the host is ignored too, and is replaced by `HOST`.
     """
     alike: dict[tuple[str, ...], list[tuple[Finding, str]]] = {}
     for finding in findings:
-        host = urlsplit(str(finding.evidence.get("endpoint", ""))).hostname or ""
-        step = finding.next_step.replace(f"On {host}: ", "On \0: ") if host else finding.next_step
+        host = _host_of(finding)
+        summary, step = _without_own_host(finding, host)
         is_of_node = bool(finding.member and host) and host not in step
-        key = (finding.code, finding.summary, step) if is_of_node else (*map(str, finding.identity), finding.summary)
+        key = (finding.code, summary, step) if is_of_node else (*map(str, finding.identity), finding.summary)
         alike.setdefault(key, []).append((finding, host))
     return tuple(_as_one(found) for found in alike.values())
+
+
+def _host_of(finding: Finding) -> str:
+    """Return the host in a finding's endpoint, or in its ssh destination such as `ssh admin@10.0.0.1`."""
+    place = str(finding.evidence.get("place", ""))
+    if place.startswith("ssh "):
+        return place.removeprefix("ssh ").rpartition("@")[2]
+    return urlsplit(str(finding.evidence.get("endpoint", ""))).hostname or ""
+
+
+def _without_own_host(finding: Finding, host: str) -> tuple[str, str]:
+    """Return the summary and the next step. A NUL character stands for the node that the step starts with."""
+    step = finding.next_step.replace(f"On {host}: ", "On \0: ") if host else finding.next_step
+    if finding.evidence.keys() & {"error_code", "place"}:
+        return without_host(finding.summary, host), without_host(step, host)
+    return finding.summary, step
 
 
 def _as_one(found: Sequence[tuple[Finding, str]]) -> Finding:
@@ -116,6 +134,10 @@ def _as_one(found: Sequence[tuple[Finding, str]]) -> Finding:
     if len(found) == 1:
         return first
     hosts = ", ".join(dict.fromkeys(host for _, host in found))
+    is_same_host = hosts == host
+    summary, step = (first.summary, first.next_step) if is_same_host else _without_own_host(first, host)
+    if step.count("HOST") > first.next_step.count("HOST"):
+        step += f"\nReplace HOST with each of: {hosts}"
     keys = dict.fromkeys(key for each, _ in found for key in each.evidence)
     values = {
         key: dict.fromkeys(str(each.evidence[key]) for each, _ in found if each.evidence.get(key)) for key in keys
@@ -123,7 +145,8 @@ def _as_one(found: Sequence[tuple[Finding, str]]) -> Finding:
     return replace(
         first,
         member=", ".join(each.member or "" for each, _ in found),
-        next_step=first.next_step.replace(f"On {host}: ", f"On {hosts}: "),
+        summary=summary,
+        next_step=step.replace("\0", hosts),
         evidence={key: ", ".join(told) for key, told in values.items()},
     )
 
@@ -331,8 +354,9 @@ class HealthReport:
     def summary(self) -> str:
         """The report in one line, for people, a Nagios plugin's output and a log message."""
         worst = [f for f in self.findings if f.severity.rank > Severity.INFO.rank and not f.code.startswith("quorum.")]
-        texts = [f"{f.member}: {f.summary}" if f.member else f.summary for f in worst[:3]]
-        texts += [f"and {len(worst) - 3} more"] if len(worst) > 3 else []
+        distinct = for_people(worst)
+        texts = [f"{f.member}: {f.summary}" if f.member else f.summary for f in distinct[:3]]
+        texts += [f"and {len(distinct) - 3} more"] if len(distinct) > 3 else []
         is_unasked = self.quorum.verdict is QuorumVerdict.NOT_ASKED
         quorum = self.quorum.reason if is_unasked else f"quorum {self.quorum.verdict} ({self.quorum.reason})"
         return f"{self.severity.upper()} {self.cluster}: {'; '.join([quorum, *texts])}"

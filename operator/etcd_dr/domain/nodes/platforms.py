@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 DrivenPlatform = Literal["static-pod", "systemd", "local", "pods"]
 """The platforms whose nodes a configuration can describe (`control_plane.platform`)."""
 
+ETCD_UNITS = ("etcd.service", "etcd-member.service")
+"""The unit names that are detected without a configuration. The second one is Flatcar's."""
+
 _RENEW: Mapping[str, str] = {
     "server": "Renew it and restart nothing else meanwhile",
     "peer": "Renew it before any peer has to reconnect",

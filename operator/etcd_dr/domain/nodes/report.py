@@ -384,3 +384,12 @@ class TalosObservation(ControlPlaneObservation):
         return by_id or next(
             (n for n in self.nodes if any(f"//{n.host}:" in u or f"//[{n.host}]:" in u for u in urls)), None
         )
+
+
+@dataclass(frozen=True, slots=True)
+class NodeAccess:
+    """The result of logging in to one node. `place` describes the connection, such as `ssh admin@10.0.0.1`."""
+
+    name: str
+    place: str
+    failure: Failure | None = None

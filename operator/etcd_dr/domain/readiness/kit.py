@@ -28,6 +28,8 @@ from etcd_dr.errors import EtcdDrError
 
 CONFIG_NAME, PAGE_NAME, SUMS_NAME, FACTS_NAME = "etcd-dr.yaml", "RECOVER.md", "SHA256SUMS", "kit.json"
 SCRIPT_NAME = "moment.py"
+NODES_CHECK = "nodes"
+"""The name of the check that is a warning if node access could not be checked."""
 MAKE_ANEW = "Make the kit anew: etcd-dr kit create DIRECTORY"
 _BUMP = 1_000_000_000
 """Above what a cluster writes in years: nobody knows how old a kit is when it is needed."""

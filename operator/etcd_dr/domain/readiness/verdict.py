@@ -22,6 +22,7 @@ from etcd_dr.domain.changes.recording import KnownChanges, RecordingTerms, judge
 from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.health.report import Finding, Severity, Thresholds
 from etcd_dr.domain.nodes.distributions import Server
+from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.readiness.objectives import (
     ObjectiveStatus,
@@ -93,7 +94,8 @@ class ReadinessFacts:
     counts scheduled runs that failed in a row. `quorum` None: the members were not asked. `differences`: where `source`
     does not fit the nodes and logins of today. `tripwire` None: vanished keys are not looked for. `policy` None: until
     when snapshots stay is not asked, because the answer takes a while. `watched`: what else is known of another tool's
-    files. `changes` None: none are recorded.
+    files. `changes` None: none are recorded. `node_access` is empty if the nodes are unknown. It is None for the
+    operator, which is not the machine that runs a restore.
     """
 
     cluster: str
@@ -106,6 +108,7 @@ class ReadinessFacts:
     failures: int = 0
     quorum: Quorum | None = None
     differences: tuple[Difference, ...] = ()
+    node_access: tuple[NodeAccess, ...] | None = None
     keys_at_hand: KeysAtHand = NO_KEYS
     tripwire: TripwireTerms | None = None
     policy: RetentionPolicy | None = None
@@ -310,6 +313,31 @@ def _failing(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
             f"the last {runs} of the schedule failed, so the next snapshot may not come",
             "See what fails by taking one by hand: etcd-dr snapshot save",
         )
+
+
+@_on_source
+def _node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
+    if facts.terms.server is not None:
+        return  # k3s, RKE2 and k0s are restored with their own commands
+    if not facts.node_access:
+        weighed = _note if facts.node_access is None else _reservation
+        yield weighed(
+            "nodes.not_checked",
+            "access to the nodes was not checked, so it is unknown whether a restore can start",
+            "Check it on the machine that you would restore from: etcd-dr restore --dry-run",
+        )
+        return
+    nodes_by_cause: dict[str, list[str]] = {}
+    hints: dict[str, str] = {}
+    for node in facts.node_access:
+        if node.failure is not None:
+            nodes_by_cause.setdefault(node.failure.message, []).append(node.name)
+            hints.setdefault(node.failure.message, node.failure.next_step)
+    has_no_access = all(node.failure is not None for node in facts.node_access)
+    weighed = _obstacle if has_no_access else _reservation
+    for cause, names in nodes_by_cause.items():
+        summary = f"a restore from this machine cannot access {', '.join(names) or 'the nodes'}: {cause}"
+        yield weighed("nodes.no_access", summary, hints[cause])
 
 
 @_rule

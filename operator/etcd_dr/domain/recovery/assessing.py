@@ -65,6 +65,8 @@ def assess(gathered: Gathered) -> Assessment:
     cluster, held_because = _gather_evidence(gathered, view, cluster_id)
     members = tuple(_settled(judge_member(row, cluster), cluster) for row in table.rows)
     blinded = _blinded(gathered, is_held=cluster.is_held)
+    if blinded:
+        members = tuple(map(_without_guessed_cause, members))
     verdict = judge_voters(members, is_held=cluster.is_held, held_because=held_because, blinded=blinded)
     versions = (s.manifest.source.etcd_version for s in reversed(gathered.snapshots) if s.manifest.source.etcd_version)
     found = Assessment(
@@ -102,6 +104,12 @@ def assess(gathered: Gathered) -> Assessment:
     setback = find_setback(gathered, found) or find_cluster_beside_its_data(found)
     lacking = setback.reason if setback else why_look_again(found) or find_other_history(gathered, found)
     return replace(found, setback=setback, dispute=cluster.divergence.dispute or lacking)
+
+
+def _without_guessed_cause(member: MemberAssessment) -> MemberAssessment:
+    """Do not blame a manifest that was never read for a connection failure that our own settings may cause."""
+    is_guess = member.cause is Cause.MANIFEST_WRONG and member.node_state.value is None
+    return replace(member, cause=Cause.NONE) if is_guess else member
 
 
 def _view(gathered: Gathered) -> ClusterView:

@@ -91,8 +91,9 @@ def _naming_nodes(assessment: Assessment) -> str:
     nodes = ", ".join(f"{{name: {name}, address: {host or 'ADDRESS'}}}" for name, host in hosts.items())
     section = f"control_plane: {{platform: static-pod, nodes: [{nodes or '{name: NAME, address: ADDRESS}'}]}}"
     return (
-        f"say in this cluster's section of the configuration (./etcd-dr.yaml, or --config FILE) how the nodes are reached, and make the plan again: {section} (static-pod "
-        "is kubeadm's way; others, and ssh: etcd-dr docs control-planes)"
+        "specify each node with --ssh-node ADDRESS, or add the nodes to this cluster's configuration (./etcd-dr.yaml or "
+        f"--config FILE), then create the plan again: {section} (static-pod is for kubeadm; for other platforms, see: "
+        "etcd-dr docs control-planes)"
     )
 
 

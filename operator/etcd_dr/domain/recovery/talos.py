@@ -197,6 +197,11 @@ def new_cluster_terms(assessment: Assessment, planned: NewMembers, source_bytes:
     return Terms("; ".join(filter(None, obstacles))) + containers
 
 
+def local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) -> int:
+    """Return the disk space that this machine needs to prepare the source and to copy these members' data."""
+    return 4 * source_bytes + 2 * WAL_BYTES + sum((member.database_bytes or 0) + 4 * WAL_BYTES for member in copied)
+
+
 def choose_target(assessment: Assessment, planned: NewMembers, source_bytes: int) -> tuple[NewMember | None, str]:
     """Return the member to bootstrap, or why there is none: the first with room, on a release that can restore there."""
     problems = []
@@ -259,7 +264,7 @@ def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
         nodes=nodes,
         target=target.node,
         target_bytes_needed=bytes_on_target(size),
-        local_bytes_needed=4 * size + 2 * WAL_BYTES + sum((m.database_bytes or 0) + 4 * WAL_BYTES for m in with_data),
+        local_bytes_needed=local_bytes_needed(size, with_data),
         etcdutl_minor=new.etcdutl_minor,
     )
     fetch_source(plan, new)

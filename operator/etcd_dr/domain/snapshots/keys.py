@@ -76,6 +76,15 @@ class NeededKey:
         return keep if self.is_at_hand is None else f"{keep}. To open them here, name its file, too: --identity FILE"
 
 
+def derive_recipients(keys: KeysAtHand, snapshot: Snapshot | None) -> tuple[str, ...]:
+    """Return the recipients for the snapshots that a recovery takes if none is configured.
+
+    The user's own keys take precedence, because a forged manifest could list an attacker's key.
+    """
+    stored = recipients_of(snapshot.manifest.stages) if snapshot is not None else frozenset()
+    return tuple(sorted((keys.recipients & stored) or keys.recipients or stored))
+
+
 def missing_for_the_next(snapshots: Sequence[Snapshot], keys: KeysAtHand) -> frozenset[str]:
     """Return the recipients of the next snapshot, where they were changed and no key at hand is one
     of theirs; else nothing."""

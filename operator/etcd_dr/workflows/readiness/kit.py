@@ -11,7 +11,6 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -22,11 +21,13 @@ from etcd_dr.domain.changes.recording import known_changes
 from etcd_dr.domain.changes.retention import KeptLog
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.documents import chosen_document
+from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.readiness.kit import (
     CONFIG_NAME,
     FACTS_NAME,
     MAKE_ANEW,
+    NODES_CHECK,
     PAGE_NAME,
     SCRIPT_NAME,
     SUMS_NAME,
@@ -57,7 +58,6 @@ from etcd_dr.domain.snapshots.retention import RetentionPolicy, Stay, expected_s
 from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.machine import (
     FileSink,
     MemberHost,
@@ -75,7 +75,6 @@ from etcd_dr.workflows.recovery.status import read_lock
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 
 _MOST_BYTES = 1 << 20
-_NODE_SECONDS = 20.0
 
 
 def make_kit(
@@ -211,10 +210,9 @@ def _can_read(path: Path) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class KitPorts:
-    """What a check works with. `open_plane` None: the configuration describes no nodes.
+    """What a check works with. `check_nodes` returns nothing if no nodes are known.
 
-    `has_machine_api`: they are reached in another way (Talos), which has a check of its own. `interval`: the longest wait
-    between two runs of the schedule; None: there is none. `find_differences`: where a snapshot does not fit today's surroundings.
+    `interval`: the longest wait between two runs of the schedule; None: there is none. `find_differences`: where a snapshot does not fit today's surroundings.
     """
 
     archive: Archive
@@ -222,8 +220,7 @@ class KitPorts:
     restorer: Restorer
     host: MemberHost
     start_program: StartProgram
-    open_plane: Callable[[], ControlPlane] | None = None
-    has_machine_api: bool = False
+    check_nodes: Callable[[], Sequence[NodeAccess]] = tuple
     interval: timedelta | None = None
     terms: ReadinessTerms = field(default_factory=ReadinessTerms)
     find_differences: Callable[[Snapshot], Sequence[Difference]] = lambda _: ()
@@ -442,33 +439,22 @@ def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitChec
 
 def _node_checks(ports: KitPorts) -> Iterator[KitCheck]:
     server = ports.terms.server
-    if ports.has_machine_api:
-        yield left_out("nodes", "they are reached through Talos; ask them with: etcd-dr doctor")
-    elif server is not None and server.token_file:
+    if server is not None and server.token_file:
         name = server.distribution.name
-        yield left_out("nodes", f"{name} restores its etcd itself: {PAGE_NAME} has the steps")
-    elif ports.open_plane is None:
-        told = "no way to the nodes is configured: recover would have to leave their steps to you"
-        yield warned("nodes", told, f"Describe control_plane in {CONFIG_NAME}.")
-    else:
-        yield from _looks(ports.open_plane, ports.context)
-
-
-def _looks(open_plane: Callable[[], ControlPlane], context: Context) -> Iterator[KitCheck]:
-    try:
-        plane = open_plane()
-    except EtcdDrError as error:
-        yield _fault("nodes", error)
+        yield left_out(NODES_CHECK, f"{name} restores its etcd itself: {PAGE_NAME} has the steps")
         return
-    with closing(plane):
-        for node in plane.nodes:
-            context.raise_if_cancelled()
-            try:
-                node.look(deadline=_NODE_SECONDS)
-            except EtcdDrError as error:
-                yield _fault(f"node {node.name}", error)
-            else:
-                yield passed(f"node {node.name}", f"reached: {node.place}")
+    nodes = ports.check_nodes()
+    if not nodes:
+        yield warned(
+            NODES_CHECK,
+            "node access was not checked, because the kit does not list the nodes",
+            f"Add control_plane to {CONFIG_NAME}, or repeat this check with --ssh-node ADDRESS for each node.",
+        )
+    for node in nodes:
+        if node.failure is not None:
+            yield failed(f"node {node.name}", node.failure.message, node.failure.next_step)
+        else:
+            yield passed(f"node {node.name}", f"reached: {node.place}")
 
 
 def _fault(name: str, error: EtcdDrError) -> KitCheck:

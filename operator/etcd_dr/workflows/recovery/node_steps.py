@@ -26,7 +26,7 @@ from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import check_can_store
 from etcd_dr.workflows.snapshots.companions import read_companions
 
-_MARGIN_BYTES = 64 << 20
+MARGIN_BYTES = 64 << 20
 _MOST_READ = 24
 
 
@@ -50,7 +50,7 @@ def check_this_machine(step: steps.Preflight | steps.TalosPreflight, work: Work)
     """
     _check_can_save(work)
     facts, free_bytes = find_tool(work), work.place.free_bytes()
-    if step.local_bytes_needed and free_bytes < step.local_bytes_needed + _MARGIN_BYTES:
+    if step.local_bytes_needed and free_bytes < step.local_bytes_needed + MARGIN_BYTES:
         raise LocalStorageFull(
             f"{free_bytes} bytes free, this recovery needs {step.local_bytes_needed}",
             subject=str(work.place.directory),

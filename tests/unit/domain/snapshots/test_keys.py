@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from etcd_dr.domain.snapshots.catalogue import DataPresence, Snapshot
-from etcd_dr.domain.snapshots.keys import KeysAtHand, needed_keys
+from etcd_dr.domain.snapshots.keys import KeysAtHand, derive_recipients, needed_keys
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from fakes.catalogue import snapshot
 from fakes.shorthand import changed, companions
@@ -71,3 +71,19 @@ def test_companions_need_their_key_and_a_snapshot_without_data_needs_none() -> N
 
     assert [each.recipients for each in found] == [("old",)]
     assert needed_keys((whole,)) == ()
+
+
+# Columns: the recipients in the snapshot's manifest, the user's identities, and the derived recipients.
+DERIVED = {
+    "the identity that decrypts the snapshot": ("mine", at_hand("mine", "other"), ("mine",)),
+    "a key that was added to the manifest is not used": ("mine+forged", at_hand("mine"), ("mine",)),
+    "the identity, even if the manifest does not list it": ("forged", at_hand("mine"), ("mine",)),
+    "the identity, if the snapshot is unencrypted": ("clear", at_hand("mine"), ("mine",)),
+    "the manifest's recipients, if no identity is known": ("a+b", at_hand(), ("a", "b")),
+    "none, if nothing is known": ("clear", at_hand(), ()),
+}
+
+
+@rows("stored, keys, expected", DERIVED)
+def test_recipients_are_derived(stored, keys, expected):
+    assert derive_recipients(keys, *kept(stored)) == expected

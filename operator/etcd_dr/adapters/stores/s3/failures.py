@@ -99,9 +99,9 @@ MEANINGS = (
     Meaning(
         StoreDenied,
         "no valid credentials: {reason}",
-        "See which ones are in use with: aws configure list. They must belong to {endpoint} and not have expired, and no "
-        "newline or blank may end the secret key. In the configuration, and in a URL, they are credentials_file, or "
-        "access_key_file and secret_key_file.",
+        "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (sudo drops them unless you add -E). In the configuration or "
+        "the URL, use credentials_file, or access_key_file and secret_key_file. The credentials must be valid for "
+        "{endpoint}, and the secret key must not end with whitespace. To see which ones are in use, run: aws configure list",
         """InvalidAccessKeyId InvalidClientTokenId UnrecognizedClientException NoSuchUser SignatureDoesNotMatch
         AuthorizationQueryParametersError XAmzContentSHA256Mismatch ExpiredToken ExpiredTokenException InvalidToken
         TokenRefreshRequired RequestExpired""",

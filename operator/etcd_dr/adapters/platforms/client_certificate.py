@@ -1,0 +1,77 @@
+"""Selects an etcd client certificate among the files of a node. Files from another machine stay in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.x509.oid import ExtendedKeyUsageOID
+
+from etcd_dr.adapters.connections import HeldFile
+from etcd_dr.adapters.platforms import scripts
+from etcd_dr.adapters.platforms.shell import Visit
+from etcd_dr.domain.nodes.discovery import ClientFiles
+
+_MAX_FILE_BYTES = 1 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class ClientTls:
+    """The files for a connection to etcd. `cert` and `key` are both set or both None."""
+
+    cacert: Path | None = None
+    cert: Path | None = None
+    key: Path | None = None
+
+
+def read_client_tls(visit: Visit, candidates: Sequence[ClientFiles], *, is_local: bool, now: datetime) -> ClientTls:
+    """Return the CA bundle and the first usable client certificate. Raises NodeError.
+
+    If every certificate has expired, the first one is returned, so that the connection error reports the expiry.
+    Only the selected certificate's key is read.
+    """
+
+    def read(path: str) -> HeldFile | None:
+        if not path.startswith("/"):
+            return None
+        result = visit.run(scripts.READ_HEAD, path, str(_MAX_FILE_BYTES))
+        if result.status == scripts.IS_ABSENT:
+            return None
+        file = HeldFile(path if is_local else f"{visit.node}:{path}")
+        file.body = result.output
+        return file
+
+    def reference(file: HeldFile | None) -> Path | None:
+        return Path(file) if is_local and file is not None else file
+
+    cacert = read(candidates[0].cacert) if candidates else None
+    usable = []
+    for files in candidates:
+        cert = read(files.cert)
+        certificate = _parse(cert.body) if cert is not None else None
+        if certificate is not None and _allows_client_auth(certificate):
+            usable.append((certificate.not_valid_after_utc <= now, cert, files.key))
+    for _, cert, key_path in sorted(usable, key=lambda entry: entry[0]):
+        if (key := read(key_path)) is not None:
+            return ClientTls(reference(cacert), reference(cert), reference(key))
+    return ClientTls(reference(cacert))
+
+
+def _parse(pem: bytes) -> x509.Certificate | None:
+    try:
+        return x509.load_pem_x509_certificates(pem)[0]
+    except ValueError:
+        return None
+
+
+def _allows_client_auth(certificate: x509.Certificate) -> bool:
+    try:
+        usages = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
+    except x509.ExtensionNotFound:
+        return True
+    except (ValueError, x509.DuplicateExtension):
+        return False
+    return ExtendedKeyUsageOID.CLIENT_AUTH in usages

@@ -1,0 +1,111 @@
+"""Determines whether a node is the machine that runs this command, and provides its shell.
+
+Running a step on the wrong machine would move the wrong data. If there is any doubt, a node is reached over ssh.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import subprocess
+from ipaddress import ip_address
+from pathlib import Path
+
+from etcd_dr.adapters.platforms.shell import LocalShell, Shell, SshShell
+from etcd_dr.config.connections import LocalNodeSection, NodeSection, SshSection
+from etcd_dr.ports.context import Cancellation
+
+_CONTAINER_MARKERS = ("/.dockerenv", "/run/.containerenv")
+_MACHINE_MARKERS = ("/run/systemd/system", "/var/lib/kubelet")
+_SSH_PORT = "22"
+_SSH_CONFIG_SECONDS = 5.0
+
+
+class NodeShell(LocalShell):
+    """The shell of a control-plane node that is this machine."""
+
+    # The data directories of all members are built from one hard-linked database. Streaming this member's directory,
+    # as for any other node, keeps the running etcd from writing to the other members' copy.
+    is_here = False
+
+    def __init__(self, node: str, *, address: str, cancellation: Cancellation) -> None:
+        super().__init__(node, place=f"this host {address}", cancellation=cancellation)
+
+
+def open_shell(node: NodeSection, settings: SshSection, cancellation: Cancellation) -> Shell:
+    """Return a local shell if the node is this machine and we are root, otherwise an ssh shell."""
+    address = node.address or node.name
+    if not isinstance(node, LocalNodeSection):
+        ssh = SshShell(node.name, address=address, settings=settings, cancellation=cancellation)
+        if os.geteuid() != 0 or not leads_to_this_host(address, settings):
+            return ssh
+    return NodeShell(node.name, address=address, cancellation=cancellation)
+
+
+def leads_to_this_host(address: str, settings: SshSection) -> bool:
+    """Return whether `ssh ADDRESS` would log in to this machine.
+
+    Another port or a proxy may lead anywhere. A container can share its host's addresses without sharing its files.
+    """
+    if settings.program != "ssh" or is_container():
+        return False
+    effective = _effective_ssh_settings(address, settings)
+    if effective.get("port", _SSH_PORT) != _SSH_PORT or "proxyjump" in effective or "proxycommand" in effective:
+        return False
+    return is_own_address(effective.get("hostname", address.rpartition("@")[2]))
+
+
+def is_container() -> bool:
+    """Return whether this process runs in an application container.
+
+    A container with its own systemd or kubelet, such as a kind node, counts as a machine.
+    """
+    has_marker = "KUBERNETES_SERVICE_HOST" in os.environ or any(Path(path).exists() for path in _CONTAINER_MARKERS)
+    return has_marker and not any(Path(path).is_dir() for path in _MACHINE_MARKERS)
+
+
+def is_own_address(host: str) -> bool:
+    """Return whether an IP address or host name belongs to this machine. No packet is sent to it."""
+    if not _is_ip_address(host) and host.partition(".")[0] not in ("localhost", socket.gethostname().partition(".")[0]):
+        return False  # resolving the name of every node could block on a DNS server that is down
+    try:
+        family, kind, _, _, destination = socket.getaddrinfo(host, _SSH_PORT, type=socket.SOCK_DGRAM)[0]
+        # bind() cannot decide this: with net.ipv4.ip_nonlocal_bind, common with keepalived, it accepts any address.
+        with socket.socket(family, kind) as probe:
+            probe.connect(destination)
+            source = probe.getsockname()[0]
+    except OSError:
+        return False
+    return bool(source == destination[0]) or ip_address(destination[0]).is_loopback
+
+
+def _is_ip_address(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _effective_ssh_settings(address: str, settings: SshSection) -> dict[str, str]:
+    """Return the settings that `ssh -G` prints for an address. Without an ssh client, only the port is known."""
+    command = ["ssh", "-G"]
+    if settings.config_file is not None:
+        command += ["-F", str(settings.config_file)]
+    command += [f"-o{option}" for option in settings.options]
+    if settings.port is not None:
+        command.append(f"-oPort={settings.port}")
+    try:
+        result = subprocess.run(
+            [*command, "--", address],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=_SSH_CONFIG_SECONDS,
+            check=True,
+        )
+    except FileNotFoundError:
+        return {"port": str(settings.port or _SSH_PORT)}
+    except (OSError, subprocess.SubprocessError):
+        return {"port": "unknown"}
+    return dict(line.partition(" ")[::2] for line in result.stdout.splitlines())

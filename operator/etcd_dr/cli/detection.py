@@ -1,0 +1,146 @@
+"""Detects the cluster when no configuration describes it, and reports the result in one line on standard error."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from etcd_dr.config import Target
+from etcd_dr.config.connections import EtcdSection
+from etcd_dr.domain.nodes.discovery import DiscoveredNode, ListedMember, NodeSetup
+from etcd_dr.domain.nodes.distributions import Server
+from etcd_dr.domain.text import count, plain, without_host
+from etcd_dr.errors import ConfigError, EtcdDrError, NodeError, NodeUnreachable, NothingPossible
+from etcd_dr.ports.context import Context
+from etcd_dr.wiring.discovery import ClusterDetector
+from etcd_dr.workflows.nodes.discover import (
+    ConfirmNodes,
+    Discovery,
+    discover_for_recovery,
+    discover_from_this_host,
+    inspect_specified_nodes,
+)
+
+if TYPE_CHECKING:
+    from etcd_dr.cli.run import Run
+
+_SSH_OPTIONS_HINT = (
+    "To change the login, add --ssh-user USER or --ssh-option OPTION. To select other nodes, add --ssh-node ADDRESS "
+    "for each one."
+)
+
+
+def detect_cluster(run: Run, target: Target) -> Target | None:
+    """Return the target with the cluster on the --ssh-node nodes or on this host, or None if there is none.
+
+    Raises NodeError if none of the specified nodes can be inspected, and ConfigError.
+    """
+    detector = _detector(run, target, run.context(with_events=False))
+    if target.ssh_nodes:
+        discovery = inspect_specified_nodes(detector, _specified_nodes(target))
+        _raise_if_unusable(discovery.nodes)
+    else:
+        discovery = discover_from_this_host(detector, endpoints=_configured_endpoints(target))
+    if not discovery.nodes:
+        return None
+    return _report(run, discovery, detector.target_for(discovery, adds_endpoints=False))
+
+
+def detect_for_recovery(
+    run: Run, target: Target, context: Context, *, stored: Sequence[ListedMember], confirm: ConfirmNodes
+) -> tuple[Target, Discovery]:
+    """Return the target with every node of the cluster, and those nodes.
+
+    `stored` is the newest snapshot's member list. Raises NodeError, ConfigError, NothingPossible, and whatever
+    `confirm` raises.
+    """
+    detector = _detector(run, target, context)
+    if target.ssh_nodes:
+        discovery = inspect_specified_nodes(detector, _specified_nodes(target))
+    else:
+        discovery = discover_for_recovery(
+            detector, endpoints=_configured_endpoints(target), stored=stored, confirm=confirm
+        )
+    _raise_if_unusable(discovery.nodes)
+    if unreachable := detector.unreachable_endpoints(discovery.nodes):
+        raise NodeUnreachable(
+            f"cannot connect to etcd at {', '.join(unreachable)}, and ssh does not forward connections there",
+            next_step="Run the command on a control-plane node, or allow TCP forwarding in the nodes' sshd_config.",
+        )
+    return _report(run, discovery, detector.target_for(discovery)), discovery
+
+
+def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
+    """Return one error for the nodes whose inspection failed, with each distinct cause listed once."""
+    groups: dict[str, list[tuple[DiscoveredNode, NodeError]]] = {}
+    for node in nodes:
+        if node.error is not None:
+            groups.setdefault(without_host(node.error.message, node.address), []).append((node, node.error))
+    causes, errors = [], []
+    for shared_cause, failures in groups.items():
+        error = failures[0][1]
+        names = ", ".join(node.name for node, _ in failures)
+        causes.append(f"{names}: {shared_cause if len(failures) > 1 else error.message}")
+        errors.append(error)
+    hints = [error.next_step for error in errors if error.next_step]
+    return type(errors[0])(f"cannot inspect {'; '.join(causes)}", next_step="\n".join([*hints, _SSH_OPTIONS_HINT]))
+
+
+def restore_with_distribution(server: Server) -> NothingPossible:
+    """Return the error that explains how to restore k3s, RKE2 or k0s, which have their own restore commands."""
+    distribution = server.distribution
+    if distribution.token:
+        steps = [f"{number}. {step}" for number, step in enumerate(server.restore_steps(), start=1)]
+    else:
+        steps = [
+            "mkdir k0s && tar -xzf K0S_BACKUP.tar.gz -C k0s",
+            "etcd-dr snapshot fetch --raised --overwrite --to k0s/etcd-snapshot.db",
+            "(cd k0s && tar -czf ../restore.tar.gz *) && k0s restore restore.tar.gz",
+        ]
+    return NothingPossible(
+        f"{distribution.name} manages this etcd, so it must be restored with the commands of {distribution.name}",
+        next_step="\n".join(["Follow these steps instead:", *steps, "For details, run: etcd-dr docs watching"]),
+    )
+
+
+def _detector(run: Run, target: Target, context: Context) -> ClusterDetector:
+    detector = ClusterDetector(target, context, with_endpoints=run.target_at, inspects_this_host=run.may_be_on_node)
+    run.cleanup.callback(detector.close)
+    return detector
+
+
+def _specified_nodes(target: Target) -> list[DiscoveredNode]:
+    return [DiscoveredNode(node.name, node.address or node.name) for node in target.ssh_nodes]
+
+
+def _configured_endpoints(target: Target) -> Sequence[str]:
+    return target.etcd.endpoints if target.etcd is not None else ()
+
+
+def _raise_if_unusable(nodes: Sequence[DiscoveredNode]) -> None:
+    """Raise unless at least one node runs etcd as a static pod or as a systemd unit."""
+    if any(node.setup is not None for node in nodes):
+        return
+    if server := next((node.server for node in nodes if node.server is not None), None):
+        raise restore_with_distribution(server)
+    if nodes:
+        raise combine_errors(nodes)
+    raise ConfigError(
+        "no nodes are configured, no etcd was detected on this machine, and no snapshot lists node addresses",
+        next_step="Run the command as root on a control-plane node, or specify --ssh-node ADDRESS for each node, "
+        "--statefulset NAMESPACE/NAME, --talosconfig FILE or --config FILE.",
+    )
+
+
+def _report(run: Run, discovery: Discovery, target: Target) -> Target:
+    """Print what was detected, and return the target with this host's setup if it is a node."""
+    setup = next(node.setup for node in discovery.nodes if node.setup is not None)
+    names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in discovery.nodes)
+    line = f"detected etcd as {setup.description}; {count(len(discovery.nodes), 'node')}: {names}"
+    run.note(plain(f"{line}{_certificate_text(target.etcd)}"))
+    local: NodeSetup | None = next((node.setup for node in discovery.nodes if node.is_local), None)
+    return target.but(local_setup=local)
+
+
+def _certificate_text(etcd: EtcdSection | None) -> str:
+    return f"; client certificate {etcd.cert}" if etcd is not None and etcd.cert is not None else ""

@@ -1,0 +1,79 @@
+"""`etcd-dr restore --dry-run`: checks the prerequisites of a restore, even on a healthy cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from etcd_dr.cli.output import STYLE_OF, Page, table
+from etcd_dr.cli.recovery.session import NodeSearch, open_session
+from etcd_dr.cli.run import Run
+from etcd_dr.commands import Restore
+from etcd_dr.domain.documents import as_document
+from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed, passed, worst
+from etcd_dr.errors import EtcdDrError
+from etcd_dr.wiring.members import node_access
+from etcd_dr.wiring.recovery import restore_check_ports
+from etcd_dr.wiring.session import Choice, Session
+from etcd_dr.workflows.recovery.prerequisites import check_healthy_talos, check_plan, check_prerequisites
+
+_VERDICTS = {
+    KitResult.PASSED: (0, "A restore could start from this machine."),
+    KitResult.WARNING: (1, "A restore could start from this machine, but check the warnings."),
+    KitResult.FAILED: (2, "A restore could not start from this machine."),
+}
+
+
+def check_restore(run: Run, options: Restore, choice: Choice) -> int:
+    # A healthy cluster needs --roll-back. Assume it, so that the plan is the one that a real restore would make.
+    choice = replace(choice, options=replace(choice.options, roll_back=True))
+    with open_session(run, state_dir=options.state_dir, changes_cluster=True, nodes=NodeSearch.CHECKED) as session:
+        cluster = session.layout.cluster
+        checks = [replace(check, next_step=run.paste.completed(check.next_step)) for check in _checks(session, choice)]
+    result = worst(checks)
+    status, verdict = _VERDICTS[result]
+
+    def page() -> Page:
+        rows = [(check.name, (check.result.value, STYLE_OF[check.result]), check.detail) for check in checks]
+        yield table(("CHECK", "RESULT", "DETAIL"), rows)
+        for check in checks:
+            if check.next_step:
+                yield ["", *((line, "whole") for line in f"next ({check.name}): {check.next_step}".splitlines())]
+        yield ["", (f"{verdict} Nothing was changed.", STYLE_OF[result])]
+
+    run.answer({"cluster": cluster, "result": result.value, "checks": as_document(checks)}, page)
+    return status
+
+
+def _checks(session: Session, choice: Choice) -> Iterator[KitCheck]:
+    look = session.look(choice)
+    ports = restore_check_ports(session.target, session.archive, state_dir=session.state_dir)
+    checks = list(
+        check_prerequisites(
+            look.survey,
+            look.restored_snapshot,
+            look.candidates,
+            ports=ports,
+            node_error=session.node_error,
+            must_bump=not choice.options.no_bump,
+        )
+    )
+    if look.assessment.is_talos:
+        checks.append(_check_talos_role(session))
+    yield from checks
+    if worst(checks) is KitResult.FAILED or look.restored_snapshot is None:
+        return
+    try:
+        if look.assessment.is_talos and look.assessment.is_held:
+            yield from check_healthy_talos(look.assessment, look.restored_snapshot, ports)
+        else:
+            yield from check_plan(look.candidates, lambda method: session.plan(look, choice.options, method), ports)
+    except EtcdDrError as error:
+        yield failed("plan", str(error), error.next_step)
+
+
+def _check_talos_role(session: Session) -> KitCheck:
+    for node in node_access(session.target, session.context):
+        if node.failure is not None:
+            return failed("talosconfig", node.failure.message, node.failure.next_step)
+    return passed("talosconfig", "it has the role os:admin")

@@ -1,0 +1,114 @@
+"""Finds the nodes for a recovery that has no `control_plane` configured, and confirms addresses from the store."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from functools import partial
+
+from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
+from etcd_dr.cli.detection import combine_errors, detect_for_recovery, restore_with_distribution
+from etcd_dr.cli.output import Screen, draw, table
+from etcd_dr.cli.recovery.wizard import Questions
+from etcd_dr.cli.run import Run
+from etcd_dr.config import Target
+from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
+from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, Server
+from etcd_dr.domain.snapshots.manifest import Manifest
+from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreError, UsageError
+from etcd_dr.ports.context import Context
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.nodes.discover import ssh_node_flags
+from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+
+
+def find_nodes(run: Run, target: Target, archive: Archive | None, context: Context, *, is_required: bool) -> Target:
+    """Return the target with its nodes. Raises as `detect_for_recovery`.
+
+    If `is_required`, it also raises if the store cannot be read or if any node rejects the login. Such a node is
+    running, so it may have data that is newer than the snapshot.
+    """
+    if target.server is not None:
+        raise restore_with_distribution(target.server)
+    manifest = None
+    if archive is not None and not target.ssh_nodes:
+        try:
+            manifest = _newest_manifest(archive)
+        except StoreError:
+            if is_required:
+                raise
+    if manifest is not None:
+        _raise_if_not_over_ssh(manifest)
+    confirm = partial(_confirm, run, context, manifest)
+    stored = manifest.topology if manifest is not None else ()
+    target, discovery = detect_for_recovery(run, target, context, stored=stored, confirm=confirm)
+    denied = [node for node in discovery.nodes if isinstance(node.error, NodeDenied)]
+    if denied and is_required:
+        raise combine_errors(denied)
+    # Without these flags, a follow-up command would ask for the same confirmation, or would not find the nodes.
+    if not target.ssh_nodes and (discovery.was_confirmed or target.local_setup is None):
+        run.add_to_hints([node.flag_value for node in discovery.nodes])
+    return target
+
+
+def _newest_manifest(archive: Archive) -> Manifest | None:
+    """Return the manifest that best describes today's nodes, whichever snapshot is going to be restored."""
+    catalogue = read_catalogue(archive)
+    # Unsigned snapshots are usable here, because the user confirms every address that comes from the store.
+    candidates = [catalogue.newest_proven, *reversed(catalogue.snapshots), *reversed(catalogue.unsigned)]
+    manifests = [snapshot.manifest for snapshot in candidates if snapshot is not None]
+    return next((manifest for manifest in manifests if manifest.topology), next(iter(manifests), None))
+
+
+def _raise_if_not_over_ssh(manifest: Manifest) -> None:
+    """Raise NothingPossible, with the command to run instead, if the snapshot is from another platform."""
+    platform = manifest.source.platform.lower()
+    if "talos" in (platform, manifest.source.kind):
+        raise NothingPossible(
+            "this is a Talos cluster, which is restored through the Talos API and not over ssh",
+            next_step="Specify a talosconfig that has the role os:admin:\netcd-dr restore --talosconfig FILE",
+        )
+    for distribution in DISTRIBUTIONS:
+        if platform == distribution.program:
+            raise restore_with_distribution(Server(distribution))
+    if any(".svc." in f"{host}." for member in manifest.topology for host in hosts_of(member)):
+        raise NothingPossible(
+            "this etcd runs in pods, which are reached through the Kubernetes API and not over ssh",
+            next_step="Specify its StatefulSet:\netcd-dr restore --statefulset NAMESPACE/NAME",
+        )
+
+
+def _confirm(
+    run: Run,
+    context: Context,
+    manifest: Manifest | None,
+    nodes: Sequence[DiscoveredNode],
+    from_store: Sequence[DiscoveredNode],
+) -> None:
+    """Return after the user has allowed ssh connections to the addresses that came from the store."""
+    if os.geteuid() != 0 and not is_container() and any(is_own_address(node.address) for node in from_store):
+        raise NodeDenied(
+            "this host is one of the nodes, and reading its etcd setup requires root privileges",
+            next_step="Run the command again with sudo -E.",
+        )
+    flags = ssh_node_flags(nodes)
+    if not run.stdin.isatty():
+        raise UsageError(
+            "node addresses from the store must be confirmed, but there is no terminal",
+            next_step=f"If these are your control-plane nodes, add:\n{flags}",
+        )
+    addresses = {node.address for node in from_store}
+    source = f"snapshot {manifest.id}" if manifest is not None else "the store"
+    rows = [
+        (node.name, node.address, source if node.address in addresses else "this host" if node.is_local else "etcd")
+        for node in nodes
+    ]
+    screen = Screen(run.stderr)
+    draw(screen, table(("NODE", "ADDRESS", "SOURCE"), rows))
+    screen.line("Anyone with write access to the store can change the addresses in a snapshot. Check them.")
+    questions = Questions(run.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
+    if questions.choose("Connect to these nodes over ssh", ("yes", "no")) == "no":
+        raise Cancelled(
+            "the node addresses were not confirmed, so nothing was changed",
+            next_step=f"To use other addresses, edit and add these flags:\n{flags}",
+        )

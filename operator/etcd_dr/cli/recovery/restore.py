@@ -1,0 +1,196 @@
+"""`etcd-dr restore`: restores a snapshot with the planner, confirmation and journal of `recover run`.
+
+The prompts are limited to what only the user can decide: addresses from the store, members that cannot be inspected,
+a method that loses less data, the conditions of the chosen method, and the final confirmation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+
+from etcd_dr.cli.output import Screen, draw
+from etcd_dr.cli.recovery import dry_run
+from etcd_dr.cli.recovery.hold import agree_while_held
+from etcd_dr.cli.recovery.pages import answer_lines, assessment_page, candidate_block, plan_page, said_of_members
+from etcd_dr.cli.recovery.run import execute_plan
+from etcd_dr.cli.recovery.session import NodeSearch, open_session
+from etcd_dr.cli.recovery.wizard import Questions, ask_about_unseen, ask_for_confirmation, confirm_needs
+from etcd_dr.cli.run import Run
+from etcd_dr.commands import PlanChoice, Restore
+from etcd_dr.domain.recovery.alternatives import less_destructive_methods, serves_its_data
+from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.planner import refusal_of
+from etcd_dr.errors import NodeUnreachable, NothingPossible, RecoveryLocked, UsageError
+from etcd_dr.wiring.session import Choice, Look, Session, parse_plan_choice
+
+
+def restore(run: Run, options: Restore) -> int:
+    choice = parse_plan_choice(PlanChoice(**{**vars(options), "way": Way.RESTORE.value}))
+    run.target(asks_members=False).need_store()
+    if options.dry_run:
+        return dry_run.check_restore(run, options, choice)
+    if not options.yes and not run.stdin.isatty():
+        raise UsageError(
+            "a restore must be confirmed, but there is no terminal",
+            next_step="Run the command in a terminal, or add --yes. To only check that a restore could start, add "
+            "--dry-run.",
+        )
+    with open_session(
+        run,
+        state_dir=options.state_dir,
+        without_store=options.without_store,
+        changes_cluster=True,
+        nodes=NodeSearch.REQUIRED,
+    ) as session:
+        command = f"etcd-dr restore{options.typed()}"
+        questions = Questions(
+            run.stdin,
+            Screen(run.stderr),
+            subject=session.layout.cluster,
+            cancellation=session.context.cancellation,
+            retry_command=command,
+        )
+        if options.yes:
+            plan = _plan_without_prompts(session, questions.screen, choice, command=command, in_full=options.verbose)
+        else:
+            agree = partial(_agree_on_restore, command=command, in_full=options.verbose)
+            _, plan = agree_while_held(session, questions, choice, agree=agree)
+        execute_plan(run, session, plan, ask_for_hands=None if options.yes else questions.has_done)
+    return 0
+
+
+def _agree_on_restore(
+    session: Session, questions: Questions, choice: Choice, *, command: str, in_full: bool
+) -> tuple[Session, Plan]:
+    """Return the plan that the user confirmed. Raises Cancelled and NothingPossible."""
+    screen = questions.screen
+    look = _assess(session, screen, choice)
+    questions.stop_if_cancelled()
+    if (with_statements := ask_about_unseen(look, questions, choice)) != choice:
+        choice = with_statements
+        look = _assess(session, screen, choice)
+    method = _choose_method(look, questions)
+    if method.way is Way.RESTORE:
+        _raise_if_restore_is_blocked(look, choice, command=command)
+    else:
+        choice = replace(choice, options=replace(choice.options, way=method.way, selector=None))
+    if method.way in (Way.RESTORE, Way.REBUILD):
+        _raise_if_members_cannot_be_stopped(look)
+    if method.needs:
+        choice = confirm_needs(method, questions, choice)
+        look = session.look(choice)
+        questions.stop_if_cancelled()
+    plan = session.plan(look, choice.options, None if method.needs else method)
+    _show_plan(screen, look, plan, in_full=in_full)
+    ask_for_confirmation(plan, questions)
+    return session, plan
+
+
+def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, command: str, in_full: bool) -> Plan:
+    """Return the plan for --yes. Anything that would have been a prompt must be decided by a flag."""
+    look = _assess(session, screen, choice)
+    alternatives = _alternatives(look)
+    if alternatives and not choice.options.roll_back:
+        _show_methods(screen, alternatives)
+        hints = ["Run this command in a terminal to choose a method:", command.replace(" --yes", "")]
+        if _restore_candidate(look).is_possible:
+            hints += ["To restore the snapshot anyway, run:", f"{command} --roll-back"]
+        raise NothingPossible(
+            "another recovery method loses less data than a restore, so nothing was changed",
+            subject=look.assessment.cluster,
+            next_step="\n".join(hints),
+        )
+    _raise_if_restore_is_blocked(look, choice, command=command)
+    _raise_if_members_cannot_be_stopped(look)
+    plan = session.plan(look, choice.options)
+    _show_plan(screen, look, plan, in_full=in_full)
+    return plan
+
+
+def _assess(session: Session, screen: Screen, choice: Choice) -> Look:
+    look = session.look(choice)
+    if look.lock is not None:
+        recovery_id = look.lock.recovery_id
+        raise RecoveryLocked(
+            f"recovery {recovery_id}, started by {look.lock.by}, has not finished",
+            subject=look.assessment.cluster,
+            next_step=f"Check its progress:\netcd-dr recover status {recovery_id}\n"
+            f"Then continue it:\netcd-dr recover resume {recovery_id}\n"
+            f"Or undo it:\netcd-dr recover abort {recovery_id}",
+        )
+    draw(screen, assessment_page(look.assessment))
+    return look
+
+
+def _restore_candidate(look: Look) -> Candidate:
+    return next(candidate for candidate in look.candidates if candidate.way is Way.RESTORE)
+
+
+def _alternatives(look: Look) -> list[Candidate]:
+    candidate, snapshot = _restore_candidate(look), look.restored_snapshot
+    revision = snapshot.manifest.database.revision if snapshot is not None else None
+    if candidate.moment is not None:
+        revision = candidate.moment.revision
+    return less_destructive_methods(look.assessment, look.candidates, restore_revision=revision)
+
+
+def _choose_method(look: Look, questions: Questions) -> Candidate:
+    """Return the restore, unless another method loses less data and the user chooses that method."""
+    snapshot_restore, alternatives = _restore_candidate(look), _alternatives(look)
+    if not alternatives:
+        return snapshot_restore
+    methods = [*alternatives, snapshot_restore] if snapshot_restore.is_possible else alternatives
+    _show_methods(questions.screen, methods)
+    numbers = [str(number) for number in range(1, len(methods) + 1)]
+    default = "1" if methods[0].is_recommended else None
+    return methods[int(questions.choose("Choose a method", numbers, default=default)) - 1]
+
+
+def _show_methods(screen: Screen, methods: Sequence[Candidate]) -> None:
+    if methods[0].is_recommended:
+        heading = "Another recovery method loses less data than restoring a snapshot."
+    else:
+        heading = "Another recovery method may lose less data than restoring a snapshot."
+    draw(screen, "", (heading, "strong"))
+    for number, method in enumerate(methods, start=1):
+        draw(screen, candidate_block(method, number=number, paste=None, in_full=False), "")
+
+
+def _raise_if_restore_is_blocked(look: Look, choice: Choice, *, command: str) -> None:
+    candidate = _restore_candidate(look)
+    if not candidate.is_possible:
+        raise refusal_of([candidate], look.assessment, is_asked_for=True)
+    if serves_its_data(look.assessment) and not choice.options.roll_back:
+        raise NothingPossible(
+            "the cluster has quorum, and a restore would discard every write after the restore point",
+            subject=look.assessment.cluster,
+            next_step="To restore only a deleted namespace, run:\n"
+            "etcd-dr objects restore -n NAMESPACE --before-deletion\n"
+            f"To roll back the entire cluster, run:\n{command} --roll-back",
+        )
+    if look.key_error is not None:
+        raise look.key_error
+
+
+def _raise_if_members_cannot_be_stopped(look: Look) -> None:
+    """Raise if a member would keep running next to the new cluster, and serve its old data to clients."""
+    causes = []
+    for member in look.assessment.members:
+        if member.is_live and member.node_state.value is None:
+            failure = member.node_state.failure
+            causes.append(f"{member.name}: {failure.message if failure else 'its node is not known'}")
+    if causes:
+        raise NodeUnreachable(
+            f"etcd is running on nodes that cannot be accessed, so it cannot be stopped there ({'; '.join(causes)})",
+            subject=look.assessment.cluster,
+            next_step="Fix the access to these nodes, then run the command again. To restore without these nodes, "
+            "first shut them down.",
+        )
+
+
+def _show_plan(screen: Screen, look: Look, plan: Plan, *, in_full: bool) -> None:
+    page = plan_page(plan, known=said_of_members(look.assessment), in_full=in_full)
+    draw(screen, "", answer_lines(plan), page, "")

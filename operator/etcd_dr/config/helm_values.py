@@ -1,0 +1,143 @@
+"""Reads the `config:` section of the Helm chart's values.
+
+The chart mounts credentials from Secrets into the operator's pod. Those files do not exist on any other machine, so
+references to them are dropped, and errors name the Secret instead of a missing file.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from etcd_dr.errors import ConfigError, StoreMisconfigured
+
+CHART_SECRETS = "chart_secrets"
+"""The key of ChartSecrets in the validation context."""
+_CHART_NAME = "etcd-dr"
+_MOUNTED_DIRECTORY = "/etc/etcd-dr/"
+_TLS_KEYS = ("cacert", "cert", "key")
+_CREDENTIAL_KEYS = ("credentials_file", "access_key_file", "secret_key_file", "session_token_file")
+_CREDENTIAL_VARIABLES = (
+    "AWS_ACCESS_KEY_ID",
+    "AWS_PROFILE",
+    "AWS_CONFIG_FILE",
+    "AWS_SHARED_CREDENTIALS_FILE",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+)
+_STORE_VARIABLES = {
+    "endpoint": ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"),
+    "region": ("AWS_REGION", "AWS_DEFAULT_REGION"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ChartSecrets:
+    """Where the operator's pod gets its credentials. An empty field means that the values specify no such source."""
+
+    file: str
+    store_secret: str = ""
+    etcd_source: str = ""
+
+    def missing_store_credentials(self) -> StoreMisconfigured:
+        return StoreMisconfigured(
+            f"the store's credentials are not in this file, but in the Secret {self.store_secret}",
+            subject=self.file,
+            next_step="Set the credentials in the environment. If you use sudo, add -E to keep them.\n"
+            "export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...",
+        )
+
+    def missing_client_certificate(self) -> ConfigError:
+        return ConfigError(
+            f"etcd's client certificate is not in this file, but in {self.etcd_source}",
+            subject=self.file,
+            next_step="Run the command as root on a control-plane node, which has a client certificate.\n"
+            "To read the certificate from a node over ssh, add: --ssh-node ADDRESS\n"
+            "To use a copy of the certificate, add: --cacert FILE --cert FILE --key FILE",
+        )
+
+
+def find_chart_values(document: Mapping[str, Any]) -> Mapping[str, Any] | None:
+    """Return the chart's values, also from the values of a parent chart, or None for a plain configuration."""
+    if "clusters" in document or "stores" in document:
+        return None
+    for values in (document, document.get(_CHART_NAME)):
+        if isinstance(values, Mapping) and isinstance(values.get("config"), dict):
+            return values
+    return None
+
+
+def read_chart_values(
+    values: Mapping[str, Any], environment: Mapping[str, str], *, file: str
+) -> tuple[dict[str, Any], ChartSecrets]:
+    """Return the configuration as it applies outside the pod, and the Secrets that it depends on."""
+    config: dict[str, Any] = values["config"]
+    pod_environment = dict(_pod_variables(values))
+    for etcd in _sections(config.get("clusters"), "etcd"):
+        _drop_mounted_files(etcd, _TLS_KEYS)
+    for s3 in _sections(config.get("stores"), "s3"):
+        _drop_mounted_files(s3, _CREDENTIAL_KEYS)
+        for key, names in _STORE_VARIABLES.items():
+            value = next((pod_environment[name] for name in names if name in pod_environment), None)
+            if value is not None and not any(name in environment for name in names):
+                s3.setdefault(key, value)
+    if isinstance(trust := config.get("trust"), dict):
+        _drop_mounted_files(trust, ("signing_key",))
+
+    certificates = _mapping(values.get("etcdCertificates"))
+    etcd_source = ""
+    if secret := _secret_name(certificates):
+        etcd_source = f"the Secret {secret}"
+    elif host_path := certificates.get("hostPath"):
+        etcd_source = f"{host_path} on the control-plane nodes"
+    return config, ChartSecrets(file, _secret_name(_mapping(values.get("storeCredentials"))), etcd_source)
+
+
+def has_aws_credentials(environment: Mapping[str, str]) -> bool:
+    """Return whether the environment or the user's AWS files provide credentials."""
+    if any(environment.get(name) for name in _CREDENTIAL_VARIABLES):
+        return True
+    home = environment.get("HOME")
+    return home is not None and any(_exists(f"{home}/.aws/{name}") for name in ("credentials", "config"))
+
+
+def _sections(entries: object, key: str) -> Iterator[dict[str, Any]]:
+    """Yield one section of each entry. The chart accepts a list of entries or a single entry."""
+    for entry in entries if isinstance(entries, list) else [entries]:
+        if isinstance(entry, dict) and isinstance(entry.get(key), dict):
+            yield entry[key]
+
+
+def _drop_mounted_files(section: dict[str, Any], keys: tuple[str, ...]) -> None:
+    for key in keys:
+        path = section.get(key)
+        if isinstance(path, str) and path.startswith(_MOUNTED_DIRECTORY) and not _exists(path):
+            del section[key]
+
+
+def _exists(path: str) -> bool:
+    try:
+        return Path(path).exists()
+    except (OSError, ValueError):
+        return False
+
+
+def _pod_variables(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield the pod's variables that have a literal value. The chart accepts a list or a mapping."""
+    for variables in (values.get("env"), values.get("extraEnv")):
+        if isinstance(variables, list):
+            pairs = [(_mapping(entry).get("name"), _mapping(entry).get("value")) for entry in variables]
+        else:
+            pairs = list(_mapping(variables).items())
+        yield from ((name, value) for name, value in pairs if isinstance(name, str) and isinstance(value, str))
+
+
+def _secret_name(section: Mapping[str, Any]) -> str:
+    return str(section.get("secretName") or section.get("existingSecret") or "")
+
+
+def _mapping(value: object) -> Mapping[str, Any]:
+    return value if isinstance(value, Mapping) else {}

@@ -1,0 +1,168 @@
+"""Values and rules for finding the nodes of a cluster that no configuration describes.
+
+Member lists come from live members, from a node's database or from a snapshot manifest. A manifest can be forged, so
+only a plain host name or IP address is taken from a member, never a user name, a port or an ssh option.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Literal, Protocol
+
+from etcd_dr.domain.cluster import quorum_size
+from etcd_dr.domain.health.cluster_view import is_loopback, place_of
+from etcd_dr.domain.nodes.distributions import Server
+from etcd_dr.domain.nodes.etcd import Launch
+from etcd_dr.errors import NodeError
+
+_HOST_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,252}|[0-9a-f]*:[0-9a-f:.]+", re.ASCII)
+_WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only compared
+_MAX_NAME_LENGTH = 63
+
+
+class ListedMember(Protocol):
+    """An entry of a live or stored member list."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def peer_urls(self) -> tuple[str, ...]: ...
+
+    @property
+    def client_urls(self) -> tuple[str, ...]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class ClientFiles:
+    """Paths on a node of a CA bundle, a certificate and its key. An empty path is not set."""
+
+    cacert: str = ""
+    cert: str = ""
+    key: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class NodeSetup:
+    """How one node runs etcd.
+
+    `location` is the static pod directory or the name of the unit. `client_files` are the certificates that may
+    authenticate a client, in order of preference. `encryption_config` is the path of the EncryptionConfiguration of
+    the node's kube-apiserver, if it has one.
+    """
+
+    platform: Literal["static-pod", "systemd"]
+    location: str
+    launch: Launch
+    client_files: tuple[ClientFiles, ...] = ()
+    encryption_config: str = ""
+
+    @property
+    def description(self) -> str:
+        return f"a static pod in {self.location}" if self.platform == "static-pod" else f"systemd unit {self.location}"
+
+
+@dataclass(frozen=True, slots=True)
+class DiscoveredNode:
+    """A node and the result of inspecting it.
+
+    After an inspection, one of `setup`, `server` (k3s, RKE2 or k0s) and `error` is set. `hosts` are all host names in
+    the member's URLs. `is_local` is true for the machine that runs this command.
+    """
+
+    name: str
+    address: str
+    hosts: frozenset[str] = frozenset()
+    is_local: bool = False
+    setup: NodeSetup | None = None
+    server: Server | None = None
+    error: NodeError | None = field(default=None, compare=False)
+
+    @property
+    def is_inspected(self) -> bool:
+        return self.setup is not None or self.server is not None or self.error is not None
+
+    @property
+    def flag_value(self) -> str:
+        """The value of --ssh-node that selects this node."""
+        return f"{self.name}={self.address}"
+
+    def runs(self, member: ListedMember) -> bool:
+        """Return whether the member belongs to this node."""
+        if hosts := hosts_of(member):
+            return not {self.address, *self.hosts}.isdisjoint(hosts)
+        # A member with only loopback URLs can be recognized by its peer URLs alone.
+        return self.setup is not None and set(member.peer_urls) == set(self.setup.launch.peer_urls)
+
+    def with_setup(self, setup: NodeSetup) -> DiscoveredNode:
+        hosts = routable_hosts((*setup.launch.client_urls, *setup.launch.peer_urls))
+        return replace(self, setup=setup, hosts=self.hosts.union(hosts))
+
+
+def routable_hosts(urls: Iterable[str]) -> list[str]:
+    """Return the valid hosts of these URLs that mean the same machine everywhere, in order."""
+    hosts = []
+    for url in urls:
+        try:
+            host = place_of(url)[0]
+        except ValueError:
+            continue
+        if _HOST_NAME.fullmatch(host) and host not in _WILDCARD_ADDRESSES and not is_loopback(url):
+            hosts.append(host)
+    return hosts
+
+
+def hosts_of(member: ListedMember) -> list[str]:
+    """Return a member's hosts. Client URLs come first, because peers may use a separate network."""
+    return routable_hosts((*member.client_urls, *member.peer_urls))
+
+
+def preferred_url(urls: Sequence[str]) -> str | None:
+    """Return the first URL that other machines can use, otherwise the first URL."""
+    return next((url for url in urls if routable_hosts([url])), next(iter(urls), None))
+
+
+def add_members(nodes: Sequence[DiscoveredNode], members: Iterable[ListedMember]) -> list[DiscoveredNode]:
+    """Return `nodes` followed by a node for each other member that has a usable address."""
+    result = list(nodes)
+    for member in members:
+        hosts = hosts_of(member)
+        if hosts and not any(node.runs(member) for node in result):
+            result.append(DiscoveredNode(node_name(member.name or hosts[0]), hosts[0], frozenset(hosts)))
+    return result
+
+
+def shared_member_count(members: Iterable[ListedMember], others: Iterable[ListedMember]) -> int:
+    """Return how many of `members` also appear in `others`, compared by peer URL."""
+    peer_urls = {url for other in others for url in other.peer_urls}
+    return sum(not peer_urls.isdisjoint(member.peer_urls) for member in members)
+
+
+def supersedes(live: Sequence[ListedMember], stored: Sequence[ListedMember]) -> bool:
+    """Return whether a live member list makes the stored one obsolete.
+
+    A live list is not always complete. After it loses its data, the first kubeadm node bootstraps a new cluster with
+    itself as the only member, while the other nodes may still have the data.
+    """
+    return shared_member_count(stored, live) >= quorum_size(len(stored))
+
+
+def node_name(text: str) -> str:
+    """Return a name that is valid for a node in the configuration."""
+    name = re.sub(r"[^A-Za-z0-9._-]", "-", text).lstrip("._-")
+    return name[:_MAX_NAME_LENGTH] or "node"
+
+
+def with_unique_names(nodes: Iterable[DiscoveredNode]) -> tuple[DiscoveredNode, ...]:
+    """Return the nodes sorted by name. A node without a name gets that of its member, if that name is unique."""
+    named = [replace(node, name=node.name or _default_name(node)) for node in nodes]
+    counts = Counter(node.name for node in named)
+    unique = (node if counts[node.name] == 1 else replace(node, name=node_name(node.address)) for node in named)
+    return tuple(sorted(unique, key=lambda node: node.name))
+
+
+def _default_name(node: DiscoveredNode) -> str:
+    return node_name(node.setup.launch.member_name if node.setup is not None else node.address)

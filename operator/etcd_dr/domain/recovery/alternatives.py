@@ -1,0 +1,33 @@
+"""Selects the recovery methods that `etcd-dr restore` offers before it restores a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.candidate import Candidate, Way
+
+
+def less_destructive_methods(
+    assessment: Assessment, candidates: Sequence[Candidate], *, restore_revision: int | None
+) -> list[Candidate]:
+    """Return the possible methods that keep, or may keep, more data than a restore to `restore_revision`."""
+    if any(candidate.way is Way.RESTORE and candidate.is_recommended for candidate in candidates):
+        return []
+
+    def may_keep_more(candidate: Candidate) -> bool:
+        if candidate.is_recommended or candidate.way is Way.RESERVE:
+            return True
+        if candidate.way is Way.REBUILD:
+            revision = assessment.member(candidate.target).revision
+            return revision is None or restore_revision is None or revision >= restore_revision
+        # The other methods continue with the cluster's current data, which may be less than the store has.
+        return assessment.setback is None
+
+    methods = [each for each in candidates if each.is_possible and each.way not in (Way.NOTHING, Way.RESTORE)]
+    return list(filter(may_keep_more, methods))
+
+
+def serves_its_data(assessment: Assessment) -> bool:
+    """Return whether the cluster has quorum and is not known to have lost data."""
+    return assessment.is_held and assessment.setback is None

@@ -1,0 +1,246 @@
+"""Completes a target with the nodes, endpoints and client certificate that are found on the nodes themselves.
+
+Settings from a configuration file, flags or ETCDCTL_* variables always take precedence over detected ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Any
+from urllib.parse import urlsplit
+
+from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
+from etcd_dr.adapters.platforms import open_nodes
+from etcd_dr.adapters.platforms.client_certificate import ClientTls, read_client_tls
+from etcd_dr.adapters.platforms.detection import detect_setup
+from etcd_dr.adapters.platforms.shell import Shell, SshShell, Visit
+from etcd_dr.adapters.platforms.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
+from etcd_dr.adapters.platforms.this_host import is_container, open_shell
+from etcd_dr.boltdb.single_pages import PeekFailed
+from etcd_dr.config import Target
+from etcd_dr.config.connections import (
+    ControlPlaneSection,
+    EtcdSection,
+    LocalNodeSection,
+    NodeSection,
+    SshSection,
+    StaticPodSection,
+    SystemdSection,
+)
+from etcd_dr.domain.cluster import Member
+from etcd_dr.domain.health.cluster_view import is_loopback, place_of
+from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup, node_name, preferred_url, routable_hosts
+from etcd_dr.domain.text import host_and_port
+from etcd_dr.errors import ConfigError, EtcdError, NodeError
+from etcd_dr.ports.context import Context
+from etcd_dr.wiring.members import connect_etcd
+from etcd_dr.workflows.nodes.discover import Discovery
+
+WithEndpoints = Callable[[Sequence[str]], Target]
+"""Returns the target as if the user had also specified these endpoints."""
+_NODE_SECONDS = 30.0
+_MEMBER_LIST_SECONDS = 2.0
+_PARALLEL_CONNECTIONS = 8
+
+
+class ClusterDetector:
+    """Implements ports.discovery.NodeInspector, and builds the target from the result of a discovery.
+
+    If `inspects_this_host` is false, this machine is never treated as a node. The target's tunnels use this object's
+    ssh connections, so close it only after the target is no longer used.
+    """
+
+    def __init__(
+        self, target: Target, context: Context, *, with_endpoints: WithEndpoints, inspects_this_host: bool
+    ) -> None:
+        self._target = target
+        self._context = context
+        self._with_endpoints = with_endpoints
+        self._inspects_this_host = inspects_this_host
+        self._configured_endpoints = target.etcd.endpoints if target.etcd is not None else ()
+        self._ssh = target.ssh or SshSection.model_construct()
+        self._shells: dict[str, Shell] = {}
+        self._is_tunneled: dict[str, bool] = {}
+        self._tls: ClientTls | None = None
+
+    def close(self) -> None:
+        for shell in self._shells.values():
+            shell.close()
+
+    def inspect_this_host(self) -> DiscoveredNode | None:
+        if not self._inspects_this_host:
+            return None
+        node = self.inspect(DiscoveredNode("local", "localhost", is_local=True))
+        if node.setup is None or (node.setup.platform == "static-pod" and is_container()):
+            return None
+        launch = node.setup.launch
+        address = next(iter(routable_hosts((*launch.client_urls, *launch.peer_urls))), node.address)
+        return replace(node, name=node_name(launch.member_name), address=address)
+
+    def inspect(self, node: DiscoveredNode) -> DiscoveredNode:
+        try:
+            setup = detect_setup(self._visit(node))
+        except NodeError as error:
+            return replace(node, error=error)
+        return node.with_setup(setup) if isinstance(setup, NodeSetup) else replace(node, server=setup)
+
+    def members_on_disk(self, node: DiscoveredNode) -> Sequence[Member]:
+        if node.setup is None:
+            return ()
+        plane = open_nodes(self._control_plane([node]), self._context.cancellation)
+        with closing(plane), suppress(NodeError, PeekFailed):
+            if members := plane.nodes[0].member_files(deadline=_NODE_SECONDS).database().members:
+                return members
+        return [Member(0, name, urls, ()) for name, urls in node.setup.launch.initial_members.items()]
+
+    def member_lists(self, nodes: Sequence[DiscoveredNode]) -> Sequence[Sequence[Member]]:
+        etcd = self._etcd_target(Discovery(tuple(nodes))).etcd
+        if etcd is None:
+            return ()
+        connector = connect_etcd(etcd, self._context)
+
+        def query(endpoint: str) -> Sequence[Member]:
+            try:
+                with closing(connector.connect(endpoint)) as member:
+                    return member.member_list(linearizable=False, deadline=_MEMBER_LIST_SECONDS).members
+            except (EtcdError, ConfigError):
+                return ()  # the command itself connects to this member later, and reports the cause
+
+        with ThreadPoolExecutor(_PARALLEL_CONNECTIONS, thread_name_prefix="member-list") as pool:
+            return [members for members in pool.map(query, etcd.endpoints) if members]
+
+    def target_for(self, discovery: Discovery, *, adds_endpoints: bool = True) -> Target:
+        """Return the target with the discovered nodes. At least one of them must have a setup. Raises ConfigError.
+
+        With `adds_endpoints`, the members that the configured endpoints do not cover are added to them.
+        """
+        target = self._etcd_target(discovery)
+        if target.etcd is not None and self._configured_endpoints and not adds_endpoints:
+            target = target.but(etcd=target.etcd.model_copy(update={"endpoints": self._configured_endpoints}))
+        return target.but(control_plane=self._control_plane(discovery.nodes))
+
+    def unreachable_endpoints(self, nodes: Sequence[DiscoveredNode]) -> list[str]:
+        """Return the client URLs of inspected nodes that can be reached neither directly nor through ssh."""
+        unreachable = []
+        for node in nodes:
+            endpoint = _endpoint_of(node)
+            if endpoint is None or node.is_local or self._needs_tunnel(node):
+                continue
+            error = None if is_loopback(endpoint.url) else try_direct_connection(endpoint)
+            if is_loopback(endpoint.url) or not isinstance(error, ConnectionRefusedError | None):
+                unreachable.append(endpoint.url)
+        return unreachable
+
+    def _etcd_target(self, discovery: Discovery) -> Target:
+        endpoints = self._endpoints(discovery)
+        if not endpoints:
+            return self._target
+        target = self._target if self._configured_endpoints else self._with_endpoints(endpoints)
+        settings: dict[str, Any] = {"endpoints": tuple(endpoints)}
+        etcd = target.need_etcd()
+        if any(url.startswith("https:") for url in endpoints) and None in (etcd.cacert, etcd.cert):
+            tls = self._client_tls(discovery.nodes)
+            if etcd.cacert is None:
+                settings["cacert"] = tls.cacert
+            if etcd.cert is None:
+                settings |= {"cert": tls.cert, "key": tls.key}
+        return target.but(etcd=self._with_tunnels(etcd.model_copy(update=settings), discovery.nodes))
+
+    def _endpoints(self, discovery: Discovery) -> list[str]:
+        """Return the configured endpoints, and one client URL for each member that they do not cover."""
+        endpoints = list(self._configured_endpoints)
+        configured_hosts = set(routable_hosts(endpoints))
+        is_local_configured = any(map(is_loopback, endpoints))
+        known_urls = [endpoint.url for node in discovery.nodes if (endpoint := _endpoint_of(node)) is not None]
+        for node in discovery.nodes:
+            if configured_hosts & {node.address, *node.hosts} or (node.is_local and is_local_configured):
+                continue
+            listed = [preferred_url(member.client_urls) for member in discovery.members if node.runs(member)]
+            if (endpoint := _endpoint_of(node)) is not None:
+                endpoints.append(endpoint.url)
+            elif not any(listed) and known_urls:
+                # Client URLs in the store are not trusted. Assume that the node uses the same port as the others.
+                example = urlsplit(known_urls[0])
+                endpoints.append(f"{example.scheme}://{host_and_port(node.address, example.port or 2379)}")
+            endpoints += [url for url in listed if url and (endpoint is None or len(listed) > 1)]
+        return list(dict.fromkeys(endpoints))
+
+    def _client_tls(self, nodes: Sequence[DiscoveredNode]) -> ClientTls:
+        """Return the files of the first node that has a client certificate, preferring this host."""
+        for node in sorted(nodes, key=lambda node: not node.is_local):
+            if node.setup is not None and (self._tls is None or self._tls.cert is None):
+                with suppress(NodeError):
+                    now = self._context.clock.now()
+                    files = node.setup.client_files
+                    self._tls = read_client_tls(self._visit(node), files, is_local=node.is_local, now=now)
+        return self._tls or ClientTls()
+
+    def _with_tunnels(self, etcd: EtcdSection, nodes: Sequence[DiscoveredNode]) -> EtcdSection:
+        with ThreadPoolExecutor(_PARALLEL_CONNECTIONS, thread_name_prefix="route") as pool:
+            tunneled = [node for node, needs in zip(nodes, pool.map(self._needs_tunnel, nodes), strict=True) if needs]
+        shells: dict[str, SshShell] = {}
+        for node in tunneled:
+            shell, endpoint = self._shell(node), _endpoint_of(node)
+            if isinstance(shell, SshShell) and endpoint is not None:
+                shells |= dict.fromkeys((endpoint.host, *node.hosts), shell)
+        if not shells:
+            return etcd
+
+        def tunnel_to(endpoint: Endpoint) -> SshTunnel | None:
+            shell = shells.get(place_of(endpoint.url)[0])
+            return SshTunnel(shell, endpoint) if shell is not None else None
+
+        return TunneledEtcd.model_construct({*etcd.model_fields_set}, **dict(etcd), tunnel_to=tunnel_to)
+
+    def _needs_tunnel(self, node: DiscoveredNode) -> bool:
+        """Return whether to reach the node's member through ssh.
+
+        A refused connection may come from a firewall, which would also block the verification after a restore. So
+        only an accepted connection counts as direct access.
+        """
+        endpoint = _endpoint_of(node)
+        if endpoint is None or not isinstance(shell := self._shell(node), SshShell):
+            return False
+        if node.address not in self._is_tunneled:
+            is_direct = not is_loopback(endpoint.url) and try_direct_connection(endpoint) is None
+            cancellation = self._context.cancellation
+            self._is_tunneled[node.address] = not is_direct and allows_forwarding(shell, endpoint, cancellation)
+        return self._is_tunneled[node.address]
+
+    def _control_plane(self, nodes: Sequence[DiscoveredNode]) -> ControlPlaneSection:
+        setups = {node.name: node.setup for node in nodes if node.setup is not None}
+        if len({setup.description for setup in setups.values()}) > 1:
+            differences = "; ".join(f"{name} runs it as {setup.description}" for name, setup in setups.items())
+            raise ConfigError(
+                f"the nodes do not all run etcd in the same way: {differences}",
+                next_step="Specify only nodes that run etcd in the same way, each with: --ssh-node ADDRESS",
+            )
+        setup = next(iter(setups.values()))
+        section = ControlPlaneSection(platform=setup.platform, nodes=tuple(map(_section_of, nodes)), ssh=self._ssh)
+        if setup.platform == "systemd":
+            return section.model_copy(update={"systemd": SystemdSection(unit=setup.location)})
+        return section.model_copy(update={"static_pod": StaticPodSection(manifests_dir=setup.location)})
+
+    def _visit(self, node: DiscoveredNode) -> Visit:
+        return Visit.begin(self._shell(node), deadline=_NODE_SECONDS)
+
+    def _shell(self, node: DiscoveredNode) -> Shell:
+        if node.address not in self._shells:
+            self._shells[node.address] = open_shell(_section_of(node), self._ssh, self._context.cancellation)
+        return self._shells[node.address]
+
+
+def _section_of(node: DiscoveredNode) -> NodeSection:
+    section_type = LocalNodeSection if node.is_local else NodeSection
+    return section_type(name=node.name or node_name(node.address), address=node.address)
+
+
+def _endpoint_of(node: DiscoveredNode) -> Endpoint | None:
+    """Return the client URL that an inspected node advertises."""
+    url = preferred_url(node.setup.launch.client_urls) if node.setup is not None else None
+    with suppress(ConfigError):
+        return parse_endpoint(url) if url is not None else None
+    return None

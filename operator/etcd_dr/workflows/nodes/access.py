@@ -1,0 +1,46 @@
+"""Checks that this machine can log in to the nodes, which every recovery requires."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+from etcd_dr.domain.nodes.report import NodeAccess
+from etcd_dr.errors import EtcdError, Failure, NodeError, NodeFault
+from etcd_dr.ports.control_plane import ControlPlane, Node, TalosFleet
+
+_NODE_SECONDS = 20.0
+_PARALLEL_NODES = 8
+
+
+def check_node_access(plane: ControlPlane) -> tuple[NodeAccess, ...]:
+    """Log in to every node and read how it starts etcd. Raises Cancelled."""
+    with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="access") as pool:
+        return tuple(pool.map(_check_node, plane.nodes))
+
+
+def _check_node(node: Node) -> NodeAccess:
+    try:
+        report = node.look(deadline=_NODE_SECONDS)
+    except NodeError as error:
+        return NodeAccess(node.name, node.place, Failure.of(error))
+    if report.etcd is None:
+        failure = Failure(NodeFault.code, report.why_no_launch, "Check the node: etcd-dr doctor")
+        return NodeAccess(node.name, node.place, failure)
+    return NodeAccess(node.name, node.place)
+
+
+def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
+    """Query the Talos API of every node. Raises ConfigError, and EtcdError if the nodes cannot be listed."""
+
+    def check(address: str) -> NodeAccess:
+        place = f"Talos API {address}"
+        try:
+            with closing(fleet.open(address)) as node:
+                node.version(deadline=_NODE_SECONDS)
+        except EtcdError as error:
+            return NodeAccess(address, place, Failure.of(error))
+        return NodeAccess(address, place)
+
+    with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="access") as pool:
+        return tuple(pool.map(check, fleet.nodes()))

@@ -1,0 +1,156 @@
+"""Find the nodes of a cluster that no configuration describes.
+
+1. Nodes that the user specified are used as they are, and no other node is contacted.
+2. Otherwise, start with this host if it runs a member, and with the live member list.
+3. If the live list is unavailable or incomplete, add the members in the newest snapshot's manifest. The store's content
+   can be forged, so these addresses are contacted only after they are confirmed.
+4. Inspect the nodes. This provides a client certificate, so the live list may be available now.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+
+from etcd_dr.domain.cluster import Member
+from etcd_dr.domain.health.cluster_view import is_loopback, place_of
+from etcd_dr.domain.nodes.discovery import (
+    DiscoveredNode,
+    ListedMember,
+    add_members,
+    hosts_of,
+    routable_hosts,
+    shared_member_count,
+    supersedes,
+    with_unique_names,
+)
+from etcd_dr.errors import ConfigError
+from etcd_dr.ports.discovery import NodeInspector
+
+ConfirmNodes = Callable[[Sequence[DiscoveredNode], Sequence[DiscoveredNode]], None]
+"""Takes all nodes and the ones that came from the store. Raises unless the user allows connecting to them."""
+_PARALLEL_LOGINS = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Discovery:
+    """The nodes, and the live member list if a member responded. `was_confirmed`: the user confirmed addresses."""
+
+    nodes: tuple[DiscoveredNode, ...] = ()
+    members: Sequence[Member] = ()
+    was_confirmed: bool = False
+
+
+def discover_from_this_host(inspector: NodeInspector, *, endpoints: Sequence[str]) -> Discovery:
+    """Return this host and the other members of its cluster, without logging in to them.
+
+    The result is empty if this host runs no member of the cluster at the configured `endpoints`.
+    """
+    local = inspector.inspect_this_host()
+    if local is None or not _is_member(local, endpoints, inspector):
+        return Discovery()
+    members = _live_members([local], inspector)
+    nodes = add_members([local], members or inspector.members_on_disk(local))
+    return Discovery(with_unique_names(nodes), members)
+
+
+def inspect_specified_nodes(inspector: NodeInspector, specified: Sequence[DiscoveredNode]) -> Discovery:
+    """Return the nodes that the user specified, each with its setup."""
+    local = inspector.inspect_this_host()
+    nodes = []
+    for node in specified:
+        if local is not None and node.address in (local.address, *local.hosts):
+            nodes.append(replace(local, name=node.name, address=node.address))
+        else:
+            nodes.append(node)
+    return Discovery(with_unique_names(_inspect_all(nodes, inspector)))
+
+
+def discover_for_recovery(
+    inspector: NodeInspector, *, endpoints: Sequence[str], stored: Sequence[ListedMember], confirm: ConfirmNodes
+) -> Discovery:
+    """Return every node of the cluster, each with its setup.
+
+    `endpoints` are the configured ones, and `stored` is the newest snapshot's member list. Raises ConfigError if the
+    snapshot and the running cluster have no member in common, and whatever `confirm` raises.
+    """
+    local = inspector.inspect_this_host()
+    nodes = [local] if local is not None and _is_member(local, endpoints, inspector) else []
+    members = _live_members(nodes, inspector, stored)
+    nodes = add_members(nodes, members)
+    if not stored and not members:
+        on_disk = inspector.members_on_disk(nodes[0]) if nodes else ()
+        nodes = add_members(nodes, [*on_disk, *(Member(0, "", (), (url,)) for url in endpoints)])
+    trusted = list(nodes)
+    if stored and not supersedes(members, stored):
+        _raise_if_other_cluster(trusted, stored)
+        nodes = add_members(trusted, stored)
+    nodes = [_as_local(node, local) for node in nodes]
+    if unconfirmed := [node for node in nodes[len(trusted) :] if not node.is_local]:
+        confirm(with_unique_names(nodes), unconfirmed)
+    nodes = _inspect_all(nodes, inspector)
+
+    if stored and not supersedes(members, stored):
+        members = _best(inspector.member_lists(nodes), stored)
+        if supersedes(members, stored):
+            current = [node for node in nodes if any(map(node.runs, members))]
+            nodes = _inspect_all(add_members(current, members), inspector)
+    return Discovery(with_unique_names(nodes), members, was_confirmed=bool(unconfirmed))
+
+
+def _is_member(local: DiscoveredNode, endpoints: Sequence[str], inspector: NodeInspector) -> bool:
+    """Return whether this host belongs to the cluster at the configured endpoints. True if there are none."""
+    if not endpoints or local.setup is None:
+        return True
+    hosts = set(routable_hosts(endpoints))
+    local_ports = {place_of(url)[1] for url in local.setup.launch.client_urls}
+    if hosts & local.hosts or any(is_loopback(url) and place_of(url)[1] in local_ports for url in endpoints):
+        return True
+    return any(hosts.intersection(hosts_of(member)) for member in inspector.members_on_disk(local))
+
+
+def _live_members(
+    nodes: Sequence[DiscoveredNode], inspector: NodeInspector, stored: Sequence[ListedMember] = ()
+) -> Sequence[Member]:
+    """Return the live member list. If this host's member does not respond, query the members that it knows."""
+    lists = inspector.member_lists(nodes)
+    if not lists and nodes:
+        with_peers = add_members(nodes, inspector.members_on_disk(nodes[0]))
+        lists = inspector.member_lists(with_peers) if len(with_peers) > len(nodes) else ()
+    return _best(lists, stored)
+
+
+def _best(lists: Sequence[Sequence[Member]], stored: Sequence[ListedMember]) -> Sequence[Member]:
+    return max(lists, key=lambda members: (shared_member_count(stored, members), len(members)), default=())
+
+
+def _as_local(node: DiscoveredNode, local: DiscoveredNode | None) -> DiscoveredNode:
+    return local if local is not None and node.hosts & local.hosts else node
+
+
+def _inspect_all(nodes: Sequence[DiscoveredNode], inspector: NodeInspector) -> list[DiscoveredNode]:
+    with ThreadPoolExecutor(_PARALLEL_LOGINS, thread_name_prefix="inspect") as pool:
+        return list(pool.map(lambda node: node if node.is_inspected else inspector.inspect(node), nodes))
+
+
+def _raise_if_other_cluster(nodes: Sequence[DiscoveredNode], stored: Sequence[ListedMember]) -> None:
+    if not nodes or any(node.runs(member) for node in nodes for member in stored):
+        return
+    stored_nodes = add_members([], stored)
+    raise ConfigError(
+        f"the newest snapshot was taken on {_addresses(stored_nodes) or 'another machine'}, "
+        f"but the etcd found from here runs on {_addresses(nodes)}",
+        next_step="Check that this is the right store, then specify the nodes.\n"
+        f"To restore the snapshot's own nodes, add: {ssh_node_flags(stored_nodes) or '--ssh-node ADDRESS'}\n"
+        f"To replace the data of the cluster found here, add: {ssh_node_flags(with_unique_names(nodes))}",
+    )
+
+
+def _addresses(nodes: Sequence[DiscoveredNode]) -> str:
+    return ", ".join(node.address for node in nodes)
+
+
+def ssh_node_flags(nodes: Sequence[DiscoveredNode]) -> str:
+    """Return the flags that specify these nodes."""
+    return " ".join(f"--ssh-node {node.flag_value}" for node in nodes)

@@ -1,0 +1,196 @@
+"""Checks what a restore requires, without changing the cluster: store, key, nodes, etcd tools and disk space.
+
+A failed check does not hide the others. Only checks that depend on it are omitted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from etcd_dr.domain.cluster import EtcdVersion
+from etcd_dr.domain.readiness.kit import KitCheck, failed, left_out, passed, warned
+from etcd_dr.domain.recovery.assessment import Assessment
+from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.recovery.estimates import built_bytes
+from etcd_dr.domain.recovery.new_cluster import choose_new_members
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
+from etcd_dr.domain.recovery.talos import choose_target, local_bytes_needed
+from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.text import ago, size
+from etcd_dr.errors import EtcdDrError, StoreError
+from etcd_dr.ports.machine import Restorer
+from etcd_dr.ports.object_store import Decoder
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.readiness.kit import try_key
+from etcd_dr.workflows.recovery.node_steps import MARGIN_BYTES
+from etcd_dr.workflows.recovery.plan import Survey
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreCheckPorts:
+    """The dependencies of the checks. `local_free_bytes` raises if `state_dir` is not writable."""
+
+    archive: Archive
+    decoder: Callable[[], Decoder]
+    restorer: Restorer
+    state_dir: Path
+    local_free_bytes: Callable[[], int]
+
+
+def check_prerequisites(
+    survey: Survey,
+    snapshot: Snapshot | None,
+    candidates: Sequence[Candidate],
+    *,
+    ports: RestoreCheckPorts,
+    node_error: EtcdDrError | None,
+    must_bump: bool,
+) -> Iterator[KitCheck]:
+    """Yield the checks that need no plan. `node_error` is the reason why the nodes could not be found."""
+    yield _check_snapshot(survey, snapshot, candidates, ports.archive)
+    if survey.catalogue.value is not None:
+        yield _check_write_access(survey, ports.archive)
+    if snapshot is not None:
+        yield _check_key(snapshot, ports)
+    if node_error is not None:
+        yield failed("nodes", str(node_error), node_error.next_step)
+    else:
+        yield from _check_nodes(survey.assessment, snapshot)
+        yield _check_etcd_api(survey.assessment)
+    if survey.assessment.etcd_version or snapshot is not None:
+        yield _check_tools(survey.assessment, ports.restorer, must_bump=must_bump)
+
+
+def check_plan(
+    candidates: Sequence[Candidate], make_plan: Callable[[Candidate], Plan], ports: RestoreCheckPorts
+) -> Iterator[KitCheck]:
+    """Yield the checks that need the plan of the restore. Raises whatever `make_plan` raises."""
+    candidate = _restore_of(candidates)
+    if not candidate.is_possible:
+        yield failed("plan", candidate.obstacle, "To see every recovery method, run:\netcd-dr recover assess")
+        return
+    plan = make_plan(candidate)
+    preflights = [step for step in plan.steps if isinstance(step, Preflight | TalosPreflight)]
+    yield _check_local_disk(sum(step.local_bytes_needed for step in preflights), ports)
+    if candidate.needs:
+        reasons, flags = "; ".join(candidate.because), " ".join(candidate.needs)
+        yield warned("plan", reasons, f"The restore will ask you to confirm: {flags}")
+    else:
+        yield passed("plan", f"{len(plan.steps)} steps on {', '.join(plan.driven_nodes)}")
+    for difference in plan.surroundings:
+        if difference.hinders:
+            yield warned(difference.code, difference.summary, difference.before or difference.after)
+
+
+def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
+    """Yield the checks that replace `check_plan` if a Talos cluster has quorum. No plan wipes such a cluster."""
+    database_bytes = snapshot.manifest.database.size_bytes
+    yield _check_local_disk(local_bytes_needed(database_bytes, assessment.members), ports)
+    member, problem = choose_target(assessment, choose_new_members(assessment), database_bytes)
+    if member is None:
+        yield failed("bootstrap", problem, "Check the nodes:\netcd-dr doctor")
+    else:
+        yield passed("bootstrap", f"{member.node} could start etcd from the snapshot")
+    yield left_out("plan", "on Talos, a restore can be planned only after the cluster has lost quorum")
+
+
+def _check_local_disk(data_bytes: int, ports: RestoreCheckPorts) -> KitCheck:
+    free_bytes, needed_bytes = ports.local_free_bytes(), data_bytes + MARGIN_BYTES
+    detail = f"{ports.state_dir} has {size(free_bytes)} free, and the restore needs {size(needed_bytes)}"
+    if free_bytes < needed_bytes:
+        return failed("local disk space", detail, "Free disk space, or select another directory with --state-dir DIR.")
+    return passed("local disk space", detail)
+
+
+def _restore_of(candidates: Sequence[Candidate]) -> Candidate:
+    return next(candidate for candidate in candidates if candidate.way is Way.RESTORE)
+
+
+def _check_snapshot(
+    survey: Survey, snapshot: Snapshot | None, candidates: Sequence[Candidate], archive: Archive
+) -> KitCheck:
+    location, catalogue = archive.store.url(archive.layout.root), survey.catalogue
+    if catalogue.failure is not None:
+        return failed("store", str(catalogue.failure), catalogue.failure.next_step)
+    if snapshot is None:
+        reason = f": {_restore_of(candidates).obstacle}" if catalogue.value and catalogue.value.everything else ""
+        hint = "Check the store's URL, then list its snapshots:\netcd-dr snapshot list"
+        return failed("store", f"{location} has no snapshot that can be restored{reason}", hint)
+    age = ago(snapshot.taken_at, now=survey.assessment.assessed_at)
+    return passed("store", f"{location} has snapshot {snapshot.id}, taken {age}")
+
+
+def _check_write_access(survey: Survey, archive: Archive) -> KitCheck:
+    if survey.gathered.in_progress:
+        return failed("journal", "another recovery has not finished", "Check its progress:\netcd-dr recover status")
+    try:
+        guarantees = archive.store.guarantees()
+        problem = "" if guarantees.can_write else guarantees.detail
+    except StoreError as error:
+        problem = str(error)
+    if problem:
+        hint = "Use credentials with write access. Otherwise, the restore needs --without-store."
+        return warned("journal", f"cannot write to the store: {problem}", hint)
+    return passed("journal", "the store accepts the recovery's lock and journal")
+
+
+def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> KitCheck:
+    if (error := try_key(snapshot, ports.archive, decoder=ports.decoder)) is not None:
+        return failed("key", str(error), error.next_step)
+    is_encrypted = snapshot.manifest.is_encrypted
+    return passed("key", "the key decrypts the snapshot" if is_encrypted else "the snapshot is unencrypted")
+
+
+def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
+    """Yield one check for each node, and only one for a failure that several nodes share."""
+    needed_bytes = built_bytes(snapshot.manifest.database.size_bytes) if snapshot is not None else 0
+    failures: dict[str, list[tuple[str, str]]] = {}
+    for member in assessment.members:
+        name, report, failure = member.node or member.name, member.node_state.value, member.node_state.failure
+        if not member.node:
+            problem, hint = "no known node runs this member", "Specify every node with --ssh-node ADDRESS."
+        elif report is None:
+            problem, hint = (failure.message, failure.next_step) if failure else ("the node was not inspected", "")
+        elif report.talos is not None:
+            yield passed(f"node {name}", "the Talos API responds")
+            continue
+        elif member.launch is None:
+            problem, hint = report.why_no_launch, "Check the node:\netcd-dr doctor"
+        elif report.fixed:
+            problem = f"{report.fixed} is a mount point, so the old data cannot be moved aside"
+            hint = "Mount that disk at etcd's data directory instead."
+        elif report.disk is None:
+            yield warned(f"node {name}", f"{report.place}: the free disk space is unknown")
+            continue
+        else:
+            problem = f"{size(report.disk.free_bytes)} of disk space free, and the restore needs {size(needed_bytes)}"
+            hint = f"Free disk space on the file system of {member.launch.data_dir}. Do not delete etcd's files."
+            if report.disk.free_bytes >= needed_bytes:
+                yield passed(f"node {name}", f"{report.place}: {problem}")
+                continue
+        failures.setdefault(problem, []).append((name, hint))
+    for problem, nodes in failures.items():
+        yield failed(f"node {', '.join(name for name, _ in nodes)}", problem, nodes[0][1])
+
+
+def _check_etcd_api(assessment: Assessment) -> KitCheck:
+    """Check the connection that verifies the members after the restore."""
+    if assessment.blinded:
+        return failed("etcd API", assessment.blinded)
+    unreachable = [member.name for member in assessment.members if not member.is_live]
+    if unreachable or not assessment.members:
+        detail = f"no response from {', '.join(unreachable) or 'any member'}, so the connection could not be tested"
+        return warned("etcd API", detail, "Check the members:\netcd-dr health")
+    return passed("etcd API", "every member responds")
+
+
+def _check_tools(assessment: Assessment, restorer: Restorer, *, must_bump: bool) -> KitCheck:
+    server = EtcdVersion.parse(assessment.etcd_version or "")
+    try:
+        version = restorer.version_for(server, must_bump=must_bump)
+    except EtcdDrError as error:
+        return failed("etcd tools", str(error), error.next_step)
+    return passed("etcd tools", f"version {version} is installed{f', and the cluster runs {server}' if server else ''}")

@@ -1,0 +1,189 @@
+"""Real clusters that are protected as the README describes: kubeadm with Helm, and etcd under systemd."""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+from etcd_dr import __version__
+from etcd_dr.adapters.local_cluster import LocalAuthority
+from real.kubeadm.cluster import KubeadmCluster
+from real.kubeadm.machines import Machine, Network, wait_for
+from real.kubeadm.store import WeedBeside
+from real.kubeadm.user import User
+from real.peers.local_cluster import EtcdBinaries
+from real.readme_room import PROTECT_WITH_HELM, RESTORE
+from tools.image_archive import build_from_checkout
+from tools.kubeadm import Kit
+from tools.release import Release, make_chart
+
+RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
+CREDENTIALS, RESTORE_ON_NODE = RESTORE.splitlines()
+STORE_FLAG = "--store 's3://company-backups?region=eu-central-1'"
+_WORKSTATION_NUMBER = 5
+
+
+class Site:
+    """Machines that run etcd, and an S3 server with the README's bucket."""
+
+    machines: list[Machine]
+
+    def __init__(self, network: Network, store: WeedBeside, *, kit: Kit, archive: Path, zstd: Path):
+        self.network = network
+        self.store = store
+        self._kit = kit
+        self._archive = archive
+        self._zstd = zstd
+        store.make_bucket("company-backups")
+
+    def user(self, machine: Machine, name: str):
+        return User(machine, name, store_endpoint=self.store.endpoint)
+
+    def take_key(self, user: User):
+        """Move the key from the machine that created it to a user, and delete the rest of that machine's files."""
+        root = self.user(self.machines[0], "root")
+        user.copy_in(root.home / "etcd-dr.key")
+        root.succeed("rm -f etcd-dr.key values.yaml")
+
+    def workstation_user(self):
+        """Return a user on a new machine that has only etcd-dr and ssh access to the nodes."""
+        machine = Machine(self.network, "workstation", number=_WORKSTATION_NUMBER, kit=self._kit)
+        machine.boot()
+        user = self.user(machine, "admin")
+        user.install(self._archive, {"zstd": self._zstd})
+        user.allow_ssh_to(self.machines, self.network)
+        return user
+
+    def node_user(self):
+        """Return a user with sudo on the first node. Root there can ssh to the other nodes, but not to its own."""
+        first, *others = self.machines
+        self.user(first, "root").allow_ssh_to(others, self.network)
+        first.run("systemctl", "stop", "ssh")
+        return self.user(first, "admin")
+
+
+class KubeadmSite(Site):
+    def create(self, size: int, etcd: EtcdBinaries):
+        self.cluster = KubeadmCluster(self.network, kit=self._kit, etcd=etcd)
+        self.cluster.init("cp1")
+        for number in range(2, size + 1):
+            self.cluster.join(f"cp{number}")
+        self.machines = list(self.cluster.machines.values())
+
+    def install_by_the_readme(self, helm: Path):
+        """Run the README's commands as they are written, and wait for the first snapshot."""
+        directory = self.network.directory
+        image = directory / f"{RELEASE.name}-image-amd64.tar"
+        build_from_checkout(image, name=RELEASE.image, environ=os.environ)
+        for machine in self.machines[1:]:
+            self.cluster.import_image(machine.name, image)
+        # The README's bucket is at AWS, so the operator's pod needs the test server's address.
+        wrapper = directory / "helm"
+        flag = f"--set env.AWS_ENDPOINT_URL={self.store.endpoint}"
+        wrapper.write_text(f'#!/bin/sh\n[ $1 = test ] || set -- "$@" {flag}\nexec stock-helm "$@"\n')
+        wrapper.chmod(0o755)
+        root = self.user(self.machines[0], "root")
+        root.install(self._archive, {"zstd": self._zstd, "helm": wrapper, "stock-helm": helm})
+        root.copy_in(image)
+        make_chart(RELEASE, root.home)
+
+        root.succeed(PROTECT_WITH_HELM)
+
+        def has_snapshot():
+            listing = root.succeed(f"{CREDENTIALS}\netcd-dr snapshot list {STORE_FLAG} -o json").stdout
+            return any(snapshot["level"] == "consistent" for snapshot in json.loads(listing)["snapshots"])
+
+        wait_for("the first snapshot", has_snapshot, seconds=180, every=2)
+
+    def destroy_etcd_data(self):
+        """Delete the data of every member, and return after the first node has bootstrapped an empty cluster."""
+        for machine in self.machines:
+            machine.run("sh", "-c", "pkill -STOP -x etcd; rm -r /var/lib/etcd/member")
+        for machine in self.machines:
+            machine.run("pkill", "-KILL", "-x", "etcd")
+        first = self.machines[0]
+        probe = (
+            "bash",
+            "-c",
+            "exec 3<>/dev/tcp/127.0.0.1/2381; printf 'GET /health HTTP/1.0\\r\\n\\r\\n' >&3; cat <&3",
+        )
+        first.wait_for("an empty cluster", lambda: '"health":"true"' in first.attempt(*probe).stdout, seconds=300)
+
+
+_PKI = "/etc/ssl/etcd"
+_UNIT = """\
+[Service]
+Type=notify
+User=etcd
+EnvironmentFile=/etc/etcd.env
+ExecStart=/opt/etcd/etcd
+Restart=always
+RestartSec=2
+"""
+# The layout is Kubespray's, which also puts etcdctl's settings into this file.
+_ENVIRONMENT = f"""\
+ETCD_NAME={{name}}
+ETCD_DATA_DIR=/var/lib/etcd
+ETCD_LISTEN_CLIENT_URLS=https://{{address}}:2379,https://127.0.0.1:2379
+ETCD_ADVERTISE_CLIENT_URLS=https://{{address}}:2379
+ETCD_LISTEN_PEER_URLS=https://{{address}}:2380
+ETCD_INITIAL_ADVERTISE_PEER_URLS=https://{{address}}:2380
+ETCD_INITIAL_CLUSTER={{initial_cluster}}
+ETCD_TRUSTED_CA_FILE={_PKI}/ca.crt
+ETCD_CERT_FILE={_PKI}/member.crt
+ETCD_KEY_FILE={_PKI}/member.key
+ETCD_CLIENT_CERT_AUTH=true
+ETCD_PEER_TRUSTED_CA_FILE={_PKI}/ca.crt
+ETCD_PEER_CERT_FILE={_PKI}/member.crt
+ETCD_PEER_KEY_FILE={_PKI}/member.key
+ETCD_PEER_CLIENT_CERT_AUTH=true
+ETCDCTL_ENDPOINTS=https://127.0.0.1:2379
+ETCDCTL_CACERT={_PKI}/ca.crt
+ETCDCTL_CERT={_PKI}/admin.crt
+ETCDCTL_KEY={_PKI}/admin.key
+"""
+
+
+class SystemdSite(Site):
+    def create(self, size: int, etcd: EtcdBinaries):
+        numbers = range(1, size + 1)
+        self.machines = [Machine(self.network, f"etcd{number}", number=number, kit=self._kit) for number in numbers]
+        now, certificates = datetime.now(UTC), self.network.directory / "pki"
+        authority = LocalAuthority(
+            certificates, valid_from=now - timedelta(hours=1), valid_until=now + timedelta(days=365)
+        )
+        authority.issue("member", addresses=[machine.address for machine in self.machines])
+        authority.issue("admin", serves=False)
+        initial_cluster = ",".join(f"{machine.name}=https://{machine.address}:2380" for machine in self.machines)
+        for machine in self.machines:
+            disk = machine.disk
+            shutil.copytree(certificates, disk / _PKI.lstrip("/"))
+            shutil.copytree(etcd.etcd.parent, disk / "opt/etcd")
+            (disk / "etc/systemd/system/etcd.service").write_text(_UNIT)
+            settings = _ENVIRONMENT.format(name=machine.name, address=machine.address, initial_cluster=initial_cluster)
+            (disk / "etc/etcd.env").write_text(settings)
+            machine.boot()
+            machine.run("systemctl", "disable", "--now", "kubelet", "containerd")
+            machine.run("sh", "-c", f"useradd etcd; mkdir -m 700 /var/lib/etcd; chown -R etcd /var/lib/etcd {_PKI}")
+            machine.run("sh", "-c", "chmod -R a+rx /opt/etcd; systemctl start --no-block etcd")
+        self.wait_until_it_serves()
+
+    def etcdctl(self, arguments: str, *, on=0):
+        variables = "export $(grep ^ETCDCTL_ /etc/etcd.env)"
+        return self.machines[on].attempt("sh", "-c", f"{variables}; /opt/etcd/etcdctl {arguments}")
+
+    def wait_until_it_serves(self):
+        wait_for("etcd", lambda: self.etcdctl("endpoint health --cluster").returncode == 0, seconds=120)
+
+    def install_and_save_snapshot(self):
+        root = self.user(self.machines[0], "root")
+        root.install(self._archive, {"zstd": self._zstd})
+        recipient = "$(etcd-dr keygen --to etcd-dr.key)"
+        root.succeed(f"{CREDENTIALS}\netcd-dr snapshot save {STORE_FLAG} --cluster prod --recipient {recipient}")
+
+    def destroy_etcd_data(self, *machines: Machine):
+        for machine in machines or self.machines:
+            machine.run("sh", "-c", "systemctl stop etcd; rm -r /var/lib/etcd/member")

@@ -1,0 +1,94 @@
+"""A person who follows the README on a real machine, with the release archive built from this checkout."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+import pexpect
+
+from real.kubeadm.machines import Machine, Network
+from real.readme_room import INSTALL
+
+_PROMPTS = {
+    "addresses": r"Connect to these nodes over ssh \(",
+    "method": r"Choose a method \(",
+    "condition": r"Do you confirm: ",
+    "plan": r"to begin \((.+?)\): ",
+}
+
+
+@dataclass(frozen=True)
+class Transcript:
+    """The result of a command in a terminal. `prompts` are the names of the prompts that it showed."""
+
+    status: int
+    output: str
+    prompts: list[str]
+
+
+def answer_prompts(command, *, method=""):
+    """Run a command in a terminal, and agree to every prompt. `method` is typed if a method must be chosen."""
+    answers = {"addresses": "yes", "method": method, "condition": "yes"}
+    prompts, output = [], ""
+    with pexpect.spawn(command[0], command[1:], encoding="utf-8", timeout=600, dimensions=(50, 200)) as child:
+        while (index := child.expect([pexpect.EOF, r"q to stop\): ", _PROMPTS["plan"]])) != 0:
+            shown = child.before + child.after
+            output += shown
+            last_line = shown.splitlines()[-1]
+            name = next((name for name, pattern in _PROMPTS.items() if re.search(pattern, last_line)), None)
+            assert name is not None, f"unexpected prompt:\n{output}"
+            assert len(prompts) < 10, f"too many prompts:\n{output}"
+            prompts.append(name)
+            child.sendline(child.match[1] if index == 2 else answers[name])
+        return Transcript(child.wait(), (output + child.before).replace("\r\n", "\n"), prompts)
+
+
+class User:
+    """The user `admin` or `root` on one machine. `store_endpoint` replaces AWS as the S3 endpoint."""
+
+    def __init__(self, machine: Machine, name: str, *, store_endpoint: str):
+        self.machine = machine
+        self.name = name
+        self.home = machine.disk / ("root" if name == "root" else f"home/{name}")
+        self._store_endpoint = store_endpoint
+
+    def install(self, archive: Path, programs: dict[str, Path]):
+        """Install etcd-dr as the README does, and the other programs that the README assumes."""
+        # The test machines share a read-only /usr.
+        self.machine.run("sh", "-c", "mkdir -p /opt/local/bin && mount --bind /opt/local /usr/local")
+        for name, program in programs.items():
+            shutil.copy(program, self.machine.disk / "opt/local/bin" / name)
+        self.copy_in(archive)
+        self.succeed(INSTALL)
+
+    def copy_in(self, file: Path):
+        shutil.copyfile(file, self.home / file.name)
+
+    def allow_ssh_to(self, machines, network: Network):
+        """Give the user an ssh key for these machines, and accept their host keys."""
+        host_keys = [f"{m.address} {(m.disk / 'etc/ssh/ssh_host_ed25519_key.pub').read_text()}" for m in machines]
+        (self.home / ".ssh/known_hosts").write_text("".join(host_keys))
+        shutil.copy(network.identity, self.home / ".ssh/id_ed25519")
+        self.machine.run("sh", "-c", f"chown -R {self.name} ~{self.name}/.ssh")
+
+    def run(self, script: str):
+        """Run commands without a terminal, and return the completed process."""
+        return self.machine.attempt(*self._shell(script), seconds=600)
+
+    def succeed(self, script: str):
+        """Run commands that must succeed, and return the completed process."""
+        result = self.run(script)
+        assert result.returncode == 0, f"{script}\n{result.stdout}{result.stderr}"
+        return result
+
+    def run_in_terminal(self, script: str, *, method=""):
+        return answer_prompts([*self.machine.enter(), *self._shell(script)], method=method)
+
+    def _shell(self, script: str):
+        home = "/root" if self.name == "root" else f"/home/{self.name}"
+        variables = [f"HOME={home}", f"AWS_ENDPOINT_URL={self._store_endpoint}", "AWS_EC2_METADATA_DISABLED=true"]
+        as_user = ["setpriv", f"--reuid={self.name}", f"--regid={self.name}", "--init-groups"]
+        return [*as_user, "env", *variables, "bash", "-euo", "pipefail", "-c", f"cd\n{script}"]

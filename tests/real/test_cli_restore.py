@@ -1,0 +1,178 @@
+"""`etcd-dr restore` on a real etcd: with configured local nodes, and with a node that is detected over ssh."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from real.kubeadm.user import answer_prompts
+from real.peers.control_planes import ssh_host
+from real.peers.local_cluster import encoded
+from real.peers.talos.roles import ADMIN, READER
+from real.recovering_nodes import PROGRAM, Nodes
+from real.snapshot_rig import wait_until_applied
+from real.talos_site import Site
+from scenarios.command_line import CommandLine
+from scenarios.documented_json import examples
+
+
+@pytest.fixture
+def make_nodes(fresh_cluster, tmp_path):
+    """Return a function that starts a cluster and saves a snapshot. Only /late is written after the snapshot."""
+
+    def make(size):
+        nodes = Nodes(fresh_cluster(size=size), tmp_path)
+        nodes.fill_and_save()
+        with nodes.cluster.gateway() as gateway:
+            revision = gateway.put_through(b"/late", b"written")
+        for member in nodes.cluster.members:
+            wait_until_applied(member, revision)
+        return nodes
+
+    return make
+
+
+def has_key(cluster, key):
+    with cluster.gateway() as gateway:
+        return "kvs" in gateway.call_through("/v3/kv/range", {"key": encoded(key)})
+
+
+def restore_in_terminal(nodes, *arguments):
+    return answer_prompts([*PROGRAM, "restore", "--config", str(nodes.directory / "etcd-dr.yaml"), *arguments])
+
+
+@pytest.mark.quick
+def test_cluster_with_quorum_is_restored_only_with_roll_back(make_nodes):
+    nodes = make_nodes(1)
+
+    dry_run = nodes.cli("restore", "--dry-run")
+    without_terminal = nodes.cli("restore", "--roll-back")
+    without_flag = nodes.cli("restore", "--yes")
+
+    assert dry_run.status == 0, dry_run.out + dry_run.err
+    assert (without_terminal.status, without_flag.status) == (64, 69)
+    assert "--roll-back" in without_flag.err
+    assert has_key(nodes.cluster, b"/late")
+    assert nodes.cli("recover", "status", "-o", "json").document["recoveries"] == []
+
+    result = nodes.cli("restore", "--yes", "--roll-back", "-o", "json")
+
+    assert result.status == 0, result.err
+    assert (result.document["way"], result.document["state"]) == ("restore", "finished")
+    assert result.document.keys() == examples()["restore"].keys()
+    assert (has_key(nodes.cluster, b"/registry/0"), has_key(nodes.cluster, b"/late")) == (True, False)
+
+
+def test_specified_snapshot_is_restored_instead_of_the_newest(make_nodes):
+    nodes = make_nodes(1)
+    [older] = nodes.cli("snapshot", "list", "-o", "json").document["snapshots"]
+    assert nodes.cli("snapshot", "save").status == 0
+    nodes.wipe("m1")
+
+    result = restore_in_terminal(nodes, older["id"])
+
+    assert (result.status, result.prompts) == (0, ["plan"]), result.output
+    assert not has_key(nodes.cluster, b"/late")
+
+
+@pytest.mark.parametrize("wiped", [["m3"], ["m2", "m3"]], ids=["one member lost", "quorum lost"])
+def test_method_that_loses_less_is_offered_first(make_nodes, wiped):
+    nodes = make_nodes(3)
+    nodes.wipe(*wiped)
+
+    unattended = nodes.cli("restore", "--yes")
+    result = restore_in_terminal(nodes)
+
+    assert unattended.status == 69
+    assert "another recovery method loses less data" in unattended.err
+    assert (result.status, result.prompts) == (0, ["method", "plan"]), result.output
+    assert has_key(nodes.cluster, b"/late")
+
+
+def test_restore_does_not_start_while_a_member_runs_on_an_inaccessible_node(static_pod_control_plane, tmp_path):
+    plane = static_pod_control_plane(size=3)
+    nodes = Nodes(plane.cluster, tmp_path)
+    nodes.document["clusters"][0]["control_plane"] = plane.section()
+    nodes.write()
+    nodes.fill_and_save()
+    plane.hosts["m2"].cut()
+
+    dry_run = nodes.cli("restore", "--dry-run")
+    result = nodes.cli("restore", "--yes", "--roll-back")
+
+    assert (dry_run.status, result.status) == (2, 69), dry_run.out + result.err
+    assert "cannot be stopped there (m2: " in result.err
+    assert all(member.is_running for member in plane.cluster.members)
+
+
+def ssh_flags(host):
+    options = [line.strip().replace(" ", "=", 1) for line in host.client_options().splitlines()]
+    return ["--ssh-node=127.0.0.1", *(f"--ssh-option={option}" for option in options)]
+
+
+def test_systemd_unit_and_client_certificate_are_detected_over_ssh(systemd_control_plane, tmp_path):
+    """The member listens only on loopback, so the connection to etcd also goes through ssh."""
+    plane = systemd_control_plane(size=1)
+    cli = CommandLine(tmp_path, {"PATH": os.environ["PATH"]})
+
+    members = cli("members", "-o", "json", *ssh_flags(plane.hosts["m1"]))
+    saved = cli("snapshot", "save", tmp_path / "etcd.db", *ssh_flags(plane.hosts["m1"]))
+
+    assert [member["label"] for member in members.document["members"]] == ["m1"], members.err
+    assert members.err.count("detected etcd as systemd unit etcd.service; 1 node: m1; client certificate ") == 1
+    assert saved.status == 0, saved.err
+
+
+def test_static_pod_is_restored_over_ssh_with_only_the_store_and_the_key(
+    static_pod_control_plane, sshd_program, tmp_path
+):
+    plane = static_pod_control_plane(size=1)
+    cluster, key, tls = plane.cluster, tmp_path / "etcd-dr.key", plane.cluster.client_tls
+    (tmp_path / "lib/kubelet").mkdir(parents=True)
+    (tmp_path / "lib/kubelet/config.yaml").write_text("staticPodPath: /mnt/kubernetes/manifests\n")
+    environment = {"ETCD_DR_TOOLS__DIRECTORIES": str(cluster.binaries.etcd.parent), "XDG_STATE_HOME": str(tmp_path)}
+    # These manifests do not mount the certificates, so they cannot be detected.
+    environment |= {"ETCDCTL_CACERT": str(tls.ca), "ETCDCTL_CERT": str(tls.certificate), "ETCDCTL_KEY": str(tls.key)}
+    cli = CommandLine(tmp_path, environment)
+    recipient = cli("keygen", "--to", key).out.strip()
+    with cluster.gateway() as gateway:
+        gateway.put_through(b"/kept", b"before")
+    plane.hosts["m1"].cut()
+
+    with ssh_host(plane.directory / "m1", sshd_program, mounts={"/var/lib": tmp_path / "lib"}) as host:
+        flags = ["--store", cli.store, *ssh_flags(host)]
+        saved = cli("snapshot", "save", "--cluster", "prod", "--recipient", recipient, *flags)
+        assert saved.status == 0, saved.err
+        with cluster.gateway() as gateway:
+            gateway.put_through(b"/late", b"written")
+        without_key = cli("restore", "--yes", "--roll-back", *flags)
+        result = cli("restore", "--yes", "--roll-back", "--identity", key, *flags)
+
+    assert without_key.status != 0
+    assert "--identity" in without_key.err
+    assert result.status == 0, result.err
+    assert "detected etcd as a static pod in /mnt/kubernetes/manifests" in result.err
+    assert (has_key(cluster, b"/kept"), has_key(cluster, b"/late")) == (True, False)
+    manifests = [path.read_text() for path in Path(cli.store).rglob("manifest.json")]
+    assert len(manifests) == 3, "the recovery saves a snapshot before and after the rollback"
+    assert all(recipient in manifest for manifest in manifests)
+
+
+def test_talos_cluster_is_restored_with_a_talosconfig(talos_double, tmp_path):
+    site = Site(talos_double(nodes=1), tmp_path)
+    site.save()
+    (tmp_path / "etcd-dr.yaml").unlink()
+    cli = CommandLine(tmp_path, {"ETCD_DR_TOOLS__DIRECTORIES": str(site.tools), "XDG_STATE_HOME": str(tmp_path)})
+
+    def restore(*arguments, role):
+        talosconfig = site.double.talosconfig("restore", roles=(role,))
+        flags = ["--talosconfig", talosconfig, "--nodes", site.double.addresses[0], "--no-encryption"]
+        return cli("restore", "--store", cli.store, *flags, *arguments)
+
+    as_reader, as_admin = restore("--dry-run", role=READER), restore("--dry-run", role=ADMIN)
+    site.lose()
+    result = restore("--yes", role=ADMIN)
+
+    assert (as_reader.status, as_admin.status) == (2, 0), as_reader.out + as_admin.out + as_admin.err
+    assert result.status == 0, result.err
+    assert site.has_the_treasure()

@@ -1,0 +1,169 @@
+"""`etcd-dr restore` without a configuration, up to the point where it logs in to the nodes."""
+
+import json
+import os
+from pathlib import Path
+
+import pytest
+
+from fakes.etcd import snapshot_file
+from fakes.etcd_database import EtcdDatabase
+from rows import rows
+from scenarios.command_line import CommandLine
+from scenarios.documented_json import differences, examples
+
+HOSTS = ("cp1.invalid", "cp2.invalid", "cp3.invalid")
+UNKNOWN_HOST_KEY = "No ED25519 host key is known and you have requested strict checking.\nHost key verification failed."
+
+
+class Workstation:
+    """A machine with one snapshot in its store, and an `ssh` that records its arguments and then fails."""
+
+    def __init__(self, directory):
+        self._calls, self._error = directory / "ssh-calls", directory / "ssh-error"
+        ssh = directory / "bin" / "ssh"
+        ssh.parent.mkdir()
+        ssh.write_text(
+            f'#!/bin/sh\n[ "$1" = -G ] && exit\nprintf "%.200s " "$@" | tr "\\n" " " >> {self._calls}\n'
+            f"cat {self._error} >&2\nexit 255\n"
+        )
+        ssh.chmod(0o755)
+        self._calls.touch()
+        self.fail_ssh_with("Permission denied (publickey).")
+        self.cli = CommandLine(directory, {"XDG_STATE_HOME": str(directory / "state")})
+        self.cli.environment["ETCD_DR_STORE"] = self.cli.store
+        (directory / "etcd.db").write_bytes(snapshot_file(EtcdDatabase.of_keys(3).to_bytes()))
+        result = self.cli("snapshot", "import", directory / "etcd.db", "--cluster", "prod", "--no-encryption")
+        assert result.status == 0, result.err
+        self.edit_manifest(hosts=HOSTS)
+
+    @property
+    def ssh_arguments(self):
+        return self._calls.read_text()
+
+    def fail_ssh_with(self, message):
+        self._error.write_text(f"{message}\n")
+
+    def edit_manifest(self, *, hosts, **source):
+        [path] = Path(self.cli.store).rglob("manifest.json")
+        manifest = json.loads(path.read_text())
+        manifest["source"] |= source
+        manifest["topology"] = [
+            {
+                "id": f"{number:016x}",
+                "name": f"cp{number}",
+                "peer_urls": [f"https://{host}:2380"],
+                "client_urls": [f"https://{host}:2379"],
+                "is_learner": False,
+            }
+            for number, host in enumerate(hosts, start=1)
+        ]
+        path.chmod(0o600)
+        path.write_text(json.dumps(manifest))
+
+
+@pytest.fixture
+def workstation(tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", f"{tmp_path / 'bin'}:{os.environ['PATH']}")
+    return Workstation(tmp_path)
+
+
+def test_addresses_from_the_store_are_shown_and_can_be_rejected(workstation):
+    result = workstation.cli("restore", stdin="no\n")
+
+    assert (result.status, workstation.ssh_arguments) == (130, "")
+    assert all(host in result.err.partition("Connect to these nodes")[0] for host in HOSTS)
+
+
+def test_yes_does_not_confirm_addresses_from_the_store(workstation):
+    result = workstation.cli("restore", "--yes")
+
+    assert (result.status, workstation.ssh_arguments) == (64, "")
+    assert "--ssh-node cp1=cp1.invalid --ssh-node cp2=cp2.invalid --ssh-node cp3=cp3.invalid" in result.err
+
+
+def test_flags_replace_the_stored_addresses_and_set_the_login(workstation):
+    flags = ("--ssh-node", "other.invalid", "--ssh-user", "ops", "--ssh-option", "Port=2222")
+
+    result = workstation.cli("restore", "--yes", *flags)
+
+    assert result.status == 77
+    assert all(word in workstation.ssh_arguments for word in ("other.invalid", "ops", "Port=2222"))
+    assert not any(host in workstation.ssh_arguments for host in HOSTS)
+
+
+SSH_FAILURES = {
+    "unknown host key": (UNKNOWN_HOST_KEY, "host key is unknown", "changed"),
+    "changed host key": (
+        "WARNING: REMOTE HOST IDENTIFICATION HAS CHANGED!\nHost key verification failed.",
+        "has changed",
+        "unknown",
+    ),
+}
+
+
+@rows("ssh_error, expected, unexpected", SSH_FAILURES)
+def test_failure_that_all_nodes_share_is_reported_once(workstation, ssh_error, expected, unexpected):
+    workstation.fail_ssh_with(ssh_error)
+
+    result = workstation.cli("restore", stdin="yes\n")
+
+    error = result.err.partition("cannot inspect cp1, cp2, cp3: ")[2]
+    assert (result.status, error.count(expected)) == (77, 1), result.err
+    assert unexpected not in error
+
+
+OTHER_PLATFORMS = {
+    "Talos": ({"hosts": HOSTS, "platform": "talos"}, "etcd-dr restore --talosconfig FILE"),
+    "k3s": ({"hosts": HOSTS, "platform": "k3s"}, "k3s server --cluster-reset"),
+    "RKE2": ({"hosts": HOSTS, "platform": "rke2"}, "rke2 server --cluster-reset"),
+    "k0s": ({"hosts": HOSTS, "platform": "k0s"}, "k0s restore"),
+    "pods": ({"hosts": ["etcd-0.etcd.apisix.svc.cluster.local"]}, "etcd-dr restore --statefulset NAMESPACE/NAME"),
+}
+
+
+@rows("manifest, command", OTHER_PLATFORMS)
+def test_other_platforms_get_the_command_to_run_instead(workstation, manifest, command):
+    workstation.edit_manifest(**manifest)
+
+    result = workstation.cli("restore", "--yes")
+
+    assert (result.status, workstation.ssh_arguments) == (69, "")
+    assert command in result.err
+
+
+def test_dry_run_checks_the_store_and_the_key_even_if_no_node_is_accessible(workstation):
+    result = workstation.cli("restore", "--dry-run", "-o", "json", stdin="yes\n")
+
+    results = {check["name"]: check["result"] for check in result.document["checks"]}
+    assert (result.status, results["store"], results["key"], results["nodes"]) == (2, "passed", "passed", "failed")
+    assert list(differences(examples()["restore --dry-run"], result.document)) == []
+
+
+@pytest.mark.parametrize(
+    ("flags", "status", "code"), [((), 1, "nodes.not_checked"), (("--ssh-node", "cp1.invalid"), 2, "nodes.no_access")]
+)
+def test_readiness_does_not_promise_a_restore_without_node_access(workstation, flags, status, code):
+    result = workstation.cli("readiness", *flags)
+
+    assert result.status == status, result.out + result.err
+    assert code in result.out
+
+
+@pytest.mark.parametrize(
+    "nodes", ["-oProxyCommand=id", "a b", "cp1.invalid,cp1.invalid", "a=cp1.invalid,a=cp2.invalid"]
+)
+def test_invalid_node_is_a_usage_error(workstation, nodes):
+    result = workstation.cli("restore", "--yes", f"--ssh-node={nodes}")
+
+    assert (result.status, workstation.ssh_arguments) == (64, "")
+    assert "--ssh-node" in result.err
+
+
+@pytest.mark.parametrize("command", ["health", "doctor", "members", "recover assess", "restore --dry-run"])
+def test_command_fails_if_nothing_is_configured_or_detected(tmp_path, command):
+    result = CommandLine(tmp_path, {"HOME": str(tmp_path)})(*command.split())
+
+    assert result.status != 0
+    assert "next:" in result.err
+    assert "0 of 0" not in result.out

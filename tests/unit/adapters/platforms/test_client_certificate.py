@@ -1,0 +1,54 @@
+"""Which of a node's certificates is used as etcd's client certificate."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.local_cluster import LocalAuthority
+from etcd_dr.adapters.platforms.client_certificate import read_client_tls
+from etcd_dr.adapters.platforms.shell import LocalShell, Visit
+from etcd_dr.domain.nodes.discovery import ClientFiles
+
+NOW = datetime(2026, 8, 20, tzinfo=UTC)
+
+
+@pytest.fixture
+def select(tmp_path):
+    """Return a function that selects among the certificates `valid`, `expired`, `garbage`, `keyless` and `missing`."""
+    for name, days in (("valid", 1), ("expired", -1), ("garbage", 1), ("keyless", 1)):
+        valid = {"valid_from": NOW - timedelta(days=9), "valid_until": NOW + timedelta(days=days)}
+        LocalAuthority(tmp_path / name, **valid).issue("client", serves=False)
+    (tmp_path / "garbage/client.crt").write_text("not a certificate")
+    (tmp_path / "keyless/client.key").unlink()
+
+    def select(names, *, is_local=True):
+        files = ("ca.crt", "client.crt", "client.key")
+        candidates = [ClientFiles(*(str(tmp_path / name / file) for file in files)) for name in names.split()]
+        visit = Visit.begin(LocalShell("cp1", place="test", cancellation=CancellationSwitch()), deadline=60)
+        return read_client_tls(visit, candidates, is_local=is_local, now=NOW)
+
+    return select
+
+
+@pytest.mark.parametrize(
+    ("candidates", "expected"),
+    [("expired valid", "valid"), ("missing garbage keyless valid", "valid"), ("garbage expired", "expired")],
+)
+def test_first_usable_certificate_is_selected(select, tmp_path, candidates, expected):
+    tls = select(candidates)
+
+    assert (tls.cert, tls.key) == (tmp_path / expected / "client.crt", tmp_path / expected / "client.key")
+
+
+def test_authority_is_returned_even_without_a_client_certificate(select, tmp_path):
+    tls = select("keyless")
+
+    assert (tls.cacert, tls.cert, tls.key) == (tmp_path / "keyless/ca.crt", None, None)
+
+
+def test_files_from_another_machine_are_held_in_memory(select, tmp_path):
+    key = select("valid", is_local=False).key
+
+    assert str(key) == f"cp1:{tmp_path}/valid/client.key"
+    assert key.body == (tmp_path / "valid/client.key").read_bytes()
