@@ -37,7 +37,6 @@ from real.kubeadm.store import WeedBeside
 from real.peers import crictl, kubelet, systemctl
 from real.peers.control_planes import write_pod
 from real.peers.local_cluster import EtcdBinaries
-from real.peers.sshd import SshdProgram
 
 _README = Path(__file__).parents[2] / "README.md"
 _PLAYED = "/opt/played"
@@ -61,6 +60,10 @@ def blocks(language: str = "sh") -> list[str]:
     """Return the README's blocks of a language in their order; the empty one is that of what commands print."""
     found = re.findall(r"^```(\w*)\n(.*?)^```$", _README.read_text("utf-8"), re.DOTALL | re.MULTILINE)
     return [block for name, block in found if name == language]
+
+
+# A new block in the README needs a name here, and a test.
+TRY_IT, INSTALL, CHECK_BACKUPS, PROTECT_WITH_HELM, PROTECT_WITH_SYSTEMD, RESTORE = blocks()
 
 
 def why_not() -> str:
@@ -168,36 +171,21 @@ _SYSTEMCTL = f"""\
 case "$*" in
   daemon-reload) ;;
   "enable --now etcd-dr")
-    exec $(sed -n 's/^ExecStart=//p' /etc/systemd/system/etcd-dr.service) > /var/log/etcd-dr 2>&1 & ;;
+    exec $(sed -n 's/^ExecStart=//p' /etc/systemd/system/etcd-dr.service) > /var/log/etcd-dr 2>&1 &
+    echo $! > /run/etcd-dr.pid ;;
   *) exec {sys.executable} -I -S {systemctl.__file__} {_KUBELET}/systemd.sock systemctl "$@" ;;
 esac
-"""
-_SSHD = f"""\
-ListenAddress {_ADDRESS}
-HostKey /etc/ssh/host_key
-AuthorizedKeysFile .ssh/id_ed25519.pub
-StrictModes no
-UsePAM no
-PidFile none
-SetEnv PATH={PATH}
-"""
-_LOGIN = f"""\
-grep -q ^sshd: /etc/passwd || echo 'sshd:x:64111:65534::/run/sshd:/usr/sbin/nologin' >> /etc/passwd
-mkdir -p /run/sshd .ssh
-ssh-keygen -q -t ed25519 -N '' -f /etc/ssh/host_key
-ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519
-echo "{_ADDRESS} $(cat /etc/ssh/host_key.pub)" > .ssh/known_hosts
 """
 
 
 @contextmanager
-def control_plane_node(etcd: EtcdBinaries, sshd: SshdProgram, *, zstd: Path) -> Iterator[Room]:
+def control_plane_node(etcd: EtcdBinaries, *, zstd: Path) -> Iterator[Room]:
     """Lend a room that is a node as kubeadm makes one, once its etcd serves; the archive lies in root's home.
 
-    etcd, its certificates, sshd and the S3 server are real. The kubelet, its runtime's crictl and systemctl are played.
+    etcd, its certificates and the S3 server are real. The kubelet, its runtime's crictl and systemctl are played.
     """
     programs = {
-        "sudo": 'exec "$@"',
+        "sudo": '[ "$1" != -E ] || shift\nexec "$@"',
         "zstd": f'exec {zstd} "$@"',
         "etcdctl": _ETCDCTL.format(etcdctl=etcd.etcdctl),
         "crictl": f'exec {sys.executable} -I -S {crictl.__file__} {_KUBELET} "$@"',
@@ -213,10 +201,6 @@ def control_plane_node(etcd: EtcdBinaries, sshd: SshdProgram, *, zstd: Path) -> 
         store.make_bucket("company-backups")
         room.environment["AWS_ENDPOINT_URL"] = store.endpoint
         _lay_archive(room.file(HOME), etcd)
-        room.file("/etc/ssh/room").write_text(_SSHD)
-        room.done(_LOGIN)
-        libraries = [f"LD_LIBRARY_PATH={sshd.libraries}"] if sshd.libraries else []
-        room.start("env", *libraries, sshd.path, "-D", "-e", "-f", "/etc/ssh/room")
         _start_etcd(room, etcd)
         yield room
 
@@ -242,6 +226,6 @@ def _start_etcd(room: Room, etcd: EtcdBinaries) -> None:
     authority.issue("healthcheck-client", serves=False)
     room.done(f"mkdir -p {_MANIFESTS} {_KUBELET} /var/backups/etcd")
     manifest, command = room.file(f"{_MANIFESTS}/etcd.yaml"), [str(etcd.etcd), *_ETCD.split()]
-    write_pod(manifest, "etcd", command, data_dir=Path("/var/lib/etcd"), version=etcd.version)
+    write_pod(manifest, "etcd", command, data_dir=Path("/var/lib/etcd"), pki_dir=_PKI, version=etcd.version)
     room.start(sys.executable, kubelet.__file__, _MANIFESTS, _KUBELET)
     room.wait_for("an etcd that serves", "etcdctl put /kept before")

@@ -1,0 +1,159 @@
+"""The README's path on real machines: install, lose etcd's data, and restore with one command."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from real.kubeadm.sites import CREDENTIALS, RESTORE_ON_NODE, KubeadmSite, SystemdSite
+from real.readme_room import RESTORE
+
+pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
+
+RESTORE_ELSEWHERE = RESTORE.replace("sudo -E ", "")
+
+
+def restoring_user(site, where):
+    """Return the user who restores, with nothing but the key, and the README's command for that machine."""
+    user = site.node_user() if where == "node" else site.workstation_user()
+    site.take_key(user)
+    return user, (RESTORE if where == "node" else RESTORE_ELSEWHERE).rstrip()
+
+
+@pytest.mark.parametrize("where", ["node", "workstation"])
+@pytest.mark.parametrize("size", [1, 3])
+def test_kubeadm_cluster_is_restored_with_one_command(make_site, stock_program, size, where):
+    site = make_site(KubeadmSite, size)
+    site.cluster.kubectl("create", "configmap", "kept", "--from-literal=word=before")
+    site.install_by_the_readme(stock_program("helm"))
+    user, restore = restoring_user(site, where)
+    dry_run = user.run_in_terminal(f"{restore} --dry-run")
+    assert dry_run.status == 0, dry_run.output
+    site.destroy_etcd_data()
+
+    result = user.run_in_terminal(restore)
+
+    assert result.status == 0, result.output
+    assert len(result.prompts) <= 3
+    assert "a new pod ran on" in result.output
+    assert site.cluster.ask("configmap", "kept")["data"] == {"word": "before"}
+    site.cluster.wait_until_it_works()
+
+
+def test_commands_on_a_kubeadm_node_need_no_flags(make_site, stock_program):
+    site = make_site(KubeadmSite, 1)
+    site.install_by_the_readme(stock_program("helm"))
+    user = site.node_user()
+    site.cluster.kubectl("create", "namespace", "shop")
+    site.cluster.kubectl("create", "configmap", "prices", "-n", "shop", "--from-literal=tea=3")
+    site.cluster.kubectl("delete", "namespace", "shop")
+
+    for command in (
+        "health",
+        "doctor",
+        "members",
+        "snapshot save etcd.db",
+        "objects restore -n shop --before-deletion -y",
+    ):
+        result = user.run(f"sudo etcd-dr {command}")
+
+        assert result.returncode in ((0, 1) if command in ("health", "doctor") else (0,)), result.stdout + result.stderr
+        assert result.stderr.count("detected etcd as a static pod") == 1
+    assert site.cluster.ask("configmap", "prices", "-n", "shop")["data"] == {"tea": "3"}
+
+    with_values = user.succeed("sudo etcd-dr members --config /root/values.yaml -o json")
+    assert [member["label"] for member in json.loads(with_values.stdout)["members"]] == ["cp1"]
+
+
+@pytest.fixture
+def systemd_site(make_site):
+    """Three members under systemd, and a snapshot that contains the key /kept."""
+    site = make_site(SystemdSite, 3)
+    site.etcdctl("put /kept before")
+    site.install_and_save_snapshot()
+    return site
+
+
+def value_on_each_member(site, key):
+    return [site.etcdctl(f"get {key} --print-value-only", on=index).stdout.strip() for index in range(3)]
+
+
+@pytest.mark.parametrize("where", ["node", "workstation"])
+def test_systemd_cluster_is_restored_with_one_command(systemd_site, where):
+    user, restore = restoring_user(systemd_site, where)
+    systemd_site.destroy_etcd_data()
+
+    result = user.run_in_terminal(restore)
+
+    assert (result.status, result.prompts) == (0, ["addresses", "plan"]), result.output
+    assert value_on_each_member(systemd_site, "/kept") == ["before"] * 3
+
+
+def test_restore_needs_only_ssh_access(systemd_site):
+    user, restore = restoring_user(systemd_site, "workstation")
+    for machine in systemd_site.machines:
+        rule = f"INPUT -s {user.machine.address} -p tcp ! --dport 22 -j DROP"
+        machine.run("iptables", "-A", *rule.split())
+    dry_run = user.run_in_terminal(f"{restore} --dry-run")
+    assert dry_run.status == 0, dry_run.output
+    systemd_site.destroy_etcd_data()
+
+    result = user.run_in_terminal(restore)
+
+    assert result.status == 0, result.output
+    assert value_on_each_member(systemd_site, "/kept") == ["before"] * 3
+    assert user.run("grep -rl 'PRIVATE KEY' /tmp .local").stdout == ""
+
+
+def test_restore_does_not_start_if_it_could_not_verify_the_members(systemd_site):
+    user, restore = restoring_user(systemd_site, "workstation")
+    for machine in systemd_site.machines:
+        machine.run("iptables", "-A", "INPUT", "-s", user.machine.address, "-p", "tcp", "--dport", "2379", "-j", "DROP")
+        machine.run("sh", "-c", "echo AllowTcpForwarding no > /etc/ssh/sshd_config.d/no.conf; systemctl restart ssh")
+
+    result = user.run_in_terminal(f"{restore} --roll-back")
+
+    assert (result.status, result.prompts) == (69, ["addresses"]), result.output
+    assert "ssh does not forward connections" in result.output
+
+
+def test_restore_does_not_start_while_an_inaccessible_member_is_running(systemd_site):
+    user, restore = restoring_user(systemd_site, "workstation")
+    systemd_site.machines[0].run("systemctl", "stop", "ssh")
+
+    result = user.run_in_terminal(f"{restore} --roll-back")
+
+    assert (result.status, result.prompts) == (69, ["addresses"]), result.output
+    assert "cannot be stopped there (etcd1: " in result.output
+
+
+def test_surviving_member_is_offered_before_the_snapshot(systemd_site):
+    user, restore = restoring_user(systemd_site, "node")
+    systemd_site.etcdctl("put /kept after-the-snapshot")
+    assert value_on_each_member(systemd_site, "/kept") == ["after-the-snapshot"] * 3
+    systemd_site.destroy_etcd_data(*systemd_site.machines[:2])
+
+    result = user.run_in_terminal(restore)
+
+    assert (result.status, result.prompts) == (0, ["method", "plan"]), result.output
+    assert value_on_each_member(systemd_site, "/kept") == ["after-the-snapshot"] * 3
+
+
+def test_failed_restore_is_resumed_from_another_machine(systemd_site):
+    on_node, _ = restoring_user(systemd_site, "node")
+    elsewhere = systemd_site.workstation_user()
+    elsewhere.copy_in(on_node.home / "etcd-dr.key")
+    systemd_site.destroy_etcd_data()
+    broken = systemd_site.machines[2]
+    broken.run("mount", "--bind", "-o", "ro", "/var/lib", "/var/lib")
+    failed = on_node.run_in_terminal(f"{CREDENTIALS}\n{RESTORE_ON_NODE}")
+    assert failed.status == 74, failed.output
+    broken.run("umount", "/var/lib")
+    systemd_site.machines[0].run("systemctl", "start", "ssh")
+
+    resume = RESTORE_ELSEWHERE.replace("etcd-dr restore", "etcd-dr recover resume --take-over")
+    result = elsewhere.run_in_terminal(resume)
+
+    assert (result.status, result.prompts) == (0, ["addresses"]), result.output
+    assert value_on_each_member(systemd_site, "/kept") == ["before"] * 3
