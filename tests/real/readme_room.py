@@ -180,7 +180,7 @@ esac
 
 @contextmanager
 def control_plane_node(etcd: EtcdBinaries, *, zstd: Path) -> Iterator[Room]:
-    """Lend a room that is a node as kubeadm makes one, once its etcd serves; the archive lies in root's home.
+    """Yield a sandbox that is set up like a kubeadm node, with etcd running and the archive in root's home.
 
     etcd, its certificates and the S3 server are real. The kubelet, its runtime's crictl and systemctl are played.
     """

@@ -74,7 +74,7 @@ def test_wrong_keys_are_denied_with_the_usual_reason_and_never_shown(opened: Ope
     assert unknown["list"].context["code"] == "InvalidAccessKeyId"
     assert "aws configure list" in unknown["list"].next_step
     assert wrong["put"].context["code"] == "SignatureDoesNotMatch"
-    assert "newline" in wrong["put"].next_step
+    assert "whitespace" in wrong["put"].next_step
     assert not any("not-the-secret" in f"{error} {error.next_step} {dict(error.context)}" for error in wrong.values())
 
 

@@ -135,7 +135,7 @@ def need_checked_members(target: Target) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Look:
-    """What was seen once, and every way to recover from there. `lock` is of a recovery that has not ended.
+    """One assessment of the cluster, with every recovery method. `lock` belongs to an unfinished recovery.
 
     `restored_snapshot` is the snapshot that a restore would use. `key_error` is set if no available key decrypts it.
     """

@@ -46,8 +46,8 @@ class NodeOfFiles:
         self.data = directory / "etcd"
         self._program = program
         self.shell = ShellWithLogin
-        self.data_inside = "/var/lib/etcd"
-        """Where etcd's container sees its data."""
+        self.data_inside = "/var/lib/etcd-of-files"
+        """The data directory in etcd's container. Other tests run a real etcd on /var/lib/etcd, which would be found."""
         self.bin.mkdir()
         self.manifests.mkdir(parents=True)
         self.answers("systemctl", "echo LoadState=loaded; echo ActiveState=active; echo NRestarts=0")

@@ -140,7 +140,8 @@ def test_section_is_found_under_the_name_that_it_had_as_a_page(word: str) -> Non
 
 
 QUESTIONS = {
-    "recovery": ["restore", "all members are gone", "recvoery"],
+    "restore": ["restore"],
+    "recovery": ["all members are gone", "recvoery"],
     "new-cluster": ["how do I restore into a new cluster?"],
     "lost-key": ["lost key", "i lost the age key"],
     "objects": ["undelete deployment", "restore a deleted namespace"],
@@ -191,7 +192,7 @@ def test_command_lists_pages_by_purpose_and_takes_questions_as_they_come(tmp_pat
 
     assert [purpose for purpose, _ in installed().by_purpose()] == list(PURPOSES), "a new page needs a row there"
     assert {name for pages in PURPOSES.values() for name in pages} <= {page.name for page in installed().pages}
-    assert docs().out.startswith("Bring back what was lost:\n  recovery ")
+    assert docs().out.startswith("Bring back what was lost:\n  restore ")
     assert docs("upgrade", "etcd").out == docs("upgrade etcd").out == docs("upgrades").out
     assert "--keep-last" in docs("--keep-last").out
     assert "--store" in docs("--store", "-o", "json").document["text"]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
 
@@ -200,16 +201,19 @@ def _going_on(take_over: bool, trust_unsigned: Sequence[str] | None) -> list[str
     return [*trusted, *(["--take-over"] if take_over else [])]
 
 
-def resume(run: Run, options: RecoverResume) -> int:
-    said = _going_on(options.take_over, options.trust_unsigned)
-    with open_session(
+def _open_unfinished(run: Run, options: RecoverResume | RecoverAbort) -> AbstractContextManager[Session]:
+    return open_session(
         run,
         state_dir=options.state_dir,
         without_store=options.without_store,
         changes_cluster=True,
         nodes=NodeSearch.OPTIONAL,
-        said=said,
-    ) as session:
+        said=_going_on(options.take_over, options.trust_unsigned),
+    )
+
+
+def resume(run: Run, options: RecoverResume) -> int:
+    with _open_unfinished(run, options) as session:
         cluster, cancellation = session.layout.cluster, session.context.cancellation
         questions = Questions(run.stdin, Screen(run.stderr), subject=cluster, cancellation=cancellation)
         ask_for_hands = questions.has_done if run.stdin.isatty() else None
@@ -244,15 +248,7 @@ def resume(run: Run, options: RecoverResume) -> int:
 
 def abort(run: Run, options: RecoverAbort) -> int:
     look_first = "at how far it is: etcd-dr recover status"
-    said = _going_on(options.take_over, options.trust_unsigned)
-    with open_session(
-        run,
-        state_dir=options.state_dir,
-        without_store=options.without_store,
-        changes_cluster=True,
-        nodes=NodeSearch.OPTIONAL,
-        said=said,
-    ) as session:
+    with _open_unfinished(run, options) as session:
         ports, cluster = session.ports(trust_unsigned=options.trust_unsigned or ()), session.layout.cluster
         recovery_id = session.unfinished(options.recovery)
         if recovery_id is None:

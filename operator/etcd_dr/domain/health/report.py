@@ -98,7 +98,7 @@ class Finding:
 
 
 def for_people(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Return findings in their order, what is the same of several members as one that names them all.
+    """Return the findings in order, with a problem that several members share merged into one finding.
 
     Next steps count as the same if they differ only in the node that they start with (`On HOST: `). For a failed
     connection, any other mention of the host is ignored too, and is replaced by `HOST`.

@@ -210,9 +210,10 @@ def _can_read(path: Path) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class KitPorts:
-    """What a check works with. `check_nodes` returns nothing if no nodes are known.
+    """The dependencies of a kit check. `check_nodes` returns nothing if no nodes are known.
 
-    `interval`: the longest wait between two runs of the schedule; None: there is none. `find_differences`: where a snapshot does not fit today's surroundings.
+    `interval` is the longest time between two scheduled snapshots, or None without a schedule. `find_differences`
+    returns the differences between a snapshot and the current environment.
     """
 
     archive: Archive

@@ -40,11 +40,10 @@ def test_findings_come_worst_first_and_what_is_broken_before_what_is_unknown() -
 
 
 def test_summary_is_one_line_with_verdict_and_worst_findings() -> None:
-    """It fits a plugin's output, and counts what it leaves out."""
     summary = judged("of 9; silence m2 m3 m4 m5").summary
 
     assert summary.startswith("WARNING prod: quorum held-without-tolerance (5 of 9 voters take part, 5 are needed); m2")
-    assert summary.endswith("and 1 more")
+    assert summary.endswith("; m2, m3, m4, m5: does not answer: no answer")
     assert "\n" not in summary
 
 

@@ -16,6 +16,7 @@ from etcd_dr.config.layers import resolve_all
 from etcd_dr.domain.documents import judgement_document
 from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.nodes.distributions import K3S, Server
+from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.readiness.objectives import RtoBasis
 from etcd_dr.domain.readiness.verdict import (
@@ -85,6 +86,10 @@ def with_keys(at: str, live_keys: int, reason: str = "on-demand") -> Snapshot:
     return sound(at, reason=reason, database=database, expects=Expectations(events=0))
 
 
+ACCESSIBLE = NodeAccess("cp1", "ssh cp1")
+INACCESSIBLE = NodeAccess("cp2", "ssh cp2", Failure("node.denied", "the login is refused", "Check the key."))
+
+
 def facts(*snapshots: Snapshot, **more: object) -> ReadinessFacts:
     """An hourly schedule, a store that was just read, and these snapshots; else two sound ones."""
     known = ReadinessFacts(
@@ -94,6 +99,7 @@ def facts(*snapshots: Snapshot, **more: object) -> ReadinessFacts:
         read_at=NOW - timedelta(seconds=30),
         schedule_gap=HOUR,
         next_start_at=NOW + 30 * MINUTE,
+        node_access=(ACCESSIBLE,),
     )
     return replace(known, **more)
 
@@ -176,6 +182,9 @@ VERDICTS = {
     "unless they are wanted": (under(sound(companions=None), keeps_companions=True), "yes-but companions.missing"),
     "k3s needs its server token": (NO_TOKEN, "yes-but restore.server_token"),
     "which may lie beside it": (under(sound(companions=kept(file=f"local{TOKEN}")), server=Server(K3S)), "yes"),
+    "the nodes are unknown": (facts(node_access=()), "yes-but nodes.not_checked"),
+    "one node is inaccessible": (facts(node_access=(ACCESSIBLE, INACCESSIBLE)), "yes-but nodes.no_access"),
+    "no node is accessible": (facts(node_access=(INACCESSIBLE,)), "no nodes.no_access"),
     "a broken RTO": (under(rto_objective=timedelta(seconds=29)), "yes-but objective.rto"),
     "a broken RPO": (under(rpo_objective=15 * MINUTE), "yes-but objective.rpo"),
 }
@@ -192,6 +201,7 @@ ROTATED = (sound("02:00", keys=ALICE | BOB), sound(keys=CAROL))
 NOTES = {
     "nothing to say of a sound cluster": (facts(), ""),
     "nor of objectives that are met": (under(rto_objective=HOUR, rpo_objective=2 * HOUR), ""),
+    "the operator does not check node access": (facts(node_access=None), "nodes.not_checked"),
     "an RTO at risk": (under(rto_objective=timedelta(seconds=31)), "objective.rto"),
     "an RPO at risk": (under(rpo_objective=45 * MINUTE), "objective.rpo"),
     "older ones are under another key": (facts(*ROTATED), "key.of_older"),
