@@ -99,3 +99,22 @@ def test_last_seconds_survive_the_loss_of_all_members_and_a_mistake_is_taken_bac
 
     assert child.status_after("prod is recovered and verified") == 0
     assert (nodes.value_of("right"), nodes.value_of("mistake")) == ("right", "")
+
+
+def test_restore_command_uses_the_change_log(nodes):
+    nodes.write_keys("right")
+    before = nodes.next_second()
+    nodes.next_second()
+    nodes.write_keys("mistake")
+
+    to_time = nodes.cli("restore", "--at", f"{before:%Y-%m-%dT%H:%M:%SZ}", "--roll-back", "--yes")
+
+    assert to_time.status == 0, to_time.err
+    assert (nodes.value_of("right"), nodes.value_of("mistake")) == ("right", "")
+
+    nodes.write_keys("latest")
+    nodes.wipe("m1")
+    to_latest = nodes.cli("restore", "--yes")
+
+    assert to_latest.status == 0, to_latest.err
+    assert nodes.value_of("latest") == "latest"
