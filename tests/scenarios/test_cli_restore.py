@@ -160,6 +160,16 @@ def test_invalid_node_is_a_usage_error(workstation, nodes):
     assert "--ssh-node" in result.err
 
 
+@pytest.mark.parametrize(
+    ("arguments", "hint"), [("etcd.db", "etcd-dr snapshot import etcd.db"), ("-n shop", "etcd-dr objects restore -n")]
+)
+def test_file_or_namespace_leads_to_the_right_command(tmp_path, arguments, hint):
+    result = CommandLine(tmp_path)("restore", *arguments.split())
+
+    assert result.status == 64
+    assert hint in result.err
+
+
 @pytest.mark.parametrize("command", ["health", "doctor", "members", "recover assess", "restore --dry-run"])
 def test_command_fails_if_nothing_is_configured_or_detected(tmp_path, command):
     result = CommandLine(tmp_path, {"HOME": str(tmp_path)})(*command.split())

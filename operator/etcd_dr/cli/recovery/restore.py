@@ -6,6 +6,8 @@ a method that loses less data, the conditions of the chosen method, and the fina
 
 from __future__ import annotations
 
+import os
+import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -28,6 +30,13 @@ from etcd_dr.wiring.session import Choice, Look, Session, parse_plan_choice
 
 
 def restore(run: Run, options: Restore) -> int:
+    if options.snapshot is not None and (os.sep in options.snapshot or "." in options.snapshot):
+        raise UsageError(
+            "restore takes the ID of a snapshot in the store, not a file",
+            subject=options.snapshot,
+            next_step="Import the file into a store, then restore the ID that the import prints:\n"
+            f"etcd-dr snapshot import {shlex.quote(options.snapshot)}",
+        )
     choice = parse_plan_choice(PlanChoice(**{**vars(options), "way": Way.RESTORE.value}))
     run.target(asks_members=False).need_store()
     if options.dry_run:
