@@ -297,18 +297,18 @@ def test_wrong_key_is_told_before_any_node_is_touched(fresh_cluster: FreshCluste
     newer.write_text("newer")
     plan, unfitting = nodes.plan(), assessed_with(wrong)
     asked = nodes.spawn("recover", "run")
-    asked.expect("no key here opens it.*Which file has the key")
+    asked.expect("No available key decrypts the snapshot.*Which file has the key")
     asked.sendline(str(right))
     asked.expect("restore a snapshot.*<- recommended.*Which way")
     asked.sendline("q")
     asked.wait()
     failed = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json")
 
-    assert "it cannot be opened here" in unfitting
+    assert "the snapshot cannot be read on this machine" in unfitting
     assert re.search(r"etcd-dr recover plan --snapshot \S+ --identity FILE", unfitting)
     assert failed.error["context"]["error_code"] == "codec.wrong_identity"
     assert not nodes.cluster.member("m1").data_dir.exists()
-    assert "a key at hand opens it" in assessed_with(right)
+    assert "an available key decrypts the snapshot" in assessed_with(right)
     resumed = nodes.cli("recover", "resume")
     assert resumed.status == 0, resumed.err
     assert healthy(nodes.cli, "--no-snapshots").status == 0

@@ -176,3 +176,18 @@ def test_talos_cluster_is_restored_with_a_talosconfig(talos_double, tmp_path):
     assert (as_reader.status, as_admin.status) == (2, 0), as_reader.out + as_admin.out + as_admin.err
     assert result.status == 0, result.err
     assert site.has_the_treasure()
+
+
+def test_kit_check_does_not_promise_a_recovery_unless_it_checked_the_nodes(make_nodes, tmp_path):
+    nodes = make_nodes(1)
+    assert nodes.cli("kit", "create", tmp_path / "with-nodes").status == 0
+    del nodes.document["clusters"][0]["control_plane"]
+    nodes.write()
+    assert nodes.cli("kit", "create", tmp_path / "without-nodes").status == 0
+
+    checked, unchecked = (nodes.cli("kit", "check", tmp_path / kit) for kit in ("with-nodes", "without-nodes"))
+
+    assert "a recovery could begin" in checked.out, checked.out
+    assert unchecked.status == 1, unchecked.out
+    assert "node access was not checked" in unchecked.out
+    assert "could begin" not in unchecked.out

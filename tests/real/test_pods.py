@@ -192,20 +192,27 @@ def test_set_is_recovered(story: Callable[..., Story], reclaim: str, orders: str
 
 
 @pytest.mark.matrix
-def test_set_is_restored_without_a_configuration_or_a_recipient(story):
+@pytest.mark.parametrize("command", ["restore", "recover run"])
+def test_set_is_restored_without_a_configuration_or_a_recipient(story, command):
     lost = story("")
     etcd = lost.etcd
     recipient = etcd.run("keygen", "--to", "key").stdout.strip()
     etcd.config.write_text(json.dumps(etcd.configuration() | {"encryption": {"recipients": [recipient]}}))
     lost.dr("snapshot", "save")
     program = ["env", "-u", "ETCD_DR_CONFIG", f"ETCD_DR_PODS_KEEPER_IMAGE={KEEPER_IMAGE}", f"{sys.prefix}/bin/etcd-dr"]
-    restore = ["restore", "--statefulset", f"{etcd.namespace}/etcd", "--store", "./store", "--identity", "key"]
-    dry_run = etcd.run(*restore, "--dry-run", program=program)
+    program += ["--statefulset", f"{etcd.namespace}/etcd", "--store", "./store", "--identity", "key"]
+    dry_run = etcd.run("restore", "--dry-run", program=program)
     assert dry_run.returncode == 0, dry_run.stdout + dry_run.stderr
     bend(lost, _ALL_LOST)
     lost.kept, lost.client.pauses = lost.saved, False
+    flags = ["--roll-back"]
+    if command == "recover run":
+        plan = etcd.run("recover", "plan", *flags, "-o", "json", program=program)
+        assert plan.returncode == 0, plan.stderr
+        (etcd.directory / "plan.json").write_text(plan.stdout)
+        flags = ["--plan", "plan.json"]
 
-    result = etcd.run(*restore, "--roll-back", "--yes", "-o", "json", program=program)
+    result = etcd.run(*command.split(), *flags, "--yes", "-o", "json", program=program)
 
     assert result.returncode == 0, result.stderr
     lost.is_whole(json.loads(result.stdout))

@@ -99,7 +99,7 @@ def test_other_host_key_is_never_accepted(host: Sshd, login: Login, tmp_path: Pa
     known = tmp_path / "known_hosts"
     known.write_text(f"[127.0.0.1]:{host.port} {host.authorized.read_text()}" if is_known else "")
 
-    with pytest.raises(NodeDenied, match="host key"):
+    with pytest.raises(NodeDenied, match="host key has changed" if is_known else "host key is unknown"):
         login(options=(f"UserKnownHostsFile={known}",)).run("true\n", deadline=SECONDS)
 
 

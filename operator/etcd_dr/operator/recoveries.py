@@ -418,7 +418,7 @@ def _need_no_recovery(session: Session) -> None:
 def _need_key(plan: Plan, look: Look) -> None:
     if plan.way is Way.RESTORE and look.key_error is not None:
         raise IdentityMissing(
-            f"the operator has no key that opens snapshot {plan.chosen.target}: {look.key_error}",
+            f"the operator has no key that decrypts snapshot {plan.chosen.target}: {look.key_error}",
             next_step="Give it one for this recovery (the chart's recovery.identitySecretName), or recover from a "
             f"machine that has it: etcd-dr recover run --cluster {plan.cluster} --identity FILE",
         )

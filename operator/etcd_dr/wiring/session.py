@@ -269,19 +269,18 @@ class Session:
             return None  # the run that would need it says so
 
     def _try_key(self, meant: Snapshot | None) -> tuple[EtcdDrError | None, str]:
-        """Return why the snapshot of a restore cannot be opened here, and what is to be told of it: better now than
-        when it is fetched.
+        """Return the error if no key decrypts the snapshot, and a sentence that reports the result.
 
-        The restore stays possible where no key is at hand: a plan may be made on one machine and carried out on another.
+        A restore stays possible without a key, because a plan can be created on one machine and run on another.
         """
         if meant is None or self.store is None or not meant.manifest.is_encrypted:
             return None, ""
         encryption, tools = self.target.encryption, self.target.tools
         problem = try_key(meant, self.archive, decoder=lambda: make_decoder(encryption, tools=tools))
         if problem is None:
-            return None, "a key at hand opens it"
+            return None, "an available key decrypts the snapshot"
         lacks_key = isinstance(problem, DecryptionFailed | IdentityMissing | RecipientInvalid | FileUnreadable)
-        return problem if lacks_key else None, f"it cannot be opened here: {problem}"
+        return problem if lacks_key else None, f"the snapshot cannot be read on this machine: {problem}"
 
     def plan(self, look: Look, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None) -> Plan:
         """Return the plan of `chosen`, else of what `options` names or is recommended.

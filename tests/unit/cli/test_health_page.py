@@ -80,6 +80,22 @@ def test_connection_error_that_differs_only_in_the_host_is_reported_once():
     assert other == expired
 
 
+def test_commands_for_one_host_are_not_merged_unless_the_connection_failed():
+    findings = tuple(
+        Finding(
+            "disk.slow",
+            Severity.WARNING,
+            "slow",
+            f"talosctl -n {host} logs",
+            member=host,
+            evidence={"endpoint": f"https://{host}:2379"},
+        )
+        for host in ("10.0.0.1", "10.0.0.2")
+    )
+
+    assert for_people(findings) == findings
+
+
 def test_page_fits_80_columns_and_is_free_of_foreign_escapes() -> None:
     """A member may call itself anything."""
     assert max(map(len, page())) <= 80

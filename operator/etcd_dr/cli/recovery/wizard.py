@@ -177,7 +177,7 @@ def _ask_for_key(session: Session, look: Look, questions: Questions, choice: Cho
 
     while look.key_error is not None:
         questions.screen.line()
-        questions.screen.line(plain(f"The snapshot is encrypted, and no key here opens it: {look.key_error}"))
+        questions.screen.line(plain(f"No available key decrypts the snapshot: {look.key_error}"))
         path = questions.ask("Which file has the key (nothing: go on without it)", parse)
         if path is None:
             break
@@ -194,7 +194,7 @@ def _look(session: Session, questions: Questions, choice: Choice) -> Look:
 
 
 def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice:
-    """Ask about the data of each member that cannot be inspected, and return the choice with the answers."""
+    """Prompt for the state of each member that cannot be inspected, and return the updated choice."""
     statements = dict(choice.statements)
     for member in look.assessment.members:
         if member.verdict not in _CANNOT_BE_SEEN or member.name in statements:

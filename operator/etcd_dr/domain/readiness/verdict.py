@@ -88,14 +88,15 @@ class ReadinessTerms:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReadinessFacts:
-    """What is known at `now`.
+    """The inputs of a readiness verdict at `now`.
 
-    `catalogue` is the last good reading, made at `read_at`; `store_failure` is why there is no newer one. `failures`
-    counts scheduled runs that failed in a row. `quorum` None: the members were not asked. `differences`: where `source`
-    does not fit the nodes and logins of today. `tripwire` None: vanished keys are not looked for. `policy` None: until
-    when snapshots stay is not asked, because the answer takes a while. `watched`: what else is known of another tool's
-    files. `changes` None: none are recorded. `node_access` is empty if the nodes are unknown. It is None for the
-    operator, which is not the machine that runs a restore.
+    `catalogue` is the last successful read of the store, from `read_at`. `store_failure` is the reason why there is no
+    newer one. `failures` counts consecutive failed scheduled runs. `differences` are those between the snapshot and the
+    current nodes and logins. `watched` describes external backups.
+
+    These fields are None if they do not apply: `quorum` if the members were not queried, `tripwire` without
+    mass-deletion detection, `policy` if the slow retention forecast is skipped, and `changes` without a change log.
+    `node_access` is None for the operator, which does not run restores. It is empty if the nodes are unknown.
     """
 
     cluster: str

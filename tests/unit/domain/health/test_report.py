@@ -8,7 +8,7 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.domain.health.report import MemberRole, Severity, Thresholds, health_document
+from etcd_dr.domain.health.report import Finding, MemberRole, Severity, Thresholds, health_document
 from etcd_dr.errors import ConfigError
 from fakes.clock import MORNING
 from fakes.health_report import health_report
@@ -45,6 +45,12 @@ def test_summary_is_one_line_with_verdict_and_worst_findings() -> None:
     assert summary.startswith("WARNING prod: quorum held-without-tolerance (5 of 9 voters take part, 5 are needed); m2")
     assert summary.endswith("; m2, m3, m4, m5: does not answer: no answer")
     assert "\n" not in summary
+
+
+def test_summary_counts_the_findings_that_it_omits():
+    findings = tuple(Finding(f"test.{number}", Severity.WARNING, f"problem {number}", "") for number in range(4))
+
+    assert replace(judged(""), findings=findings).summary.endswith("problem 2; and 1 more")
 
 
 def test_log_fields_are_plain_and_name_the_findings() -> None:
