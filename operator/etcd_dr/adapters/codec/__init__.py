@@ -2,8 +2,7 @@
 
 - Compressed first, then encrypted, in one pass; decoding undoes whatever the stages say, in reverse order.
 - A database that never had etcd's trailer gets one at the end: the stage `no-trailer` says so.
-- `age` is the one place that calls pyrage; keys that pyrage does not know are for the stock `age`. pyrage decrypts
-  slowly, so large files for X25519 keys are opened by `file_key`.
+- `age` is the one place that calls pyrage; keys that pyrage does not know are for the stock `age`.
 - The libraries are imported where they are used, so that a command that opens nothing does not wait for them.
 
 Why this envelope: docs/decisions.md, 5.
@@ -23,7 +22,6 @@ import hashlib
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -63,7 +61,6 @@ _AROUND = frozenset({"zip", "tar", "padded", "framed"})
 UNPACKED = _AROUND | {"zstd", "gzip", "zlib", "bzip2", "xz"}
 """The names of the stages that `unpacker` undoes."""
 _PIECE_BYTES = 1 << 20  # measured: below some 64 KiB the calls between Python and the libraries begin to show
-_LARGE_BYTES = 1 << 20  # of an encrypted file: below it, pyrage is done before cryptography is loaded
 
 
 class Unpacker:
@@ -327,10 +324,7 @@ class EnvelopeDecoder:
         feed: Write = sink.feed
         for each in reversed(unpackers):
             feed = _then(each, feed)
-        is_plain = encryption is None
-        if not is_plain:
-            chunks, is_plain = self._opened_by_file_key(chunks, subject=subject)
-        if is_plain:
+        if encryption is None:
             for chunk in chunks:
                 feed(chunk)
         else:
@@ -345,19 +339,6 @@ class EnvelopeDecoder:
         for each in unpackers:
             each.finish()
         sink.finish()
-
-    def _opened_by_file_key(self, chunks: Iterator[bytes], *, subject: str) -> tuple[Iterator[bytes], bool]:
-        """Return the plain chunks of a large file for an X25519 key, and True; else the chunks as they are."""
-        head = bytearray()
-        while len(head) < _LARGE_BYTES and (chunk := next(chunks, None)) is not None:
-            head += chunk
-        whole = chain([bytes(head)], chunks)
-        if len(head) < _LARGE_BYTES:
-            return whole, False
-        from etcd_dr.adapters.codec.file_key import authentic_key, decrypted  # noqa: PLC0415 - heavy, see the package
-
-        key = authentic_key(bytes(head[:_LARGE_BYTES]), self._identities)
-        return (whole, False) if key is None else (decrypted(whole, key, subject=subject), True)
 
 
 class _Sink:

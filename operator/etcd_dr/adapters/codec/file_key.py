@@ -1,9 +1,9 @@
-"""The key of one age file: taken out of its header where the identities are, and used where they must not go.
+"""Extract the key of one age file, and decrypt that file with it. Only the fetch Job uses this module.
 
-Every file has a random key of its own, which its header holds once for each recipient (age-encryption.org/v1, "File
-key"). Neither the library nor the program hands it out, so the two steps of the specification are here, for X25519 alone.
-Large files are opened this way, too, in half the library's time. Nothing is encrypted here, and whoever decrypts
-with such a key compares a digest of the result.
+The Job must not receive the user's identity, because that would decrypt every snapshot. It receives the random key of
+one file instead (age-encryption.org/v1, "File key"). Neither pyrage nor the `age` program exposes that key, so this
+module implements the two steps of the specification, for X25519 identities only. It rejects every file that the
+specification rejects. All other decryption uses pyrage or `age`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import base64
 import hmac
 import re
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from dataclasses import dataclass
 from itertools import count
 
 from cryptography.exceptions import InvalidTag
@@ -24,81 +24,156 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from etcd_dr.adapters.codec.age import AgeIdentity, broken_envelope
 from etcd_dr.errors import UnsupportedFormat
 
-_HEADER = re.compile(rb"age-encryption\.org/v1\n.*?\n--- \S{43}\n", re.DOTALL)
-_STANZA = re.compile(rb"^-> X25519 ([\w+/]{43})\n([\w+/]{43})$", re.MULTILINE)
-_IDENTITY = "AGE-SECRET-KEY-1"
+# The grammar of the specification's section "ABNF definition of file header".
+_VERSION_LINE = b"age-encryption.org/v1\n"
+_STANZA = re.compile(rb"->((?: [!-~]+)+)\n((?:[A-Za-z0-9+/]{64}\n)*[A-Za-z0-9+/]{0,63}\n)")
+_MAC_LINE = re.compile(rb"(---) ([A-Za-z0-9+/]{43})\n")
+
+_IDENTITY_PREFIX = "AGE-SECRET-KEY-1"
 _BECH32 = "QPZRY9X8GF2TVDW0S3JN54KHCE6MUA7L"
 _NONCE_BYTES = 16
-_CHUNK_BYTES = (64 << 10) + 16  # with its tag
+_TAG_BYTES = 16
+_FILE_KEY_BYTES = 16
+_X25519_KEY_BYTES = 32
+_CHUNK_BYTES = (64 << 10) + _TAG_BYTES
 _MAX_HEADER_BYTES = 1 << 20
 
 
+@dataclass(frozen=True, slots=True)
+class _X25519Stanza:
+    share: bytes
+    wrapped_key: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class _Header:
+    stanzas: tuple[_X25519Stanza, ...]
+    authenticated: bytes
+    """The part of the header that the MAC covers."""
+    mac: bytes
+    size_bytes: int
+
+
 def unwrap(head: bytes, identities: Sequence[AgeIdentity], *, subject: str) -> bytes:
-    """Return the key of the file that begins with `head`. Raises UnsupportedFormat."""
-    header = _HEADER.match(head)
-    if header is None:
+    """Return the key of the file that starts with `head`. Raises UnsupportedFormat, SnapshotDamaged."""
+    if not head.startswith(_VERSION_LINE):
         raise UnsupportedFormat(
-            "the snapshot is armored or wrapped, so its own key cannot be passed on", subject=subject
+            "the snapshot is armored or wrapped, so its file key cannot be extracted", subject=subject
         )
-    for private in _private_keys(identities):
-        for stanza in _STANZA.findall(header[0]):
-            with suppress(InvalidTag, ValueError):  # for another recipient
-                share, wrapped = (base64.b64decode(part + b"=") for part in stanza)
-                secret = private.exchange(X25519PublicKey.from_public_bytes(share))
-                salt = share + private.public_key().public_bytes_raw()
-                return _cipher(secret, salt, b"age-encryption.org/v1/X25519").decrypt(bytes(12), wrapped, None)
+    header = _parse_header(head, subject=subject)
+    for private_key in _private_keys(identities):
+        for stanza in header.stanzas:
+            key = _unwrap_stanza(stanza, private_key, subject=subject)
+            if key is not None:
+                _verify_mac(header, key, subject=subject)
+                return key
     raise UnsupportedFormat(
-        "the snapshot needs an SSH, post-quantum or plug-in key, so its own key cannot be passed on", subject=subject
+        "the snapshot needs an SSH, post-quantum or plug-in key, so its file key cannot be extracted", subject=subject
     )
 
 
-def authentic_key(head: bytes, identities: Sequence[AgeIdentity]) -> bytes | None:
-    """Return the key where `unwrap` finds it and the header has the right MAC; None: the library is to judge the file."""
+def decrypted(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[bytes]:
+    """Yield the plaintext of a complete age file, given its file key. Raises SnapshotDamaged."""
+    buffer = bytearray()
+
+    def fill(size_bytes: int) -> bool:
+        while len(buffer) < size_bytes and (chunk := next(chunks, None)) is not None:
+            buffer.extend(chunk)
+        return len(buffer) >= size_bytes
+
+    fill(_MAX_HEADER_BYTES)
+    header = _parse_header(bytes(buffer), subject=subject)
+    _verify_mac(header, key, subject=subject)
+    del buffer[: header.size_bytes]
+    if not fill(_NONCE_BYTES):
+        raise broken_envelope(subject, "age", "the file ends after the header")
+    cipher = ChaCha20Poly1305(_derive(key, bytes(buffer[:_NONCE_BYTES]), b"payload"))
+    del buffer[:_NONCE_BYTES]
+    for number in count():
+        is_last = not fill(_CHUNK_BYTES + 1)
+        try:
+            plaintext = cipher.decrypt(number.to_bytes(11) + bytes([is_last]), buffer[:_CHUNK_BYTES], None)
+        except InvalidTag as error:
+            raise broken_envelope(subject, "age", f"chunk {number} is modified or truncated") from error
+        if number > 0 and not plaintext:
+            raise broken_envelope(subject, "age", "the last chunk is empty")
+        yield plaintext
+        if is_last:
+            return
+        del buffer[:_CHUNK_BYTES]
+
+
+def _parse_header(head: bytes, *, subject: str) -> _Header:
     try:
-        key = unwrap(head, identities, subject="")
-    except UnsupportedFormat:
+        return _read_header(head)
+    except ValueError as error:
+        raise broken_envelope(subject, "age", f"the header is not valid: {error}") from error
+
+
+def _read_header(head: bytes) -> _Header:
+    if not head.startswith(_VERSION_LINE):
+        raise ValueError("the version line is missing")
+    position = len(_VERSION_LINE)
+    kinds, stanzas = [], []
+    while stanza := _STANZA.match(head, position):
+        kind, *arguments = stanza[1].split()
+        body = _decode_base64(stanza[2].replace(b"\n", b""))
+        kinds.append(kind)
+        if kind == b"X25519":
+            stanzas.append(_read_x25519_stanza(arguments, body))
+        position = stanza.end()
+    mac_line = _MAC_LINE.match(head, position)
+    if mac_line is None or not kinds:
+        raise ValueError(f"unexpected content at byte {position}")
+    if b"scrypt" in kinds and len(kinds) > 1:
+        raise ValueError("a passphrase is combined with other recipients")
+    return _Header(tuple(stanzas), head[: mac_line.end(1)], _decode_base64(mac_line[2]), mac_line.end())
+
+
+def _read_x25519_stanza(arguments: Sequence[bytes], body: bytes) -> _X25519Stanza:
+    if len(arguments) != 1:
+        raise ValueError("an X25519 stanza has the wrong number of arguments")
+    share = _decode_base64(arguments[0])
+    if len(share) != _X25519_KEY_BYTES or len(body) != _FILE_KEY_BYTES + _TAG_BYTES:
+        raise ValueError("an X25519 stanza has the wrong length")
+    return _X25519Stanza(share, body)
+
+
+def _decode_base64(text: bytes) -> bytes:
+    """Decode base64 in the only form that age allows: canonical and without padding. Raises ValueError."""
+    decoded = base64.b64decode(text + b"=" * (-len(text) % 4), validate=True)
+    if base64.b64encode(decoded).rstrip(b"=") != text:
+        raise ValueError("the base64 encoding is not canonical")
+    return decoded
+
+
+def _unwrap_stanza(stanza: _X25519Stanza, private_key: X25519PrivateKey, *, subject: str) -> bytes | None:
+    """Return the file key, or None if the stanza is for another recipient."""
+    try:
+        secret = private_key.exchange(X25519PublicKey.from_public_bytes(stanza.share))
+    except ValueError as error:
+        raise broken_envelope(subject, "age", "the header contains a low-order X25519 point") from error
+    salt = stanza.share + private_key.public_key().public_bytes_raw()
+    cipher = ChaCha20Poly1305(_derive(secret, salt, b"age-encryption.org/v1/X25519"))
+    try:
+        return cipher.decrypt(bytes(12), stanza.wrapped_key, None)
+    except InvalidTag:
         return None
-    covered, _, said = next(_HEADER.finditer(head))[0].rpartition(b" ")
-    mac = hmac.digest(_derived(key, b"", b"header"), covered, "sha256")
-    return key if hmac.compare_digest(base64.b64encode(mac).rstrip(b"=") + b"\n", said) else None
+
+
+def _verify_mac(header: _Header, key: bytes, *, subject: str) -> None:
+    expected = hmac.digest(_derive(key, b"", b"header"), header.authenticated, "sha256")
+    if not hmac.compare_digest(expected, header.mac):
+        raise broken_envelope(subject, "age", "the header's MAC does not match")
 
 
 def _private_keys(identities: Sequence[AgeIdentity]) -> Iterator[X25519PrivateKey]:
-    for text in (str(identity.handle) for identity in identities):
-        if text.startswith(_IDENTITY):  # the library has checked it: 256 bits, 4 of padding, 30 of checksum
-            bits = "".join(f"{_BECH32.index(letter):05b}" for letter in text.removeprefix(_IDENTITY))
-            yield X25519PrivateKey.from_private_bytes(int(bits[:256], 2).to_bytes(32))
+    for identity in identities:
+        text = str(identity.handle)
+        if text.startswith(_IDENTITY_PREFIX):  # pyrage has validated it: 256 bits, 4 of padding, 30 of checksum
+            bits = "".join(f"{_BECH32.index(letter):05b}" for letter in text.removeprefix(_IDENTITY_PREFIX))
+            yield X25519PrivateKey.from_private_bytes(int(bits[:256], 2).to_bytes(_X25519_KEY_BYTES))
 
 
-def decrypted(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[bytes]:
-    """Yield the plain form of a whole file, header and all. Raises SnapshotDamaged."""
-    waiting = bytearray()
-
-    def has(count_bytes: int) -> bool:
-        while len(waiting) < count_bytes and (chunk := next(chunks, None)) is not None:
-            waiting.extend(chunk)
-        return len(waiting) >= count_bytes
-
-    has(_MAX_HEADER_BYTES)
-    header = _HEADER.match(bytes(waiting))
-    if header is None:
-        raise broken_envelope(subject, "age", "it has no header")
-    cipher = _cipher(key, bytes(waiting[header.end() :][:_NONCE_BYTES]), b"payload")
-    del waiting[: header.end() + _NONCE_BYTES]
-    for number in count():
-        is_last = not has(_CHUNK_BYTES + 1)
-        try:
-            yield cipher.decrypt(number.to_bytes(11) + bytes([is_last]), waiting[:_CHUNK_BYTES], None)
-        except InvalidTag as error:
-            raise broken_envelope(subject, "age", f"chunk {number} is changed or cut") from error
-        if is_last:
-            return
-        del waiting[:_CHUNK_BYTES]
-
-
-def _cipher(secret: bytes, salt: bytes, info: bytes) -> ChaCha20Poly1305:
-    return ChaCha20Poly1305(_derived(secret, salt, info))
-
-
-def _derived(secret: bytes, salt: bytes, info: bytes) -> bytes:
+def _derive(secret: bytes, salt: bytes, info: bytes) -> bytes:
     return HKDF(SHA256(), length=32, salt=salt, info=info).derive(secret)

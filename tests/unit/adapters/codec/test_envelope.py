@@ -218,7 +218,7 @@ def test_every_damaged_bit_is_found() -> None:
 
 @pytest.mark.parametrize("more_bytes", [0, 1], ids=["last chunk full", "last chunk of one byte"])
 def test_large_file_is_opened_and_refused_as_a_small_one_is(more_bytes: int) -> None:
-    """It is decrypted without the library. A changed stanza of another recipient shows in the header's MAC alone."""
+    """A changed stanza of another recipient shows in the header's MAC alone."""
     plain, bob = BLOCK + bytes(more_bytes), pyrage.x25519.Identity.generate().to_public()
     body = pyrage.encrypt(plain, [bob, ALICE.to_public()])
     places = (10, 40, body.index(b"\n--- ") + 9, body.index(b"\n--- ") + 50, 500_000, len(body) - 1)
