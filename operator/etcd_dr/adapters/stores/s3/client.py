@@ -34,7 +34,6 @@ import termios
 import threading
 import time
 from contextlib import suppress
-from copy import copy
 from datetime import datetime
 from email.utils import parsedate_to_datetime
 from pathlib import Path
@@ -359,22 +358,11 @@ def build_client(session: Any, section: S3Section, *, borrows_region: bool = Tru
             user_agent=f"etcd-dr/{__version__} boto3/{boto3.__version__}",
         ),
     )
-    client.meta.events.register("before-call.s3.UploadPart", _leave_part_unsigned)
     if ":" in section.bucket:  # TENANT:BUCKET of Ceph, which botocore takes for a mistake
         client.meta.events.unregister("before-parameter-build.s3", validate_bucket_name)
     client.meta.events.register("before-parse.s3.ListObjectsV2", _read_contents)
     _take_over_connections(client._endpoint.http_session, section)  # noqa: SLF001 - it has no public place
     return client
-
-
-def _leave_part_unsigned(params: dict[str, Any], context: dict[str, Any], **_rest: object) -> None:
-    """Sign the checksum of a part instead of its body, also without TLS, as rclone does.
-
-    Only snapshots are sent in parts. Their SHA-256 is in the manifest, whose body is signed, and every reader compares it.
-    """
-    if {"content-md5", "x-amz-checksum-crc32c"} & {name.lower() for name in params["headers"]}:
-        config = context["client_config"] = copy(context["client_config"])
-        config.s3 = {**config.s3, "payload_signing_enabled": False}
 
 
 class _EnvironmentProxies(ProxyConfiguration):  # type: ignore[misc]  # botocore carries no types

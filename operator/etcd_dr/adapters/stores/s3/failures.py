@@ -103,7 +103,7 @@ MEANINGS = (
         "the URL, use credentials_file, or access_key_file and secret_key_file. The credentials must be valid for "
         "{endpoint}, and the secret key must not end with whitespace. To see which ones are in use, run: aws configure list",
         """InvalidAccessKeyId InvalidClientTokenId UnrecognizedClientException NoSuchUser SignatureDoesNotMatch
-        AuthorizationQueryParametersError XAmzContentSHA256Mismatch ExpiredToken ExpiredTokenException InvalidToken
+        AuthorizationQueryParametersError ExpiredToken ExpiredTokenException InvalidToken
         TokenRefreshRequired RequestExpired""",
         """NoCredentialsError PartialCredentialsError CredentialRetrievalError ProfileNotFound MetadataRetrievalError
         NoAuthTokenError TokenRetrievalError UnknownCredentialError SSOError LoginError RefreshWithMFAUnsupportedError
@@ -261,7 +261,8 @@ MEANINGS = (
         "bytes were lost or damaged on the way: {reason}",
         "Try again. If it happens twice: a lifecycle rule ends uploads too early, the store loses parts (see its log), or "
         "something between here and the store damages data (network card, proxy, memory), which another node would show.",
-        "NoSuchUpload InvalidPart InvalidPartOrder BadDigest IncompleteBody XAmzContentChecksumMismatch",
+        """NoSuchUpload InvalidPart InvalidPartOrder BadDigest IncompleteBody XAmzContentChecksumMismatch
+        XAmzContentSHA256Mismatch""",
         "ChecksumError FlexibleChecksumError",
     ),
     Meaning(

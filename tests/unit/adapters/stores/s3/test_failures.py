@@ -100,7 +100,7 @@ ANSWERS = {
     ObjectMissing: ["404 NoSuchKey", "404 404"],
     ObjectExists: ["412 PreconditionFailed", "412 412"],
     ObjectLocked: ["403 ObjectLocked"],
-    StoreError: ["403 InvalidObjectState", "400 BadDigest", "418 NeverHeardOfIt"],
+    StoreError: ["403 InvalidObjectState", "400 BadDigest", "400 XAmzContentSHA256Mismatch", "418 NeverHeardOfIt"],
 }
 LOCKS = [
     "403 AccessDenied Access Denied because object protected by object lock.",  # AWS

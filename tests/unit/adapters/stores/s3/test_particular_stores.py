@@ -49,11 +49,9 @@ def test_parts_replace_nothing_where_only_whole_objects_are_guarded(bucket: Serv
     assert (bucket.objects["v1/data"][0], bucket.uploads) == (b"another's", {})
 
 
-@pytest.mark.parametrize(("checksums", "is_signed"), [("crc32c", False), ("md5", False), ("none", True)])
-def test_body_of_a_part_is_signed_only_without_a_checksum(
-    bucket: ServedBucket, checksums: str, is_signed: bool
-) -> None:
-    """Without TLS; that of a record always is. The last two parts lie in buffers that were used before."""
+@pytest.mark.parametrize("checksums", ["crc32c", "md5", "none"])
+def test_every_body_is_signed_without_tls(bucket: ServedBucket, checksums: str) -> None:
+    """Ceph 19 ignores CRC32C, so only the signature protects a part. The last two parts use recycled buffers."""
     store = bucket.open(checksums=checksums, upload_threads=1)
     body = b"a" * PART_BYTES + b"b" * PART_BYTES + b"c" * PART_BYTES + b"d"
 
@@ -61,7 +59,7 @@ def test_body_of_a_part_is_signed_only_without_a_checksum(
     store.put("v1/manifest.json", b"{}", if_absent=True)
 
     puts = [asked for asked in bucket.requests if asked.method == "PUT" and asked.key.startswith("v1/")]
-    assert [asked.headers["x-amz-content-sha256"] != "UNSIGNED-PAYLOAD" for asked in puts] == [*[is_signed] * 4, True]
+    assert [asked.headers["x-amz-content-sha256"] != "UNSIGNED-PAYLOAD" for asked in puts] == [True] * 5
     assert bucket.objects["v1/data"][0] == body
 
 
