@@ -27,6 +27,7 @@ import configparser
 import fcntl
 import http.client
 import os
+import re
 import socket
 import ssl
 import sys
@@ -64,6 +65,8 @@ from etcd_dr.errors import ConfigError
 _ACCESS_NAMES = ("aws_access_key_id", "access_key_id", "accesskey", "access_key")
 _SECRET_NAMES = ("aws_secret_access_key", "secret_access_key", "secretkey", "secret_key")
 _TOKEN_NAMES = ("aws_session_token", "session_token", "aws_security_token")
+_QUOTED_VALUE = re.compile(r"""(["'])(.*?)\1\s*(?:[#;].*)?""")
+_COMMENT = re.compile(r"\s[#;].*|^[#;](?:\s.*)?$")
 _READS_UNTIL_QUIET = 3
 _Stamp = list[tuple[int, ...]]
 _Keys = tuple[str, str, str | None]
@@ -220,6 +223,12 @@ def _read(section: S3Section) -> _Keys:
             next_step="Write two lines: aws_access_key_id = … and aws_secret_access_key = …, "
             f"below [{profile}] or without any section.",
         )
+    if re.search(r"[\s#;]", found[0]):
+        raise ConfigError(
+            f"the access key of the profile {profile!r} contains whitespace or a comment character",
+            subject=str(path),
+            next_step="Put only the access key after the equals sign, and move any comment to a separate line.",
+        )
     return found[0], found[1], found[2]
 
 
@@ -237,8 +246,10 @@ def _one_value(path: Path) -> str:
 def _values(path: Path, profile: str) -> dict[str, str]:
     """Return the assignments of the profile, or of the part before any section when there is none of that name."""
     parser = configparser.RawConfigParser(default_section="\0", strict=False)
+    # configparser would append an indented line to the previous value.
+    lines = [re.sub(r"^\s*(export\s+)?", "", line) for line in as_utf8(path.read_bytes()).decode().splitlines()]
     try:
-        parser.read_string("[\1]\n" + as_utf8(path.read_bytes()).decode().replace("export ", ""))
+        parser.read_string("\n".join(["[\1]", *lines]))
     except configparser.Error as error:
         raise ConfigError(
             "is neither in the format of ~/.aws/credentials nor KEY=value lines",
@@ -246,7 +257,14 @@ def _values(path: Path, profile: str) -> dict[str, str]:
             next_step="Write two lines: aws_access_key_id = … and aws_secret_access_key = …",
         ) from error
     chosen = profile if parser.has_section(profile) else "\1"
-    return {name: value.strip().strip("\"'") for name, value in parser.items(chosen)}
+    return {name: _unquote(value) for name, value in parser.items(chosen)}
+
+
+def _unquote(value: str) -> str:
+    """Return a value without its quotes and trailing comment. As in a shell, a `#` inside a word is part of the word."""
+    if quoted := _QUOTED_VALUE.fullmatch(value):
+        return quoted[2]
+    return _COMMENT.sub("", value).strip()
 
 
 class Descriptions(Loader):  # type: ignore[misc]  # botocore carries no types

@@ -101,7 +101,8 @@ MEANINGS = (
         "no valid credentials: {reason}",
         "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (sudo drops them unless you add -E). In the configuration or "
         "the URL, use credentials_file, or access_key_file and secret_key_file. The credentials must be valid for "
-        "{endpoint}, and the secret key must not end with whitespace. To see which ones are in use, run: aws configure list",
+        "{endpoint}, and the secret key must not end with whitespace. In ~/.aws/credentials, a comment after a "
+        "value becomes part of the value. To see which ones are in use, run: aws configure list",
         """InvalidAccessKeyId InvalidClientTokenId UnrecognizedClientException NoSuchUser SignatureDoesNotMatch
         AuthorizationQueryParametersError ExpiredToken ExpiredTokenException InvalidToken
         TokenRefreshRequired RequestExpired""",

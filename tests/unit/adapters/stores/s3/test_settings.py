@@ -142,7 +142,29 @@ def test_keys_are_read_from_their_files(fields: dict[str, str], files: dict[str,
         assert keys(open_session(section(**fields)).get_credentials()) == read
 
 
+@pytest.mark.parametrize(
+    ("line", "secret"),
+    [
+        ("export AWS_SECRET_ACCESS_KEY=s  # rotated in May", "s"),
+        ("aws_secret_access_key = s\t; rotated in May", "s"),
+        ('AWS_SECRET_ACCESS_KEY="s" # it\'s "new"', "s"),
+        ("AWS_SECRET_ACCESS_KEY='s #1'", "s #1"),
+        ("AWS_SECRET_ACCESS_KEY=s#1;2", "s#1;2"),
+        ("AWS_SECRET_ACCESS_KEY=#s", "#s"),
+        ("    export AWS_SECRET_ACCESS_KEY=s", "s"),
+    ],
+)
+def test_comment_after_a_value_is_not_part_of_the_key(line: str, secret: str) -> None:
+    write({"c": f"[default] # backups\nAWS_ACCESS_KEY_ID=A # the backup user\n{line}\n"})
+
+    credentials = open_session(section(**ONE_FILE)).get_credentials().get_frozen_credentials()
+
+    assert (credentials.access_key, credentials.secret_key) == ("A", secret)
+
+
 UNUSABLE = {
+    "comment instead of a value": (ONE_FILE, "c", "aws_access_key_id=A\naws_secret_access_key= # hunter2\n"),
+    "comment without a space": (ONE_FILE, "c", "aws_access_key_id=A# new\naws_secret_access_key=hunter2\n"),
     "empty value": (PAIR, "a", ""),
     "two words": (PAIR, "a", "hunter2 words"),
     "two lines": (PAIR, "a", "hunter2\nlines\n"),
