@@ -17,6 +17,7 @@ import yaml
 
 import left_out
 from etcd_dr import __version__
+from etcd_dr.adapters import connections
 from tools.chart_values_page import CHART, values
 from tools.container_image import pack
 from tools.image_archive import read_config
@@ -146,3 +147,13 @@ def _blob(blobs: dict[str, bytes], described: dict[str, Any]) -> bytes:
     assert f"sha256:{hashlib.sha256(blob).hexdigest()}" == described["digest"]
     assert len(blob) == described["size"]
     return blob
+
+
+def test_archive_launcher_searches_the_same_ca_bundles_as_the_etcd_client() -> None:
+    """Fedora 44 has only the bundle under /etc/pki/ca-trust."""
+    launcher = (PROJECT / "deploy" / "archive" / "etcd-dr").read_text()
+
+    bundles = re.findall(r"/etc/[\w./-]+", launcher)
+
+    assert tuple(bundles) == connections._BUNDLES
+    assert "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem" in bundles
