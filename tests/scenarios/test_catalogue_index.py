@@ -17,7 +17,7 @@ from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Pin, Snapshot
 from etcd_dr.domain.snapshots.manifest import UNTOLD, Manifest
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
-from etcd_dr.errors import ManifestInvalid, StoreFull, StoreUnreachable
+from etcd_dr.errors import ManifestInvalid, ObjectMissing, StoreFull, StoreUnreachable
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import commit_snapshot, record_proofs
 from etcd_dr.workflows.snapshots.index import update_index
@@ -109,6 +109,26 @@ def test_catalogue_is_that_of_the_records(world: Indexed, change: Callable[[Inde
     change(world)
 
     assert world.read()[1] == read
+
+
+def test_failed_verification_that_replicates_late_is_not_hidden(world: Indexed, monkeypatch) -> None:
+    world.commit()
+    keys_before = set(world.store.keys)
+    fail_a_proof(world)
+    [late_key] = set(world.store.keys) - keys_before
+    get = world.store.get
+
+    def get_from_lagging_replica(key: str, *, limit_bytes: int) -> bytes:
+        if key == late_key:
+            raise ObjectMissing("no such key")
+        return get(key, limit_bytes=limit_bytes)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(world.store, "get", get_from_lagging_replica)
+        update_index(world.archive)
+
+    assert world.layout.index in world.store.keys
+    assert [each.id for each in world.catalogue.snapshots if each.is_damaged] == [world.old[3].id]
 
 
 def test_entry_counts_only_for_readers_who_trust_all_its_signers(world: Indexed) -> None:

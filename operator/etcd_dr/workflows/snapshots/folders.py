@@ -143,6 +143,7 @@ class FolderEntry(NamedTuple):
     `is_unsure`: there is a manifest, and what it says is not known here.
 
     A snapshot without `manifest` is from the index, and judged already; `digest` is then that of its manifest.
+    `has_missing_proof` is true if the store listed a verification result but did not return it.
     """
 
     snapshot: Snapshot | None = None
@@ -153,6 +154,18 @@ class FolderEntry(NamedTuple):
     attested: Attested | None = None
     unsigned_proofs: frozenset[int] = frozenset()
     digest: str = ""
+    has_missing_proof: bool = False
+
+
+@dataclass(slots=True)
+class _Proofs:
+    """The verification results that determine the state of one snapshot."""
+
+    read: list[Proof] = field(default_factory=list)
+    unsigned: list[Proof] = field(default_factory=list)
+    """The results in `read` that have no trusted signature."""
+    unreadable: list[UnreadableEntry] = field(default_factory=list)
+    has_missing: bool = False
 
 
 @dataclass(slots=True)
@@ -178,22 +191,21 @@ class FolderReader:
                 is_unsure=isinstance(error, StoreError | ManifestVersionUnknown),
             )
         manifest = read.record
-        proofs, unsigned, unreadable = (
-            self._deciding_proofs(folder, manifest, attested) if self.with_proofs else ([], [], [])
-        )
+        proofs = self._deciding_proofs(folder, manifest, attested) if self.with_proofs else _Proofs()
         snapshot = Snapshot(
             manifest,
-            tuple(sorted(proofs, key=lambda p: p.at)),
+            tuple(sorted(proofs.read, key=lambda p: p.at)),
             self._pin(folder),
             self._data_state(folder, manifest),
             manifest.finished_at - self._believed(manifest.finished_at, folder.manifest),
         )
         return FolderEntry(
             snapshot,
-            tuple(unreadable),
+            tuple(proofs.unreadable),
             manifest=read,
             attested=attested,
-            unsigned_proofs=frozenset(map(id, unsigned)),
+            unsigned_proofs=frozenset(map(id, proofs.unsigned)),
+            has_missing_proof=proofs.has_missing,
         )
 
     def _believed(self, recorded: datetime, stored: StoreEntry) -> datetime:
@@ -223,16 +235,11 @@ class FolderReader:
             )
         return read
 
-    def _deciding_proofs(
-        self, folder: SnapshotFolder, manifest: Manifest, attested: Attested | None
-    ) -> tuple[list[Proof], list[Proof], list[UnreadableEntry]]:
-        """Return the proofs that were read, those among them that nobody vouches for, and what cannot be read."""
+    def _deciding_proofs(self, folder: SnapshotFolder, manifest: Manifest, attested: Attested | None) -> _Proofs:
         by_level: defaultdict[ProofLevel, list[tuple[ProofName, StoreEntry]]] = defaultdict(list)
         for name, stored in folder.proofs:
             by_level[name.level].append((name, stored))
-        proofs: list[Proof] = []
-        unsigned: list[Proof] = []
-        unreadable: list[UnreadableEntry] = []
+        proofs = _Proofs()
         for level, named in by_level.items():
             decided_at = None
             dated = [(self._believed(name.at, stored), name, stored) for name, stored in named]
@@ -243,18 +250,21 @@ class FolderReader:
                     proof, is_signed = _known_proof(manifest, name), True
                     if proof is None:
                         proof, is_signed = self._proof(stored, level, manifest, attested)
-                    proofs.append(proof if at == name.at else proof.but(at=at))
                 except ObjectMissing:
+                    proofs.has_missing = True
                     continue
                 except _NOT_READABLE as error:
                     place = f"{folder.snapshot_id}/{PROOFS_FOLDER}{name}"
-                    unreadable.append(UnreadableEntry(place, error.code, error.message))
+                    proofs.unreadable.append(UnreadableEntry(place, error.code, error.message))
                     continue
+                if at != name.at:
+                    proof = proof.but(at=at)
+                proofs.read.append(proof)
                 if not is_signed:
-                    unsigned.append(proofs[-1])
-                if proofs[-1].result is ProofResult.FAILED or (is_signed and proofs[-1].passed):
+                    proofs.unsigned.append(proof)
+                if proof.result is ProofResult.FAILED or (is_signed and proof.passed):
                     decided_at = at
-        return proofs, unsigned, unreadable
+        return proofs
 
     def _proof(
         self, stored: StoreEntry, level: ProofLevel, manifest: Manifest, attested: Attested | None

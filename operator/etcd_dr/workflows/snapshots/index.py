@@ -3,8 +3,10 @@
 - The newest snapshots, which a recovery takes, are always read from their records. A small store has no index.
 - Nothing fails for the index. One that is missing, damaged, of another release or not signed by a trusted signer is
   passed over, and one that cannot be written is an event.
-- A record that rots keeps its size and its time. So what verifies snapshots or decides which to keep reads all records,
-  and makes the index anew from them (`renew_index`).
+- A record that rots keeps its size and its time. So `snapshot verify`, `snapshot prune` and the operator's
+  re-verification rebuild the index from all records (`renew_index`). The operator's retention uses the index.
+- A snapshot gets no entry while one of its listed records cannot be read. A replicated bucket can list a record before
+  it returns it, and the entry would hide that record for as long as the listing stays the same.
 - Our signature goes only on blocks that our own key made. For these every record's own signature is checked: that a
   later manifest names one is the word of a signer whom the next reader may not trust.
 - Of two writers the last one wins. Either index is right.
@@ -186,7 +188,7 @@ def _new_blocks(
                     raise read.refused
                 if (entry := _entry(read, folder, records, now)) is not None:
                     made.append(entry)
-                elif not read.unreadable:
+                elif not read.unreadable and not read.has_missing_proof:
                     left_out.add(folder.digest)
             if made:
                 blocks.append(IndexBlock.of(made, subject=archive.store.url(archive.layout.index)))
@@ -213,7 +215,9 @@ def _entry(
 ) -> tuple[IndexEntry, Sequence[Proof]] | None:
     """Return what the index is to say of a snapshot; None: its records are needed."""
     snapshot, signers = read.snapshot, records.signers.pop(folder.name, {})
-    if snapshot is None or read.manifest is None or read.unreadable or read.unsigned_proofs:
+    if snapshot is None or read.manifest is None:
+        return None
+    if read.unreadable or read.has_missing_proof or read.unsigned_proofs:
         return None
     times = (snapshot.manifest.finished_at, *(name.at for name, _ in folder.proofs))
     if snapshot.data is not DataPresence.PRESENT or any(is_ahead(at, now=now) for at in times):
