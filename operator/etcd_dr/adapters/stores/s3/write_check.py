@@ -1,0 +1,39 @@
+"""Test write access to a bucket without creating an object.
+
+A test object cannot be deleted from a bucket with Object Lock, or with credentials that lack s3:DeleteObject. An aborted
+multipart upload leaves no object, version or delete marker. It still requires the same permissions as a snapshot, and
+it carries the same encryption, retention, storage class and tag settings.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+
+from etcd_dr.adapters.stores.s3.bucket import BucketAnswer, Parameters, S3Bucket, checksum
+from etcd_dr.errors import StoreError
+
+_BODY = b"etcd-dr write check\n"
+
+
+def check_writable(bucket: S3Bucket, key: str) -> None:
+    """Start an upload to `key`, send one small part, and abort the upload. Raises StoreError."""
+    call = partial(bucket.call, key=key, retry_policy=bucket.for_calls)
+    settings = bucket.for_creation(mark="write-check")
+
+    def create_upload(checksum_kind: str) -> BucketAnswer:
+        algorithm: Parameters = {"ChecksumAlgorithm": "CRC32C"} if checksum_kind == "crc32c" else {}
+        return call("create_multipart_upload", **settings, **algorithm)
+
+    upload_id = bucket.checksums.sending(create_upload)["UploadId"]
+
+    def upload_part(checksum_kind: str) -> BucketAnswer:
+        part = {"PartNumber": 1, "Body": _BODY, **checksum(_BODY, checksum_kind)}
+        return call("upload_part", UploadId=upload_id, **part, **bucket.access)
+
+    try:
+        bucket.checksums.sending(upload_part)
+    finally:
+        # A snapshot can be stored without permission to abort. The sweep removes abandoned uploads.
+        with suppress(StoreError):
+            call("abort_multipart_upload", UploadId=upload_id)
