@@ -68,6 +68,9 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "snapshot list": {
         "snapshots": "the newest first",
         "unsigned": "snapshots that no trusted signer vouches for, which are never among the others",
+        "hidden": "snapshots that delete markers hide, newest first: `snapshot_id`, `taken_at`, `hidden_at`",
+        "hidden_check_failure": "null, or why the bucket could not be checked for hidden snapshots: `error_code`, "
+        "`reason`, `next_step`, `is_versioned` (null if unknown)",
         "vanished": "those that are gone, and that nobody says to have removed: `snapshot_id`, `named_by`",
         "unreadable": "folders whose manifest cannot be read: `name`, `code`, `reason`",
         "uncommitted": "folders without a manifest: `name`, `newest_object_at`, `objects`, `bytes`",

@@ -32,6 +32,7 @@ from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.records import Checked, Digest, StoredRecord
 from etcd_dr.domain.signatures import NOT_ASKED, Standing, Vouching
 from etcd_dr.domain.snapshots.content import ClusterContent
+from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.manifest import (
     EarlierSnapshot,
     LateTime,
@@ -451,6 +452,10 @@ class Catalogue:
     """Those that were there, and that nobody says to have removed; looked for where signers are trusted by name."""
     recovered: RecoveredSnapshot | None = None
     """What the last recovery was made from that ended well; None: none is known, or it was not looked for."""
+    hidden: tuple[HiddenSnapshot, ...] = ()
+    """Snapshots that delete markers hide, oldest first."""
+    hidden_check_failure: HiddenCheckFailure | None = None
+    """Set if it is unknown whether snapshots are hidden."""
 
     @cached_property
     def everything(self) -> tuple[Snapshot, ...]:
