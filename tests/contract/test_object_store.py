@@ -188,6 +188,14 @@ def test_guarantees_say_what_the_store_does(subject: Subject) -> None:
     subject.store.close()  # and once more at the end
 
 
+def test_write_check_leaves_no_object_and_no_upload(subject: Subject) -> None:
+    subject.store.check_writable("v1/prod/snapshots/new/data")
+
+    assert keys(subject.store) == []
+    assert list(subject.store.list_folders("")) == []
+    assert list(subject.store.unfinished_uploads("v1/")) == []
+
+
 def test_of_racing_writers_one_wins_where_that_is_guaranteed(subject: Subject) -> None:
     """Twelve writers of one key at once: exactly one winner, whose bytes stay. Elsewhere at least one wins."""
     start = threading.Barrier(12)

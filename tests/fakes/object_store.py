@@ -197,6 +197,11 @@ class FakeObjectStore:
         with self._mutex:
             return self._place(key, bytes(body), if_absent=False)
 
+    def check_writable(self, key: str) -> None:
+        self._begin("check_writable", checked_key(key, store=self.url()))
+        with self._mutex:
+            self._need_room(key, 1)
+
     def begin_upload(self, key: str) -> _FakeUpload:
         self._begin("begin_upload", checked_key(key, store=self.url()))
         return self._open_upload(key, begun_at=self._now())

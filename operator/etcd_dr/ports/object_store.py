@@ -126,6 +126,9 @@ class ObjectStore(Protocol):
         """Write a small object whole. With `if_absent`, ObjectExists when the key is taken: atomically where
         `guarantees().put_if_absent`, otherwise by looking first, which a racing writer can slip through."""
 
+    def check_writable(self, key: str) -> None:
+        """Raise the StoreError that an upload to `key` would raise now. Creates no object, and caches no result."""
+
     def begin_upload(self, key: str) -> Upload:
         """Begin a large object of unknown size."""
 

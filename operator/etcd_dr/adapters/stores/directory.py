@@ -302,6 +302,18 @@ class DirectoryObjectStore(FileTree):
             upload.abort()
             raise
 
+    def check_writable(self, key: str) -> None:
+        """Write a temporary file where uploads are staged, and a hidden file in the directory of `key`."""
+        upload = self.begin_upload(key)
+        try:
+            upload.write(b"etcd-dr write check\n")
+        finally:
+            upload.abort()
+        path = [*key.split("/")[:-1], f".write-check-{self._tokens.token()}"]
+        with self.translating(key):
+            os.close(self.make(path, lambda folder, name: os.open(name, _CREATE, 0o600, dir_fd=folder)))
+            self.remove(path)
+
     def begin_upload(self, key: str) -> DirectoryUpload:
         checked_key(key, store=self.url())
         has_links = self.guarantees().put_if_absent

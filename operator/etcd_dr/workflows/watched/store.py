@@ -145,6 +145,9 @@ class WatchedStore:
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
         return self._own.put(key, body, if_absent=if_absent)
 
+    def check_writable(self, key: str) -> None:
+        self._own.check_writable(key)
+
     def begin_upload(self, key: str) -> Upload:
         return self._own.begin_upload(key)
 

@@ -43,6 +43,7 @@ from etcd_dr.adapters.stores.s3.bucket import (
     stored_object,
 )
 from etcd_dr.adapters.stores.s3.upload import S3Upload
+from etcd_dr.adapters.stores.s3.write_check import check_writable
 from etcd_dr.config.stores import S3Section
 from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.errors import (
@@ -165,6 +166,9 @@ class S3ObjectStore(S3Bucket):
                 raise
             return ()
         return rules
+
+    def check_writable(self, key: str) -> None:
+        check_writable(self, self._checked(key))
 
     def begin_upload(self, key: str) -> S3Upload:
         return S3Upload(self, self._checked(key))
