@@ -68,6 +68,11 @@ class FakeDecoder:
     def file_key(self, head: bytes, *, subject: str) -> bytes:
         return head.partition(b"\n")[0]
 
+    def decompress(self, chunks: Iterator[bytes], *, stage: StageFacts, subject: str) -> Iterator[bytes]:
+        if stage.name != "zstd":
+            raise UnsupportedFormat("went through an unknown stage", subject=subject)
+        yield _unpacked(b"".join(chunks), subject)
+
     def decode(
         self,
         chunks: Iterator[bytes],

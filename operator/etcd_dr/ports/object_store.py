@@ -293,6 +293,12 @@ class Decoder(Protocol):
         Raises UnsupportedFormat where no identity at hand gives it away, though `decode` may open the object.
         """
 
+    def decompress(self, chunks: Iterator[bytes], *, stage: StageFacts, subject: str) -> Iterator[bytes]:
+        """Yield the output of one compression stage, unbuffered and without a size limit.
+
+        Raises SnapshotDamaged or UnsupportedFormat after yielding the output of all earlier chunks.
+        """
+
     def decode(
         self,
         chunks: Iterator[bytes],

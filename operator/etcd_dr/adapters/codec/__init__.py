@@ -296,6 +296,9 @@ class EnvelopeDecoder:
 
         return unwrap(head, self._identities, subject=subject)
 
+    def decompress(self, chunks: Iterator[bytes], *, stage: StageFacts, subject: str) -> Iterator[bytes]:
+        return _unpacked(chunks, unpacker(stage, subject))
+
     def decode(
         self,
         chunks: Iterator[bytes],
