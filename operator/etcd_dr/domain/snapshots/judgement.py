@@ -5,6 +5,7 @@
   a limit itself.
 - `severity` is what a person on call should hear. Nothing is late that was never asked for: without a schedule an old
   snapshot is worth a word and no alarm, and so is a first snapshot or drill that has had no time to come.
+- External backups are the exception. They have a schedule even if etcd-dr does not know it, so an old one is a warning.
 - Damage is what proofs say (catalogue.py). Judged elsewhere are key files (companions.py), vanished keys (tripwire.py),
   and objectives (domain/readiness/objectives.py).
 """
@@ -29,6 +30,7 @@ CATCH_UP = timedelta(minutes=15)
 """How long the first snapshot after a pause may take; the alerts on its age wait as long
 (charts/etcd-dr/files/alerts.yaml)."""
 _AGE_WITHOUT_SCHEDULE = timedelta(days=1)
+_ASSUMED_EXTERNAL_INTERVAL = timedelta(days=1)
 _DRILL_AGE_WITHOUT_SETTINGS = timedelta(days=90)
 _TAKE_ONE = "See why: etcd-dr snapshot list; then take one: etcd-dr snapshot save"
 _REHEARSE = "Rehearse a recovery where the key is: etcd-dr drill run"
@@ -124,9 +126,19 @@ def is_catching_up(woke_at: datetime, *, now: datetime, interval: timedelta | No
     return interval is not None and not failures and now - woke_at < CATCH_UP
 
 
-def judge_age(taken_at: datetime, *, now: datetime, interval: timedelta | None, thresholds: Thresholds) -> Judgement:
-    """Judge the newest proven snapshot, taken then. `interval`: the longest wait between two runs;
-    None: no schedule."""
+def _external_age_limit(thresholds: Thresholds) -> timedelta:
+    """Return the age at which an external backup with an unknown schedule becomes a warning."""
+    return _ASSUMED_EXTERNAL_INTERVAL * thresholds.snapshot_stale_warning_intervals
+
+
+def judge_age(
+    taken_at: datetime, *, now: datetime, interval: timedelta | None, thresholds: Thresholds, is_external: bool = False
+) -> Judgement:
+    """Evaluate the age of the newest verified snapshot.
+
+    `interval` is the longest time between two runs, or None if no schedule is known. `is_external` means that another
+    tool takes the snapshots.
+    """
     age = time_since(taken_at, now=now)
     if age is None:
         summary = f"the age of the newest proven snapshot is not known: it is of {ahead_words(taken_at, now=now)}"
@@ -136,6 +148,10 @@ def judge_age(taken_at: datetime, *, now: datetime, interval: timedelta | None, 
         limit, wanted = interval * thresholds.snapshot_stale_warning_intervals, f"one is due every {hours(interval)}"
         is_critical = age >= interval * thresholds.snapshot_stale_critical_intervals
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
+    elif is_external:
+        limit = _external_age_limit(thresholds)
+        severity = Severity.WARNING
+        wanted = f"the backup schedule is unknown, so the limit is {hours(limit)}"
     summary = f"the newest proven snapshot is {hours(age)} old"
     if age < limit:
         return Judgement(Severity.OK, summary, age=age, limit=limit)
@@ -149,6 +165,7 @@ def judge_nothing_proven(
     interval: timedelta | None,
     thresholds: Thresholds,
     watching_since: datetime | None = None,
+    is_external: bool = False,
 ) -> Judgement:
     """Judge a store in which no snapshot is proven. `watching_since`: since when snapshots are due.
 
@@ -176,6 +193,8 @@ def judge_nothing_proven(
             severity = Severity.WARNING
         elif age > limit:
             severity = Severity.CRITICAL
+    elif is_external and watching_since is not None and now - watching_since >= _external_age_limit(thresholds):
+        severity = Severity.WARNING
     return Judgement(severity, summary, next_step=next_step, age=age, limit=limit)
 
 

@@ -37,6 +37,8 @@ from etcd_dr.errors import (
 LEDGER_NAME = "watched.json"
 _MOST_GAPS = 50
 _FEWEST_GAPS = 2
+_LONGEST_LEARNED_INTERVAL = timedelta(days=32)
+"""Longer gaps come from occasional manual backups or from outages, not from a schedule."""
 _SAME_RUN = timedelta(minutes=10)
 """k3s takes a snapshot on every server at once, and each has a file of its own."""
 _RESTS_AFTER = timedelta(minutes=1)
@@ -240,6 +242,7 @@ def learned_interval(catalogue: Catalogue, ledger: WatchLedger | None) -> timede
         if not runs or moment - runs[-1] >= _SAME_RUN:
             runs.append(moment)
     gaps = sorted(later - earlier for earlier, later in pairwise(runs[-_MOST_GAPS - 1 :]))
+    gaps = [gap for gap in gaps if gap <= _LONGEST_LEARNED_INTERVAL]
     return gaps[-(-len(gaps) * 9 // 10) - 1] if len(gaps) >= _FEWEST_GAPS else None
 
 

@@ -195,14 +195,15 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
 def _judge_age(
     good: Snapshot, *, now: datetime, interval: timedelta | None, thresholds: Thresholds
 ) -> Iterator[Finding]:
-    judged = judge_age(good.taken_at, now=now, interval=interval, thresholds=thresholds)
+    judged = judge_age(good.taken_at, now=now, interval=interval, thresholds=thresholds, is_external=True)
     if judged.is_well:
         return
     step, written = "Look at the log of the job that writes them", good.restorable_since
     if written - good.taken_at > timedelta(days=1):
         step = f"Its file was written {hours(now - written)} ago: is the clock right where it was taken, or is it a copy? {step}"
     summary = judged.summary.replace("newest proven snapshot", "newest good backup")
-    summary = summary.replace("no schedule takes another", "too few files tell when the next one is due")
+    if interval is None and judged.age is not None:
+        step += ". If the job runs less often than daily, set `schedule` for the cluster in the configuration file"
     yield Finding("snapshot.stale", judged.severity, summary, step)
 
 
