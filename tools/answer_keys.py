@@ -67,6 +67,8 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     },
     "snapshot list": {
         "snapshots": "the newest first",
+        "snapshots.caution": "null, or why it is probably not the snapshot to restore: `message`, and `kind`, which is "
+        "`emptied-cluster` or `before-recovery`",
         "unsigned": "snapshots that no trusted signer vouches for, which are never among the others",
         "hidden": "snapshots that delete markers hide, newest first: `snapshot_id`, `taken_at`, `hidden_at`",
         "hidden_check_failure": "null, or why the bucket could not be checked for hidden snapshots: `error_code`, "
@@ -118,6 +120,7 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     },
     "snapshot show": {
         "manifest": "as it is [stored](stored-records.md), and so are proofs and pin",
+        "caution": "as in `snapshot list`",
         "moment": "the one between two snapshots that was named, if one was",
         "moment.revision": "null where a time was named",
         "moment.stored_bytes": "those of the changes",

@@ -35,12 +35,14 @@ from etcd_dr.domain.requests import (
     snapshot_answer,
     snapshot_completed,
 )
+from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.snapshots.proof import DrillCheck, DrillRecord, ProofLevel, ProofResult
 from etcd_dr.errors import Failure, ResourceConflict, ResourceMissing
 from etcd_dr.ports.operator import RequestApi
-from fakes.catalogue import snapshot, with_proof
+from fakes.catalogue import catalogue_of, snapshot, with_proof
 from fakes.clock import MORNING, FakeClock
 from fakes.request_api import FakeRequestApi
+from fakes.shorthand import changed
 from real.kube_site import make_site
 
 SNAPSHOT = snapshot("2026-08-20 03:00")
@@ -139,6 +141,18 @@ def test_only_the_object_that_was_seen_is_removed(place: Place) -> None:
     for use in (place.api.delete, place.api.get, lambda gone: place.api.update_status(gone, claim)):
         with pytest.raises(ResourceMissing):
             use(again)
+
+
+def test_record_keeps_its_caution_until_it_is_cleared(place: Place) -> None:
+    safety = changed(SNAPSHOT, labels={SAFETY_LABEL: "true"})
+
+    cautions = []
+    for catalogue in (catalogue_of(safety), catalogue_of(SNAPSHOT)):
+        place.api.put_record("prod", str(SNAPSHOT.id), recorded(SNAPSHOT, store="main", catalogue=catalogue))
+        [record] = place.api.list(RequestKind.SNAPSHOT).requests
+        cautions.append(record.answer.caution)
+
+    assert cautions == ["before-recovery", None]
 
 
 def test_a_record_is_made_corrected_and_otherwise_left_alone(place: Place) -> None:

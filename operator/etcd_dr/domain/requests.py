@@ -97,6 +97,8 @@ class SnapshotAnswer:
     proven: str
     is_pinned: bool
     proofs: tuple[ProofLine, ...]
+    caution: str | None = None
+    """A value of CautionKind."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,7 +242,8 @@ def plan_records(
         to_put=tuple(
             snapshot
             for snapshot_id, snapshot in wanted.items()
-            if snapshot_id not in records or records[snapshot_id].answer != snapshot_answer(snapshot, store=store)
+            if snapshot_id not in records
+            or records[snapshot_id].answer != snapshot_answer(snapshot, store=store, catalogue=catalogue)
         ),
         to_delete=tuple(each for each in of_cluster if each.is_record and not stays(each)),
         to_refresh=tuple(_outdated(catalogue, of_cluster, store=store)),
@@ -254,7 +257,7 @@ def _outdated(catalogue: Catalogue, requests: Iterable[Request], *, store: str) 
         if request.is_record or request.phase is not RequestPhase.COMPLETED:
             continue
         snapshot = by_id.get(_snapshot_id(request))
-        if snapshot is not None and request.answer != snapshot_answer(snapshot, store=store):
+        if snapshot is not None and request.answer != snapshot_answer(snapshot, store=store, catalogue=catalogue):
             yield request, snapshot
 
 
@@ -298,20 +301,22 @@ def failed(request: Request, failure: Failure, *, at: datetime) -> RequestStatus
     return _ended(request, RequestPhase.FAILED, conditions, at=at, failure=failure)
 
 
-def snapshot_completed(request: Request, snapshot: Snapshot, *, store: str, at: datetime) -> RequestStatus:
+def snapshot_completed(
+    request: Request, snapshot: Snapshot, *, store: str, at: datetime, catalogue: Catalogue | None = None
+) -> RequestStatus:
     """Return the status of a request whose snapshot is in the store, proven or not."""
     conditions = (_admitted(request.claimed_by), *_stored_and_proven(snapshot, store=store), _not_failed())
-    answer = snapshot_answer(snapshot, store=store)
+    answer = snapshot_answer(snapshot, store=store, catalogue=catalogue)
     return _ended(request, RequestPhase.COMPLETED, conditions, at=at, answer=answer)
 
 
-def recorded(snapshot: Snapshot, *, store: str) -> RequestStatus:
+def recorded(snapshot: Snapshot, *, store: str, catalogue: Catalogue | None = None) -> RequestStatus:
     """Return what a record says of a snapshot of the store."""
     return RequestStatus(
         RequestPhase.COMPLETED,
         _stored_and_proven(snapshot, store=store),
         finished_at=snapshot.manifest.finished_at,
-        answer=snapshot_answer(snapshot, store=store),
+        answer=snapshot_answer(snapshot, store=store, catalogue=catalogue),
     )
 
 
@@ -347,8 +352,9 @@ def drill_completed(
     return _ended(request, RequestPhase.COMPLETED, conditions, at=at, answer=answer)
 
 
-def snapshot_answer(snapshot: Snapshot, *, store: str) -> SnapshotAnswer:
-    """Return what a status says of a snapshot of the store."""
+def snapshot_answer(snapshot: Snapshot, *, store: str, catalogue: Catalogue | None = None) -> SnapshotAnswer:
+    """Return the status fields of a stored snapshot. A caution is included only if `catalogue` is given."""
+    caution = catalogue.cautions.get(snapshot.manifest.id) if catalogue is not None else None
     newest = snapshot.newest_proofs
     return SnapshotAnswer(
         snapshot_id=str(snapshot.id),
@@ -363,6 +369,7 @@ def snapshot_answer(snapshot: Snapshot, *, store: str) -> SnapshotAnswer:
             ProofLine(proof.level.value, proof.result.value, _whole_seconds(proof.at), proof.detail[:_DETAIL_LIMIT])
             for proof in sorted(newest.values(), key=lambda proof: proof.level.rank)
         ),
+        caution=caution.kind.value if caution is not None else None,
     )
 
 

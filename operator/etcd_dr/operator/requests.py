@@ -225,11 +225,14 @@ class SnapshotMirror:
                 with suppress(ResourceMissing, ResourceConflict):
                     self._api.delete(record)
             for request, snapshot in changes.to_refresh:
-                status = snapshot_completed(request, snapshot, store=state.store, at=request.finished_at or now)
+                status = snapshot_completed(
+                    request, snapshot, store=state.store, at=request.finished_at or now, catalogue=state.catalogue
+                )
                 with suppress(ResourceMissing, ResourceConflict):
                     self._api.update_status(request, status)
             for snapshot in changes.to_put:
-                self._api.put_record(cluster, str(snapshot.id), recorded(snapshot, store=state.store))
+                status = recorded(snapshot, store=state.store, catalogue=state.catalogue)
+                self._api.put_record(cluster, str(snapshot.id), status)
 
 
 class RequestRuns:

@@ -26,6 +26,7 @@ spec:
         - {name: Proven, type: string, jsonPath: .status.proven}
         - {name: Store, type: string, jsonPath: .status.store}
         - {name: Taken, type: date, jsonPath: .status.takenAt}
+        - {name: Caution, type: string, jsonPath: .status.caution}
         - {name: Snapshot, type: string, jsonPath: .status.snapshotID, priority: 1}
         - {name: Reason, type: string, jsonPath: .status.error.code, priority: 1}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
@@ -90,6 +91,11 @@ spec:
                 proven:
                   type: string
                   description: The highest level that is proven, or `no`, `damaged`, or `unsigned`.
+                caution:
+                  type: string
+                  description: >-
+                    Set if the snapshot is probably not the one to restore. `emptied-cluster` means that it was taken
+                    after the cluster had lost its data. `before-recovery` marks the safety snapshot of a recovery.
                 proofs:
                   type: array
                   maxItems: 16

@@ -55,7 +55,7 @@ _CLUSTER_LABEL = "etcd-dr.io/cluster"
 _NAME_CHARACTERS = re.compile(r"[^a-z0-9.-]")
 _SNAPSHOT = (
     "snapshotID=snapshot_id takenAt=taken_at revision sizeBytes=size_bytes storedBytes=stored_bytes store pinned=is_pinned "
-    "proven"
+    "proven caution"
 )
 _DRILL = "snapshotID=snapshot_id result rtoSeconds=rto_seconds objectiveSeconds=objective_seconds"
 """The fields of a status, and where they are in an answer."""
@@ -385,6 +385,7 @@ def _snapshot_answer(status: Mapping[str, Any]) -> SnapshotAnswer:
             ProofLine(each["level"], each["result"], parse_time(each.get("at")), each.get("detail", ""))
             for each in status.get("proofs") or ()
         ),
+        caution=status.get("caution"),
     )
 
 

@@ -223,6 +223,7 @@ def candidate_block(
     mark = "   <- recommended" if candidate.is_recommended and number is not None else ""
     lines: list[Cell] = [(f"{way_title(candidate)}{mark}", "strong")]
     lines.append((f"loses: {loss_words(candidate.loss)}", loss_style(candidate.loss)))
+    lines += [(f"warning: {warning}", "bad") for warning in candidate.warnings]
     lines += [(f"only with your confirmation: {reason}", "doubtful") for reason in candidate.because]
     if candidate.command and number is not None and paste is not None:
         lines.append(paste.completed(candidate.command))
@@ -338,6 +339,7 @@ def plan_page(plan: Plan, *, known: Collection[str] = (), in_full: bool = False)
     `known` are sentences that stand elsewhere on the page.
     """
     chosen, given_up = plan.chosen, plan.chosen.given_up
+    yield from ((f"warning: {warning}", "bad") for warning in chosen.warnings if warning not in known)
     yield from merged(f"{each.node}: {each.effect}" for each in chosen.effects)
     yield from ((f"by hand: {told}", "doubtful") for told in merged(chosen.manual_steps))
     yield from (f"note: {reason}" for reason in chosen.reasons if reason not in known)

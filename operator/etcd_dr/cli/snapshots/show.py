@@ -69,7 +69,14 @@ def choose(run: Run, catalogue: Catalogue, selector: Selector, *, uses_content: 
     selection = select(catalogue, selector, uses_content=uses_content)
     if selection.note:
         run.note(f"{selection.snapshot.id}: {selection.note}")
+    if uses_content:
+        _warn_of_caution(run, catalogue, selection.snapshot)
     return selection.snapshot
+
+
+def _warn_of_caution(run: Run, catalogue: Catalogue, snapshot: Snapshot) -> None:
+    if caution := catalogue.cautions.get(snapshot.manifest.id):
+        run.warn(caution.message)
 
 
 def choose_moment(
@@ -90,6 +97,8 @@ def choose_moment(
     found = select_moment(catalogue, log, selector, uses_content=uses_content, now=place.context.clock.now())
     if found.note:
         run.note(f"{found.moment.snapshot.id}: {found.note}" if not found.moment.segments else found.note)
+    if uses_content:
+        _warn_of_caution(run, catalogue, found.moment.snapshot)
     return found.moment
 
 
@@ -195,7 +204,7 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
                 size(each.manifest.database.size_bytes),
                 proven_word(each),
                 *([signer_word(each)] if is_signed else []),
-                "pinned" if each.pin is not None else "",
+                _marks(each, catalogue),
             )
             for each in reversed(everything)
         )
@@ -206,6 +215,7 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
             yield f"no snapshots of {catalogue.cluster} in {place.shell_url(place.layout.root)}"
             if place.target.watch is not None:
                 yield f"read the backups of the other tool: {run.paste.completed('etcd-dr watch')}"
+        yield from _explain_cautions(everything, catalogue)
         yield from draw_covered(run, log, catalogue, now=now)
         for cluster, _, there in elsewhere[:_MOST_ELSEWHERE]:
             command = f"etcd-dr snapshot list --store {there} --cluster {cluster}"
@@ -231,13 +241,31 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
             "needed_keys": as_document(needed),
             "changes": as_document(coverage(log, catalogue, now=now)),
         }
-        return long_document_text(run.output, beside, "snapshots", map(as_document, reversed(catalogue.snapshots)))
+        snapshots = (
+            {**as_document(each), "caution": as_document(catalogue.cautions.get(each.manifest.id))}
+            for each in reversed(catalogue.snapshots)
+        )
+        return long_document_text(run.output, beside, "snapshots", snapshots)
 
     if run.output is Output.TABLE:
         draw(run.screen, page())
     else:
         for piece in document():
             run.screen.write(piece)
+
+
+def _marks(snapshot: Snapshot, catalogue: Catalogue) -> Cell:
+    marks = ["pinned"] if snapshot.is_pinned else []
+    if caution := catalogue.cautions.get(snapshot.manifest.id):
+        return (", ".join([caution.kind.label, *marks]), "doubtful")
+    return ", ".join(marks)
+
+
+def _explain_cautions(listed: Sequence[Snapshot], catalogue: Catalogue) -> Page:
+    """Yield the message of the newest caution of each kind in the list."""
+    cautions = (catalogue.cautions.get(snapshot.manifest.id) for snapshot in listed)
+    for kind, message in {caution.kind: caution.message for caution in cautions if caution}.items():
+        yield f"{kind.label}: {message}"
 
 
 def signer_word(snapshot: Snapshot) -> Word:
@@ -306,8 +334,11 @@ def show(run: Run, options: SnapshotShow) -> None:
     now = place.context.clock.now()
     manifest, stored = chosen.manifest, {"manifest": chosen.manifest, "proofs": chosen.proofs, "pin": chosen.pin}
     usage = manifest.usage.table if manifest.usage is not None else None
+    caution = catalogue.cautions.get(manifest.id)
 
     def page() -> Page:
+        if caution is not None:
+            yield (f"warning: {caution.message}", "doubtful")
         yield facts([*moment_facts(moment_there), *_facts(chosen, now), ("data", said)])
         yield ""
         if manifest.topology:
@@ -338,6 +369,7 @@ def show(run: Run, options: SnapshotShow) -> None:
 
     document = {
         **as_document(chosen),
+        "caution": as_document(caution),
         "data_url": url,
         **as_document(stored),
         "needed_keys": as_document(needed),

@@ -119,6 +119,7 @@ class Candidate(BaseModel):
     target: str = ""
     summary: str
     reasons: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = Field(default=(), exclude_if=lambda warnings: not warnings)
     obstacle: str = ""
     is_recommended: bool = False
     loss: Loss

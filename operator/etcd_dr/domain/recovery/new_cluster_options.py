@@ -270,6 +270,7 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
         moment=behind,
         given_up=choice.logged.given_up if choice.logged is not None else None,
         summary=summary,
+        warnings=choice.warnings,
         reasons=_sentences(
             _other_readings(assessment),
             choice.reasons,

@@ -232,6 +232,7 @@ class SnapshotChoice:
     reasons: tuple[str, ...] = ()
     terms: Terms = NO_TERMS
     logged: LogReading | None = None
+    warnings: tuple[str, ...] = ()
 
     @property
     def moment(self) -> LogMoment | None:
@@ -291,7 +292,12 @@ def choose_snapshot(
 
     Raises SnapshotNotFound, SnapshotAmbiguous where `options` name none.
     """
-    choice = _choose_snapshot(catalogue, known_cluster_ids, options, logged)
+    choice = _with_log(_choose_snapshot(catalogue, known_cluster_ids, options, logged), logged)
+    caution = catalogue.cautions.get(choice.snapshot.manifest.id) if choice.snapshot is not None else None
+    return choice if caution is None else replace(choice, warnings=(caution.message,))
+
+
+def _with_log(choice: SnapshotChoice, logged: LogReading | None) -> SnapshotChoice:
     if logged is None or choice.terms.obstacle:
         return choice
     unread = logged.problem

@@ -31,6 +31,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.records import Checked, Digest, StoredRecord
 from etcd_dr.domain.signatures import NOT_ASKED, Standing, Vouching
+from etcd_dr.domain.snapshots.cautions import Caution, find_cautions
 from etcd_dr.domain.snapshots.content import ClusterContent
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.manifest import (
@@ -495,6 +496,11 @@ class Catalogue:
     def new_beginning(self) -> NewBeginning | None:
         """Where the cluster began anew without its data, while what came after does not count."""
         return open_beginning(self.snapshots)
+
+    @cached_property
+    def cautions(self) -> Mapping[str, Caution]:
+        """The snapshots that are probably not what a user wants to restore, by ID."""
+        return find_cautions(self.snapshots)
 
     def counts(self, snapshot: Snapshot) -> bool:
         """Whether a snapshot is of the cluster with its data, as far as manifests tell."""

@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from etcd_dr.domain.health.membership import MisrecordedMember
 
 MAX_MANIFEST_BYTES = 1 << 20  # a manifest has a few KB; a larger object is not one, and is not read
+SAFETY_LABEL = "recovery.safety"
+"""The label of a snapshot that a recovery took to preserve the state that it was about to replace."""
 NO_TRAILER = "no-trailer"
 """The first stage of a database that never had etcd's trailer: whoever opens it adds the SHA-256 of its bytes."""
 _OF_A_PLUGIN = re.compile(r"age1([a-z0-9+._-]+)1[ac-hj-np-z02-9]+", re.IGNORECASE)
@@ -371,6 +373,10 @@ class Manifest(StoredRecord):
     @property
     def is_encrypted(self) -> bool:
         return any(stage.name == "age" for stage in self.stages)
+
+    @property
+    def is_safety_snapshot(self) -> bool:
+        return SAFETY_LABEL in self.labels
 
     @property
     def is_by_hand(self) -> bool:

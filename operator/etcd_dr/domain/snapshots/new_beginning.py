@@ -38,12 +38,16 @@ _IN_FLIGHT = 10
 class NewBeginning:
     """`last` is the last proven snapshot from before, `first` the first proven one from after.
 
-    `is_over`: a later one has shown that the new cluster counts.
+    `ended_by` is the first snapshot that shows that the cluster has its data again, or that the new cluster counts.
     """
 
     last: Snapshot
     first: Snapshot
-    is_over: bool = False
+    ended_by: Snapshot | None = None
+
+    @property
+    def is_over(self) -> bool:
+        return self.ended_by is not None
 
     @property
     def words(self) -> str:
@@ -56,7 +60,13 @@ class NewBeginning:
 
     def lacks_data(self, snapshot: Snapshot) -> bool:
         """Whether a snapshot is of the new cluster while that does not count."""
-        return not self.is_over and snapshot.order >= self.first.order and not snapshot.manifest.is_by_hand
+        return not self.is_over and self.includes(snapshot)
+
+    def includes(self, snapshot: Snapshot) -> bool:
+        """Whether a snapshot was taken while the cluster was without its data, even if it has recovered since."""
+        if self.ended_by is not None and snapshot.order >= self.ended_by.order:
+            return False
+        return snapshot.order >= self.first.order and not snapshot.manifest.is_by_hand
 
 
 def find_new_beginnings(snapshots: Iterable[Snapshot]) -> tuple[NewBeginning, ...]:
@@ -77,7 +87,7 @@ def find_new_beginnings(snapshots: Iterable[Snapshot]) -> tuple[NewBeginning, ..
         is_restored = not goes_on and _is_restored(database.revision, database.consistent_index)
         if before and found and not found[-1].is_over:
             if _counts(snapshot, found[-1]) or (is_restored and _is_fewer(before, snapshot)):
-                found[-1], good = replace(found[-1], is_over=True), snapshot
+                found[-1], good = replace(found[-1], ended_by=snapshot), snapshot
         elif good is None or goes_on or is_restored or not _is_fewer(snapshot, good) or is_confirmed(snapshot):
             good = snapshot
         else:

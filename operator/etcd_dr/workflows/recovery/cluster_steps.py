@@ -23,6 +23,7 @@ from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
+from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
@@ -568,11 +569,14 @@ def keep_both_ids(_: steps.AcceptClusterId, __: Work) -> Facts:
 def take_fresh_snapshot(step: steps.TakeSnapshot, work: Work) -> Facts:
     if work.ports.shared_archive is None:
         return dict(_WITHOUT_STORE)
+    labels = {"recovery": work.recovery_id}
+    if step.cluster_id:  # the plan replaces this cluster
+        labels[SAFETY_LABEL] = "true"
     order = SnapshotOrder(
         cluster_id=parse_id_text(step.cluster_id) if step.cluster_id else work.cluster_id,
         reason="recovery",
         taken_by=work.recorder.by,
-        labels={"recovery": work.recovery_id},
+        labels=labels,
         accept_new_cluster_id=True,  # whatever the plan restored, a person confirmed it
         platform=work.plan.platform,
     )

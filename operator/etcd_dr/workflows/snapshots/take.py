@@ -31,7 +31,7 @@ from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.signatures import sign_it_elsewhere
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.companions import closed_secrets
-from etcd_dr.domain.snapshots.manifest import CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
+from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
 from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate
 from etcd_dr.domain.snapshots.proof import Proof, ProofResult
 from etcd_dr.domain.snapshots.usage import UsageTable
@@ -414,7 +414,7 @@ class _Run:
             stages=self.ports.encoder.stages,
             commit="conditional" if self.ports.store.guarantees().put_if_absent else "unconditional",
             fencing=order.fencing,
-            is_confirmed=order.accept_new_cluster_id,
+            is_confirmed=order.accept_new_cluster_id and SAFETY_LABEL not in order.labels,
             labels=dict(order.labels),
             companions=companions,
             key_files=self.key_files,

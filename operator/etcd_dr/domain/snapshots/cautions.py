@@ -1,0 +1,61 @@
+"""Cautions mark snapshots that are intact but are probably not what a user wants to restore."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING
+
+from etcd_dr.domain.snapshots.new_beginning import NewBeginning, find_new_beginnings
+from etcd_dr.domain.text import count
+
+if TYPE_CHECKING:
+    from etcd_dr.domain.snapshots.catalogue import Snapshot
+
+
+class CautionKind(StrEnum):
+    EMPTIED_CLUSTER = "emptied-cluster"
+    """The snapshot was taken after the cluster had lost its data and was bootstrapped again."""
+    BEFORE_RECOVERY = "before-recovery"
+    """A recovery took the snapshot to preserve the state that it was about to replace."""
+
+    @property
+    def label(self) -> str:
+        return self.value.replace("-", " ")
+
+
+@dataclass(frozen=True, slots=True)
+class Caution:
+    kind: CautionKind
+    message: str
+
+
+def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
+    """Return the cautions by snapshot ID. `snapshots` are ordered oldest first."""
+    beginnings = find_new_beginnings(snapshots)
+    cautions = {}
+    for snapshot in snapshots:
+        beginning = next((each for each in beginnings if each.includes(snapshot)), None)
+        if beginning is not None:
+            cautions[snapshot.manifest.id] = _emptied_cluster(snapshot, beginning)
+        elif snapshot.manifest.is_safety_snapshot:
+            cautions[snapshot.manifest.id] = _before_recovery(snapshot)
+    return cautions
+
+
+def _emptied_cluster(snapshot: Snapshot, beginning: NewBeginning) -> Caution:
+    keys = count(snapshot.manifest.database.live_keys, "key")
+    earlier_keys = count(beginning.last.manifest.database.live_keys, "key")
+    return Caution(
+        CautionKind.EMPTIED_CLUSTER,
+        f"snapshot {snapshot.id} was taken after the cluster had lost its data, and contains only {keys}. "
+        f"The last snapshot from before the loss is {beginning.last.id}, with {earlier_keys}",
+    )
+
+
+def _before_recovery(snapshot: Snapshot) -> Caution:
+    return Caution(
+        CautionKind.BEFORE_RECOVERY,
+        f"snapshot {snapshot.id} is a safety snapshot: it contains the state that a recovery was about to replace",
+    )
