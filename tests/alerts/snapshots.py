@@ -23,6 +23,8 @@ WOULD_BE_LOST = series("rpo_seconds", **PLACE)
 MAY_BE_LOST = series("rpo_objective_seconds", **PLACE)
 BUDGET = series("rpo_budget_left_ratio", **PLACE)
 REFUSED = series("retention_total", **PLACE, result="refused")
+STALE_WARNING = series("finding", cluster="prod", code="snapshot.stale", severity="warning")
+STALE_INFO = series("finding", cluster="prod", code="snapshot.stale", severity="info")
 
 
 def levels(**counts: int) -> dict[str, float]:
@@ -53,6 +55,16 @@ SNAPSHOTS: Table = {
         "older than 1.5 hours for five minutes": (107, {RESTORABLE: 600, INTERVAL: 3600}, fires(PLACE, "1h 37m 0s")),
         "the same age on a daily schedule": (107, {RESTORABLE: 600, INTERVAL: 86400}),
         "no schedule, so nothing is late": (600, {RESTORABLE: 600}),
+        "old snapshot taken on demand": (107, {RESTORABLE: 600, STALE_INFO: 1}),
+        "old external backup with an unknown schedule": (
+            107,
+            {RESTORABLE: 600, STALE_WARNING: 1},
+            fires(PLACE, "1h 37m 0s"),
+        ),
+        "a known schedule takes precedence over the finding": (
+            107,
+            {RESTORABLE: 600, INTERVAL: 86400, STALE_WARNING: 1},
+        ),
         "none is proven, which has an alert of its own": (600, {RESTORABLE: 0, INTERVAL: 3600}),
         "taken at last": (200, {RESTORABLE: steps((0, 600), (195, 11700)), INTERVAL: 3600}),
         "one replica has not read the store since": (

@@ -9,6 +9,7 @@ import pytest
 
 from fakes.backup_files import snapshot_bytes
 from scenarios.test_watch_command import HOUR, Place
+from scenarios.test_watched_backups import WatchWorld
 
 DAY = 24 * HOUR
 
@@ -33,3 +34,24 @@ def test_occasional_manual_backups_are_not_a_schedule(tmp_path: Path) -> None:
 
     assert result.document["interval_seconds"] is None
     assert result.document["severity"] == "warning"
+
+
+def test_operator_warns_about_an_old_backup_without_a_schedule(world: WatchWorld) -> None:
+    world.write("latest.db", hours_ago=3)
+    world.look()
+    assert world.findings == {}
+
+    world.look(minutes_later=48 * 60)
+
+    assert world.findings == {"snapshot.stale": "warning"}
+    readiness = world.board.of("edge").readiness(world.clock.now())
+    assert "snapshot.stale" in [reason.code for reason in readiness.reasons]
+
+
+def test_operator_warns_if_no_backup_ever_appears(world: WatchWorld) -> None:
+    world.look()
+    assert world.findings == {}
+
+    world.look(minutes_later=48 * 60)
+
+    assert world.findings["snapshot.never"] == "warning"

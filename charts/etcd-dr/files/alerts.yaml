@@ -20,11 +20,14 @@ named beside it.
 groups:
   - name: etcd-dr.snapshots
     rules:
-      # When the newest *proven* snapshot is older than 1.5 intervals of its schedule
+      # When the newest *proven* snapshot is older than 1.5 intervals of its schedule, or an external backup with an unknown schedule is older than 36 hours
       - alert: EtcdDRSnapshotStale
         expr: >-
           time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) > 0)
           > on (cluster, store) {{ $said.staleIntervals }} * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
+          or (time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) > 0)
+          and on (cluster) max by (cluster) (etcd_dr_finding{code="snapshot.stale", severity="warning"}) > 0
+          unless on (cluster, store) max by (cluster, store) (etcd_dr_schedule_interval_seconds))
         for: 5m
         labels: {severity: warning}
         annotations:

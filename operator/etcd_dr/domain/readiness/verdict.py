@@ -277,21 +277,24 @@ def _clock(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 @_on_source
 def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     gap, is_watched = facts.schedule_gap, facts.terms.is_watched
-    judged = judge_age(source.taken_at, now=facts.now, interval=gap, thresholds=facts.terms.thresholds)
+    judged = judge_age(
+        source.taken_at, now=facts.now, interval=gap, thresholds=facts.terms.thresholds, is_external=is_watched
+    )
     judged = judged.where_watched(is_watched=is_watched)
-    if gap is None and is_watched:
-        summary = "how often the other tool writes is not known yet, so no backup is late"
+    is_stale = not judged.is_well and judged.age is not None and not facts.stored.new_beginning
+    if gap is None and is_watched and not is_stale:
+        summary = "the backup schedule is not known yet, so a daily schedule is assumed"
         yield _note(
             "schedule.none", summary, "Its files will tell. To say it now, give the cluster a schedule in etcd-dr.yaml"
         )
-    elif gap is None:
+    elif gap is None and not is_watched:
         so_far = f", {hours(judged.age)} so far" if judged.age is not None else ""
         yield _reservation(
             "schedule.none",
             f"no schedule takes snapshots: what would be lost grows{so_far}",
             "Give the cluster a schedule in etcd-dr.yaml, or take one: etcd-dr snapshot save",
         )
-    elif not judged.is_well and judged.age is not None and not facts.stored.new_beginning:
+    elif is_stale:
         yield _reservation("snapshot.stale", judged.summary, judged.next_step)
 
 

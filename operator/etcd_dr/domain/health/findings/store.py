@@ -82,7 +82,8 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 @rule.cluster(Code("snapshot.never", "critical, warning, info",
                    "No snapshot is proven: `info` within two intervals of the first use and without a schedule, critical "
-                   "after.", "`etcd-dr snapshot list` says why, `etcd-dr snapshot save` takes one."))  # fmt: skip
+                   "after. For external backups with an unknown schedule, a warning after 36 hours.",
+                   "`etcd-dr snapshot list` says why, `etcd-dr snapshot save` takes one."))  # fmt: skip
 def never(seen: ClusterRound) -> Iterator[Found]:
     facts, judged = seen.snapshots, _nothing_proven(seen.snapshots, seen.now)
     if facts is not None and judged is not None:
@@ -100,6 +101,7 @@ def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | N
         interval=facts.interval,
         thresholds=facts.thresholds,
         watching_since=facts.watching_since,
+        is_external=facts.is_watched,
     )
 
 
@@ -117,7 +119,8 @@ def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
 
 @rule.cluster(Code("snapshot.stale", "warning, critical, info",
                    "The newest proven snapshot is older than 1.5 (2) intervals of the schedule. Without a schedule none is "
-                   "late, and one older than a day is `info`.", "`etcd-dr snapshot list` says why, `etcd-dr snapshot save` takes one."))  # fmt: skip
+                   "late, and one older than a day is `info`. An external backup with an unknown schedule is a warning after 36 hours.",
+                   "`etcd-dr snapshot list` says why, `etcd-dr snapshot save` takes one."))  # fmt: skip
 def stale(seen: ClusterRound) -> Iterator[Found]:
     facts, judged = seen.snapshots, _too_old(seen.snapshots, seen.now)
     if facts is not None and judged is not None and judged.age is not None:
@@ -135,7 +138,9 @@ def _too_old(facts: SnapshotFacts | None, now: datetime) -> Judgement | None:
         or facts.catalogue.new_beginning is not None
     ):
         return None  # where the cluster began anew, another snapshot brings nothing back
-    judged = judge_age(facts.proven_at, now=now, interval=facts.interval, thresholds=facts.thresholds)
+    judged = judge_age(
+        facts.proven_at, now=now, interval=facts.interval, thresholds=facts.thresholds, is_external=facts.is_watched
+    )
     return None if judged.is_well or judged.age is None else judged  # `clock` says why there is none
 
 
