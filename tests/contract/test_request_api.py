@@ -152,7 +152,7 @@ def test_record_keeps_its_caution_until_it_is_cleared(place: Place) -> None:
         [record] = place.api.list(RequestKind.SNAPSHOT).requests
         cautions.append(record.answer.caution)
 
-    assert cautions == ["before-recovery", None]
+    assert cautions == ["before-recovery", "none"]
 
 
 def test_a_record_is_made_corrected_and_otherwise_left_alone(place: Place) -> None:

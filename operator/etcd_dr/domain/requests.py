@@ -26,6 +26,8 @@ from etcd_dr.errors import Failure
 if TYPE_CHECKING:
     from etcd_dr.domain.recovery.request import RecoveryAnswer, RecoverySpec
 
+NO_CAUTION = "none"
+"""An explicit value, because API servers up to 1.20 keep a status field that a later apply omits."""
 UID_LABEL = "request-uid"
 """The label of a manifest that says for which request it was taken."""
 _MOST_CHECKS = 32
@@ -97,8 +99,8 @@ class SnapshotAnswer:
     proven: str
     is_pinned: bool
     proofs: tuple[ProofLine, ...]
-    caution: str | None = None
-    """A value of CautionKind."""
+    caution: str = NO_CAUTION
+    """A value of CautionKind, or NO_CAUTION."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -369,7 +371,7 @@ def snapshot_answer(snapshot: Snapshot, *, store: str, catalogue: Catalogue | No
             ProofLine(proof.level.value, proof.result.value, _whole_seconds(proof.at), proof.detail[:_DETAIL_LIMIT])
             for proof in sorted(newest.values(), key=lambda proof: proof.level.rank)
         ),
-        caution=caution.kind.value if caution is not None else None,
+        caution=caution.kind.value if caution is not None else NO_CAUTION,
     )
 
 

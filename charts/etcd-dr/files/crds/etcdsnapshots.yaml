@@ -94,8 +94,9 @@ spec:
                 caution:
                   type: string
                   description: >-
-                    Set if the snapshot is probably not the one to restore. `emptied-cluster` means that it was taken
-                    after the cluster had lost its data. `before-recovery` marks the safety snapshot of a recovery.
+                    `none`, or the reason why the snapshot is probably not the one to restore. `emptied-cluster` means
+                    that it was taken after the cluster had lost its data. `before-recovery` marks the safety snapshot
+                    of a recovery.
                 proofs:
                   type: array
                   maxItems: 16

@@ -26,6 +26,7 @@ from etcd_dr.domain.documents import chosen_document, time_document
 from etcd_dr.domain.leadership import LeaseRecord, lease_name
 from etcd_dr.domain.recovery.request import RecoveryAnswer, RecoverySpec
 from etcd_dr.domain.requests import (
+    NO_CAUTION,
     Condition,
     DrillAnswer,
     ProofLine,
@@ -385,7 +386,7 @@ def _snapshot_answer(status: Mapping[str, Any]) -> SnapshotAnswer:
             ProofLine(each["level"], each["result"], parse_time(each.get("at")), each.get("detail", ""))
             for each in status.get("proofs") or ()
         ),
-        caution=status.get("caution"),
+        caution=str(status.get("caution") or NO_CAUTION),
     )
 
 

@@ -51,4 +51,4 @@ def test_etcdsnapshot_status_includes_the_caution():
 
     cautions = [snapshot_answer(each, store="main", catalogue=catalogue).caution for each in catalogue.snapshots]
 
-    assert cautions == [None, "emptied-cluster", None]
+    assert cautions == ["none", "emptied-cluster", "none"]
