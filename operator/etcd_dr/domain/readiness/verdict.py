@@ -373,11 +373,13 @@ def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readin
         s for s in facts.stored.snapshots if s.opened_at or (recovered and recovered.snapshot_id == s.manifest.id)
     )
     was_opened = any(s.is_encrypted and recipients_of(s.manifest.stages) <= keys for s in opened)
-    if source.manifest.is_encrypted and not was_opened:
+    has_key = bool(keys & facts.keys_at_hand.recipients)
+    if source.manifest.is_encrypted and not was_opened and not has_key:
         yield _reservation(
             "key.never_tried",
-            "no stored snapshot under these keys was ever opened, so it is not known whether the private key is at hand",
-            "Where the private key is kept: etcd-dr snapshot verify --identity KEYFILE",
+            "the store has no record of a decrypted snapshot, so it is unknown whether the private key is available. "
+            "A kit check or a dry run tests the key but does not record the result",
+            "To record a test, run this on a machine that has the private key: etcd-dr snapshot verify --identity KEYFILE",
         )
 
 

@@ -278,7 +278,7 @@ def _snapshot_checks(
     age = judge_age(newest.taken_at, now=now, interval=ports.interval, thresholds=ports.terms.thresholds)
     yield judged_check("snapshot age", age)
     problem = try_key(newest, ports.archive, decoder=ports.decoder)
-    how = "a key at hand opens" if newest.manifest.is_encrypted else "no key is needed for"
+    how = "an available key decrypts" if newest.manifest.is_encrypted else "no key is needed for"
     yield _fault("key", problem) if problem else passed("key", f"{how} {newest.id}")
 
     log = _read_log(ports)

@@ -159,6 +159,7 @@ VERDICTS = {
         "yes-but drill.failed",
     ),
     "proofs on the scratch copy try no key": (facts(UNOPENED), "yes-but key.never_tried"),
+    "a configured key needs no recorded test": (facts(UNOPENED, keys_at_hand=KeysAtHand(BOB)), "yes"),
     "opening the stored one does": (facts(with_proof(UNOPENED, ProofLevel.INTACT, at=NOW)), "yes"),
     "so does opening one for one of its keys": (facts(sound("02:00", keys=ALICE), UNOPENED), "yes"),
     "or for both": (facts(sound("02:00", keys=ALICE | BOB), UNOPENED), "yes"),
