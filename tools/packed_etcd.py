@@ -61,7 +61,7 @@ def _built(cache: Place, module: Path) -> Path:
     digest = hashlib.sha256(made_of + run("go", "version").encode()).hexdigest()[:12]
     source = f"{module.name}-{digest}"
     if (built := cache.given_by(source)) is None:
-        say(f"building etcd {module.name}, once for all clones (a minute or more)")
+        say(f"building etcd {module.name}, once for all clones (prints nothing for up to five minutes)")
         with cache.partial() as scratch:
             run("sh", _SCRIPT, scratch, module.name, seconds=1800)
             built = cache.put_directory(source, (scratch / f"etcd-{module.name}").rename(scratch / source))
