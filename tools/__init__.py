@@ -8,6 +8,7 @@
 
     .tools/envtest/kube-apiserver                    unpacked where a packed one is at hand (tools/envtest.py)
     .tools/chromium-<suite>, .tools/bin/chromium     a browser for the status page, where the machine has none
+    .tools/bin/minio                                 an S3 server with Object Lock and lifecycle rules; needs micromamba
     .tools/kubernetes-validate                       schemas of Kubernetes' own kinds, for the chart's manifests
 
 Standard library only: this runs before anything is installed. One module per place that programs come from; each
