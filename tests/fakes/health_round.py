@@ -25,6 +25,8 @@ from etcd_dr.domain.readiness.objectives import Objectives, Outlook
 from etcd_dr.domain.signatures import Standing, Vouching
 from etcd_dr.domain.snapshots import catalogue as stored
 from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
+from etcd_dr.domain.snapshots.lifecycle import LifecycleProblem
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, MisrecordedEntry
 from etcd_dr.domain.snapshots.proof import HashKvWitness, ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.tripwire import Trip
@@ -208,6 +210,19 @@ class Round(Members):
 
     def store_fails(self, code: str, field: str = "failure") -> None:
         self.store(**{field: Failure(code, "no answer")})
+
+    def hide_snapshot(self, days_ago: float) -> None:
+        """Add a snapshot that delete markers hide."""
+        taken = snapshot(MORNING - days_ago * DAY)
+        hidden = (HiddenSnapshot(str(taken.id), taken.taken_at, hidden_at=MORNING),)
+        self.store(catalogue=replace(catalogue_of(self._last()), hidden=hidden))
+
+    def deny_versions(self, *, is_versioned: bool | None) -> None:
+        failure = HiddenCheckFailure("store.denied", "access denied", "Grant s3:ListBucketVersions.", is_versioned)
+        self.store(catalogue=replace(catalogue_of(self._last()), hidden_check_failure=failure))
+
+    def lifecycle_problem(self, code: str) -> None:
+        self.store(lifecycle_problems=(LifecycleProblem(code, "a rule conflicts", "Change the bucket's rule.", "old"),))
 
     def empty_store(self) -> None:
         self.store(catalogue=catalogue_of())

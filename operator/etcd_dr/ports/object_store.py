@@ -29,11 +29,15 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
 from etcd_dr.domain.signatures import NOT_ASKED, SignedRecord, Vouching
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import ConfigError
+
+if TYPE_CHECKING:
+    from etcd_dr.domain.snapshots.hidden import HiddenObject
+    from etcd_dr.domain.snapshots.lifecycle import LifecycleAction
 
 MAKE_ONE = "Make one that signs: etcd-dr keygen --signing --to signing.key"
 Write = Callable[[bytes], object]
@@ -162,6 +166,29 @@ class ObjectStore(Protocol):
 
     def close(self) -> None:
         """Release connections. Safe to call twice."""
+
+
+@runtime_checkable
+class BucketStore(Protocol):
+    """The additional operations of an object store that can have object versions and lifecycle rules."""
+
+    def is_versioned(self) -> bool | None:
+        """Return whether versioning is or was enabled, or None if the credentials cannot find out."""
+
+    def list_versioned_folders(self, prefix: str) -> Iterator[str]:
+        """Yield the folder names directly below `prefix`, including folders in which all objects are hidden."""
+
+    def list_hidden(self, prefix: str) -> Iterator[HiddenObject]:
+        """Yield the objects below `prefix` that delete markers hide, in key order."""
+
+    def get_hidden(self, hidden: HiddenObject, *, limit_bytes: int) -> bytes:
+        """Return the content of a small hidden object. Raises StoreError if it is larger than `limit_bytes`."""
+
+    def remove_delete_markers(self, hidden: HiddenObject) -> None:
+        """Make a hidden object visible again. It is not an error if the markers were already removed."""
+
+    def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
+        """Return the enabled expirations and archive transitions whose tag filter matches the objects we write."""
 
 
 class ReadableStore(Protocol):

@@ -27,7 +27,7 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
-from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.ports.object_store import BucketStore, ObjectStore
 from etcd_dr.workflows.archive import Archive, ReadRecord
 
 # A list of snapshots waits for no settings, and hardly any command asks the members which cluster is meant.
@@ -79,7 +79,7 @@ def choose_cluster(
     if target.name is not None:
         return target.name
     prefix = target.need_store().prefix
-    names = find_clusters(store, prefix=prefix) or (target.shown_name,)
+    names = find_clusters(store, prefix=prefix) or _find_hidden_clusters(store, prefix=prefix) or (target.shown_name,)
     if len(names) == 1:
         return names[0]
     if connect_members is None:
@@ -147,8 +147,19 @@ def _several(store: ObjectStore, prefix: str, names: tuple[str, ...], why: str =
 
 def find_clusters(store: ObjectStore, *, prefix: str) -> tuple[str, ...]:
     """Return the names of all clusters below `prefix`, in order; names that etcd-dr does not give are left out."""
-    folder = f"{prefix}/{FORMAT_VERSION}/" if prefix else f"{FORMAT_VERSION}/"
-    return tuple(sorted(name for name in store.list_folders(folder) if is_cluster_name(name)))
+    return tuple(sorted(filter(is_cluster_name, store.list_folders(_clusters_folder(prefix)))))
+
+
+def _find_hidden_clusters(store: ObjectStore, *, prefix: str) -> tuple[str, ...]:
+    """Return the cluster names in a store that looks empty, because delete markers may hide all of its objects."""
+    with suppress(StoreError):  # reading the catalogue reports the error
+        if isinstance(store, BucketStore) and store.is_versioned() is not False:
+            return tuple(sorted(filter(is_cluster_name, store.list_versioned_folders(_clusters_folder(prefix)))))
+    return ()
+
+
+def _clusters_folder(prefix: str) -> str:
+    return f"{prefix}/{FORMAT_VERSION}/" if prefix else f"{FORMAT_VERSION}/"
 
 
 def find_elsewhere(store: ObjectStore, *, prefix: str, cluster: str, levels: int = 3) -> tuple[ClusterLayout, ...]:

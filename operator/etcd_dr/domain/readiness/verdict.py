@@ -36,6 +36,7 @@ from etcd_dr.domain.readiness.objectives import (
 from etcd_dr.domain.recovery.estimates import Rates
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.companions import closed_in
+from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
 from etcd_dr.domain.snapshots.judgement import (
     Judgement,
     changes_in,
@@ -211,6 +212,17 @@ def _store(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     elif facts.now - read_at > facts.terms.reading_max_age:
         summary = f"the store was last read {hours(facts.now - read_at)} ago, so what it holds now is not known"
         yield _doubt("store.reading_old", summary, f"{_SEE}; and see in its log what the operator does.")
+
+
+@_rule
+def _hidden_snapshots(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    finding = judge_hidden(facts.stored)
+    if finding is None:
+        return
+    if facts.stored.hidden and facts.source is None:
+        yield _obstacle(finding.code, finding.summary, finding.next_step)
+    else:
+        yield _judged(finding)
 
 
 @_rule

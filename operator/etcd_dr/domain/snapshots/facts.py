@@ -19,6 +19,7 @@ from etcd_dr.errors import Failure
 if TYPE_CHECKING:
     from etcd_dr.domain.changes.recording import KnownChanges
     from etcd_dr.domain.readiness.objectives import ObjectivesReport
+    from etcd_dr.domain.snapshots.lifecycle import LifecycleProblem
     from etcd_dr.domain.snapshots.tripwire import Trip
     from etcd_dr.domain.upkeep.record import Defragmentation
 
@@ -58,6 +59,8 @@ class SnapshotFacts:
     """None are, and the configuration could ask for it."""
     defragmented: tuple[Defragmentation, ...] = ()
     """The last defragmentation of each member."""
+    lifecycle_problems: tuple[LifecycleProblem, ...] = ()
+    """Conflicts between the bucket's lifecycle rules and the retention policy."""
 
     @property
     def newest(self) -> Manifest | None:

@@ -31,7 +31,7 @@ from etcd_dr.domain.layout import parse_time_text, time_text
 from etcd_dr.domain.raised_revisions import History, histories_with, revision_of, revisions_between, written_in
 from etcd_dr.domain.signatures import Standing
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, UnreadableEntry
-from etcd_dr.domain.text import long_duration
+from etcd_dr.domain.text import count, long_duration
 from etcd_dr.domain.text import moment as time_words
 from etcd_dr.errors import (
     EtcdDrError,
@@ -50,6 +50,7 @@ if TYPE_CHECKING:
 
 SHORTEST_PREFIX = 4
 _MOST_NAMED = 8
+_UNDELETE = "Restore the hidden snapshots first: etcd-dr snapshot undelete"
 _PREFIX = re.compile(r"[0-9a-ftz-]{1,40}")
 _DATE = re.compile(r"\d{4}-\d{2}-\d{2}")
 
@@ -274,6 +275,9 @@ def _absent(catalogue: Catalogue, text: str) -> EtcdDrError:
     for entry in catalogue.unreadable:
         if entry.name.lower().startswith(text):
             return unreadable_error(catalogue, entry)
+    for hidden in catalogue.hidden:
+        if hidden.snapshot_id.lower().startswith(text) or hidden.snapshot_id.rpartition("-")[2].startswith(text):
+            return _not_found(catalogue, f"{hidden.snapshot_id} is hidden by delete markers")
     for uncommitted in catalogue.uncommitted:
         if uncommitted.name.lower().startswith(text):
             return _not_found(catalogue, f"{uncommitted.name} was never committed: its upload runs or was cut off")
@@ -337,7 +341,8 @@ def _latest(catalogue: Catalogue, *, verified: bool) -> Selection:
     if found is not None:
         return Selection(found, note=passed_over(catalogue, after=found))
     if not verified or catalogue.newest is None:
-        raise _not_found(catalogue, "there is no committed snapshot")
+        problem = "delete markers hide all snapshots" if catalogue.hidden else "there is no committed snapshot"
+        raise _not_found(catalogue, problem)
     raise _not_found(
         catalogue,
         "the only snapshot is not proven"
@@ -363,9 +368,17 @@ def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None
     were somebody to vouch for them."""
     told = []
     last = time_text(until) if until is not None else ""
-    gone = sorted(
-        each for each in catalogue.lost_ids if each > str(after.id) and (not last or each[: len(last)] <= last)
-    )
+    hidden = [
+        snapshot.snapshot_id
+        for snapshot in catalogue.hidden
+        if snapshot.snapshot_id != after.manifest.id
+        and after.taken_at <= snapshot.taken_at
+        and (until is None or snapshot.taken_at <= until)
+    ]
+    if hidden:
+        told.append(f"delete markers hide {count(len(hidden), 'newer snapshot')}, up to {hidden[-1]}. {_UNDELETE}")
+    lost_ids = catalogue.lost_ids.difference(hidden)
+    gone = sorted(each for each in lost_ids if each > str(after.id) and (not last or each[: len(last)] <= last))
     if gone:
         others = f" and {len(gone) - 1} more" if len(gone) > 1 else ""
         told.append(
@@ -473,6 +486,8 @@ def _not_found(
 ) -> SnapshotNotFound:
     hint = f"; there is {_names(near)}" if near else ""
     listing = f"etcd-dr snapshot list --cluster {catalogue.cluster}"
+    if catalogue.hidden:
+        next_step = f"{_UNDELETE}\n{next_step}".strip()
     return SnapshotNotFound(
         f"{message}{hint}",
         subject=catalogue.cluster,

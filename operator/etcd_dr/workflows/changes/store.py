@@ -361,7 +361,8 @@ class PrunedChanges:
 def doubtful_names(catalogue: Catalogue) -> Collection[str]:
     """Return the names of what may be a snapshot that the log needs, and is not known well enough here."""
     unread = {each.name for each in catalogue.unreadable} | {each.name for each in catalogue.uncommitted}
-    return unread | {each.manifest.id for each in catalogue.unsigned}
+    hidden = {snapshot.snapshot_id for snapshot in catalogue.hidden}
+    return unread | hidden | {each.manifest.id for each in catalogue.unsigned}
 
 
 def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: Sequence[Segment]) -> PrunedChanges:

@@ -16,6 +16,7 @@ from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, Ou
 from etcd_dr.domain.readiness.report import MonthFacts, ReportTerms
 from etcd_dr.domain.readiness.verdict import ReadinessTerms
 from etcd_dr.domain.snapshots.catalogue import Catalogue, ClusterMarker
+from etcd_dr.domain.snapshots.lifecycle import LifecycleProblem
 from etcd_dr.domain.snapshots.retention import RetentionPolicy
 from etcd_dr.domain.snapshots.schedule import CronSchedule, next_run
 from etcd_dr.domain.watched.files import WatchLedger, learned_interval
@@ -24,6 +25,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import look_at_marker
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
 from etcd_dr.workflows.watched.store import read_ledger
 
 _MISSED_READINGS = 4  # after so many readings of the store that did not come, the last one says nothing about now
@@ -98,6 +100,23 @@ def read_store(target: Target, archive: Archive, *, with_recoveries: bool = Fals
     now = archive.context.clock.now()
     changes = stored_changes(target, catalogue, archive, now=now)
     return StoreReading(target, now, catalogue, ledger, marker, failure, changes)
+
+
+def lifecycle_problems(target: Target, archive: Archive, catalogue: Catalogue) -> tuple[LifecycleProblem, ...]:
+    """Return the conflicts between the bucket's lifecycle rules and the cluster's retention policy.
+
+    Without a schedule and a policy, as with only `--store`, it is unknown how long snapshots should be kept.
+    """
+    policy = target.retention.policy
+    if target.watch is not None or (target.schedule is None and policy.is_empty):
+        return ()
+    return check_lifecycle(
+        archive,
+        policy,
+        target.changes,
+        interval=schedule_interval(target, now=archive.context.clock.now()),
+        has_pins=any(snapshot.is_pinned for snapshot in catalogue.snapshots),
+    )
 
 
 def drill_max_age(target: Target, *, now: datetime) -> timedelta | None:

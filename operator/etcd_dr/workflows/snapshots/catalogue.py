@@ -55,6 +55,7 @@ from etcd_dr.workflows.snapshots.folders import (
     parse_folder_name,
     uncommitted,
 )
+from etcd_dr.workflows.snapshots.hidden import with_hidden_snapshots
 from etcd_dr.workflows.snapshots.index import extend_index, from_index
 
 _THIS_PROCESS = "the process that had seen it"
@@ -67,6 +68,7 @@ def read_catalogue(
     with_proofs: bool = True,
     with_expired: bool = False,
     with_recoveries: bool = False,
+    with_hidden: bool = True,
     extends_index: bool = False,
     choose: Callable[[list[SnapshotFolder]], list[SnapshotFolder]] | None = None,
 ) -> Catalogue:
@@ -76,7 +78,8 @@ def read_catalogue(
     of them in order of time, and returns those to read. `with_proofs=False` leaves proofs out, so that nothing in it
     counts as proven. `with_expired` also has those whose data another tool kept and removed in its own time;
     `with_recoveries` also says when one was recovered from. `extends_index` is for a process that goes on reading: what it
-    read is kept as the index keeps it, in a tenth of the memory, and can be stored.
+    read is kept as the index keeps it, in a tenth of the memory, and can be stored. `with_hidden=False` skips the
+    search for snapshots that delete markers hide.
 
     Raises StoreError when the store cannot be listed, or gives back nothing of what it listed.
     """
@@ -106,7 +109,7 @@ def read_catalogue(
         chosen = committed  # those that nobody vouches for must not hide others
     if not with_expired and (gone := {each.id for each in expired(snapshots)}):
         snapshots = tuple(each for each in snapshots if each.id not in gone)
-    return Catalogue(
+    catalogue = Catalogue(
         cluster=archive.cluster,
         snapshots=snapshots if newest is None else snapshots[max(0, len(snapshots) - newest) :],
         unreadable=(*unreadable, *(u for e in entries for u in e.unreadable)),
@@ -115,6 +118,7 @@ def read_catalogue(
         vanished=_find_vanished(records, named, _digests(chosen, committed, entries)) if looks_for_vanished else (),
         recovered=_recovered(archive) if with_recoveries else None,
     )
+    return with_hidden_snapshots(archive, catalogue, folders) if with_hidden else catalogue
 
 
 def _entries(reader: FolderReader, folders: list[SnapshotFolder]) -> list[FolderEntry]:

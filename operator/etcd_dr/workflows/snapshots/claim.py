@@ -185,8 +185,8 @@ class Claim:
         Those of before 2026-12-23 have nothing noted down. Where that is so of all, the newest is opened, if it can be here.
         """
         ports, archive = self.ports, self.ports.archive
-        yield from read_catalogue(archive, newest=1, with_proofs=False).snapshots
-        every = read_catalogue(archive).snapshots
+        yield from read_catalogue(archive, newest=1, with_proofs=False, with_hidden=False).snapshots
+        every = read_catalogue(archive, with_hidden=False).snapshots
         yield from reversed(every)
         if every and all(each.content is None for each in every):
             with suppress(ConfigError, LocalStorageFull):

@@ -43,6 +43,7 @@ from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes
 from etcd_dr.workflows.changes.store import PrunedChanges, doubtful_names, prune_changes
 from etcd_dr.workflows.snapshots.folders import list_uncommitted, parse_folder_name
+from etcd_dr.workflows.snapshots.hidden import has_hidden_manifest
 from etcd_dr.workflows.snapshots.removal import Lock, delete_objects, is_pinned, line_of, sweep_lines
 
 if TYPE_CHECKING:
@@ -299,9 +300,14 @@ def _uploads(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Left
 
 def _folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
     for entry in list_uncommitted(archive):
+        is_stale = entry.is_stale(now=now, grace=grace)
+        if is_stale and has_hidden_manifest(archive, SnapshotId.parse(entry.name)):
+            reason = "a delete marker hides its manifest. Restore it: etcd-dr snapshot undelete"
+            yield Leftover(entry.name, reason, is_stale=False)
+            continue
         objects = "1 object" if entry.object_count == 1 else f"{entry.object_count} objects"
         reason = f"{objects} without a manifest, the newest written {_ago(now - entry.newest_object_at)}"
-        yield Leftover(entry.name, reason, entry.is_stale(now=now, grace=grace))
+        yield Leftover(entry.name, reason, is_stale)
 
 
 def _remove(archive: Archive, leftover: Leftover) -> bool:

@@ -42,10 +42,14 @@ from etcd_dr.adapters.stores.s3.bucket import (
     checksum,
     stored_object,
 )
+from etcd_dr.adapters.stores.s3.lifecycle import parse_rule
 from etcd_dr.adapters.stores.s3.upload import S3Upload
+from etcd_dr.adapters.stores.s3.versions import parse_hidden_objects
 from etcd_dr.adapters.stores.s3.write_check import check_writable
 from etcd_dr.config.stores import S3Section
 from etcd_dr.domain.documents import exact_time_document
+from etcd_dr.domain.snapshots.hidden import HiddenObject
+from etcd_dr.domain.snapshots.lifecycle import LifecycleAction
 from etcd_dr.errors import (
     ObjectExists,
     ObjectLocked,
@@ -60,6 +64,7 @@ from etcd_dr.ports.object_store import NO_SIGNATURES, Signatures, StoreEntry, St
 
 _MOST_VERSIONS = 1000
 _OBJECTS = {"ContinuationToken": "NextContinuationToken"}
+_VERSIONS = {"KeyMarker": "NextKeyMarker", "VersionIdMarker": "NextVersionIdMarker"}
 _CODES_OF_A_MISSING_RIGHT = {"AccessDenied", "Forbidden", "403"}
 PROBE_FOLDER = ".etcd-dr-probe"
 
@@ -73,6 +78,12 @@ def _lacks_list(error: StoreError) -> bool:
     return is_unknown or isinstance(error, ObjectMissing)
 
 
+def _is_unsupported(error: StoreError) -> bool:
+    """Return whether the store does not implement the request, or has no such configuration."""
+    is_refused = error.context.get("status") in {404, *STATUSES_OF_REFUSAL}
+    return is_refused and not isinstance(error, StoreDenied) and error.context.get("code") != "NoSuchBucket"
+
+
 def _ends_versions(rules: Sequence[Mapping[str, Any]], folder: str) -> bool:
     """Tell whether a rule removes all old versions below the folder: one for certain tags or sizes does not."""
     for rule in rules:
@@ -82,6 +93,14 @@ def _ends_versions(rules: Sequence[Mapping[str, Any]], folder: str) -> bool:
         if rule.get("Status") == "Enabled" and "NoncurrentVersionExpiration" in rule and is_whole:
             return True
     return False
+
+
+def _folder_names(pages: Iterator[BucketAnswer], prefix: str) -> Iterator[str]:
+    for page in pages:
+        for entry in page.get("CommonPrefixes", ()):
+            name = entry["Prefix"][len(prefix) :].removesuffix("/")
+            if is_segment(name):
+                yield name
 
 
 class ConditionalWrites(Enum):
@@ -122,6 +141,7 @@ class S3ObjectStore(S3Bucket):
         self._mutex = threading.Lock()
         self._seen: ConditionalWrites | None = None
         self._has_lock: bool | None = None
+        self._is_known_versioned = False
         self._said_unseen = False
 
     def guarantees(self) -> StoreGuarantees:
@@ -170,11 +190,74 @@ class S3ObjectStore(S3Bucket):
     def check_writable(self, key: str) -> None:
         check_writable(self, self._checked(key))
 
+    def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
+        try:
+            rules = self._lifecycle()
+        except StoreError as error:
+            if _is_unsupported(error):
+                return ()
+            raise
+        if any("Status" not in rule for rule in rules):  # Google Cloud Storage has its own schema
+            raise StoreError(
+                "the rules are not in the S3 format",
+                subject=self.url(),
+                next_step="Compare the rules with the retention policy in the console of your storage provider.",
+            )
+        return tuple(action for rule in rules for action in parse_rule(rule, object_tags=self.section.tags))
+
+    def is_versioned(self) -> bool | None:
+        """Only a positive result is cached: versioning can be enabled at any time, but its versions never go away."""
+        if not self._is_known_versioned:
+            try:
+                self._is_known_versioned = bool(self.call("get_bucket_versioning").get("Status"))
+            except StoreDenied:
+                return True if self._has_object_lock() else None
+            except StoreError as error:
+                if not _is_unsupported(error):
+                    raise
+        return self._is_known_versioned
+
+    def list_versioned_folders(self, prefix: str) -> Iterator[str]:
+        pages = self._pages("list_object_versions", checked_folder(prefix, store=self.url()), _VERSIONS, Delimiter="/")
+        yield from _folder_names(pages, prefix)
+
+    def list_hidden(self, prefix: str) -> Iterator[HiddenObject]:
+        pages = self._pages("list_object_versions", checked_prefix(prefix, store=self.url()), _VERSIONS)
+        yield from parse_hidden_objects(pages)
+
+    def get_hidden(self, hidden: HiddenObject, *, limit_bytes: int) -> bytes:
+        reader = ObjectReader(self, self._checked(hidden.key), is_large=False, version_id=hidden.version_id)
+        return self._read_small(reader, hidden.key, limit_bytes=limit_bytes)
+
+    def remove_delete_markers(self, hidden: HiddenObject) -> None:
+        key = self._checked(hidden.key)
+        # While versioning is suspended, a new object takes over the version ID "null" from a delete marker.
+        if "null" in hidden.marker_ids:
+            with contextlib.suppress(ObjectMissing):
+                self.facts(key)
+                return
+        for marker_id in hidden.marker_ids:
+            try:
+                self.call("delete_object", key=key, VersionId=marker_id)
+            except ObjectMissing:
+                continue
+            except StoreDenied as error:
+                if error.context.get("code") not in _CODES_OF_A_MISSING_RIGHT:
+                    raise
+                raise StoreDenied(
+                    "cannot remove the delete marker: access denied (s3:DeleteObjectVersion)",
+                    subject=self.url(key),
+                    next_step="Run the command again with credentials that have s3:DeleteObjectVersion on this prefix.",
+                    context={**error.context, "action": "s3:DeleteObjectVersion"},
+                ) from error
+
     def begin_upload(self, key: str) -> S3Upload:
         return S3Upload(self, self._checked(key))
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        reader = ObjectReader(self, self._checked(key), is_large=False)
+        return self._read_small(ObjectReader(self, self._checked(key), is_large=False), key, limit_bytes=limit_bytes)
+
+    def _read_small(self, reader: ObjectReader, key: str, *, limit_bytes: int) -> bytes:
         try:
             if reader.size_bytes > limit_bytes:
                 raise StoreError(
@@ -205,11 +288,8 @@ class S3ObjectStore(S3Bucket):
                     yield StoreEntry(entry["Key"], entry["Size"], entry["LastModified"])
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        for page in self._pages("list_objects_v2", checked_folder(prefix, store=self.url()), _OBJECTS, Delimiter="/"):
-            for entry in page.get("CommonPrefixes", ()):
-                name = entry["Prefix"][len(prefix) :].removesuffix("/")
-                if is_segment(name):
-                    yield name
+        pages = self._pages("list_objects_v2", checked_folder(prefix, store=self.url()), _OBJECTS, Delimiter="/")
+        yield from _folder_names(pages, prefix)
 
     def delete(self, key: str) -> None:
         self._checked(key)
@@ -272,8 +352,9 @@ class S3ObjectStore(S3Bucket):
             yield page
             if not page.get("IsTruncated"):
                 return
-            before, place = place, {name: page.get(told) or "" for name, told in following.items()}
-            if place == before or not any(place.values()):
+            # S3 rejects an empty VersionIdMarker, and omits it from a page that ends with a common prefix.
+            before, place = place, {name: page[field] for name, field in following.items() if page.get(field)}
+            if place == before or not place:
                 raise StoreError(
                     "the store says that its list goes on, and does not say where",
                     subject=self.url(prefix),

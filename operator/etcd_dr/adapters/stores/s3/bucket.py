@@ -430,8 +430,9 @@ def stored_object(key: str, answer: BucketAnswer) -> StoreEntry:
 class ObjectReader:
     """An open object; `close` may be called at any point, and twice. `is_large`: the bytes of a snapshot."""
 
-    def __init__(self, bucket: S3Bucket, key: str, *, is_large: bool) -> None:
+    def __init__(self, bucket: S3Bucket, key: str, *, is_large: bool, version_id: str | None = None) -> None:
         self._bucket, self._key, self._is_large = bucket, key, is_large
+        self._access = bucket.access | ({"VersionId": version_id} if version_id else {})
         self._answer = self._get()
         self.size_bytes = int(self._answer["ContentLength"])
         self._etag = str(self._answer.get("ETag") or "")
@@ -459,7 +460,7 @@ class ObjectReader:
 
     def _get(self, **part: Any) -> BucketAnswer:
         retry_policy = self._bucket.for_objects if self._is_large else None
-        return self._bucket.call("get_object", key=self._key, retry_policy=retry_policy, **part, **self._bucket.access)
+        return self._bucket.call("get_object", key=self._key, retry_policy=retry_policy, **part, **self._access)
 
     def _read(self) -> bytes:
         with self._bucket.translating("get_object", key=self._key):

@@ -26,8 +26,10 @@ from etcd_dr.domain.health.observation import EndpointObservation
 from etcd_dr.domain.health.report import Code, Severity
 from etcd_dr.domain.nodes.report import ControlPlaneObservation
 from etcd_dr.domain.readiness.objectives import RECORD_CHANGES, ObjectiveStatus
+from etcd_dr.domain.snapshots import lifecycle
 from etcd_dr.domain.snapshots.companions import closed_in
 from etcd_dr.domain.snapshots.facts import SnapshotFacts
+from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
 from etcd_dr.domain.snapshots.judgement import (
     Judgement,
     judge_age,
@@ -51,6 +53,43 @@ _RTO_CODES = {
     ObjectiveStatus.AT_RISK: "objective.rto_at_risk",
     ObjectiveStatus.UNKNOWN: "objective.rto_unmeasured",
 }
+
+
+@rule.store(
+    Code("snapshot.hidden", "critical, warning",
+         "Delete markers hide snapshots that etcd-dr did not remove. A warning if a newer verified snapshot is still listed.",
+         "Restore them with `etcd-dr snapshot undelete`, and find out who deleted them."),
+    Code("store.versions_unknown", "warning, info",
+         "The bucket's object versions cannot be listed, so hidden snapshots are not detected. `info` if it is also "
+         "unknown whether the bucket is versioned.",
+         "Grant `s3:GetBucketVersioning` and `s3:ListBucketVersions` on the bucket."),
+)  # fmt: skip
+def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+    finding = judge_hidden(facts.catalogue)
+    if finding is None:
+        return
+    evidence: dict[str, str | int] = {"store": facts.store}
+    if ids := finding.snapshot_ids:
+        evidence |= {"snapshots": len(ids), "snapshot_ids": listing(ids[:_MOST_NAMED])}
+    yield Found.of(finding, evidence=evidence)
+
+
+@rule.store(
+    Code(lifecycle.EXPIRES, "warning",
+         "A lifecycle rule of the bucket deletes snapshots or change log segments that the configuration keeps.",
+         "Exclude the cluster's prefix from the rule, or make the rule apply later."),
+    Code(lifecycle.ARCHIVES, "warning",
+         "A lifecycle rule of the bucket moves snapshots or change log segments that the configuration keeps to an "
+         "archive storage class. A recovery cannot read them there.",
+         "Exclude the cluster's prefix from the rule, or use a storage class with instant access."),
+    Code(lifecycle.UNKNOWN, "info", "The bucket's lifecycle rules cannot be read.",
+         "Grant `s3:GetLifecycleConfiguration` on the bucket."),
+)  # fmt: skip
+def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+    for problem in facts.lifecycle_problems:
+        yield Found.of(
+            problem, evidence={"store": facts.store, "rule_id": problem.rule_id}, about=problem.rule_id or ""
+        )
 
 
 @rule.store(Code("store.marker_damaged", "critical",

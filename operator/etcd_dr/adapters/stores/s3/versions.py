@@ -1,0 +1,46 @@
+"""Finds the objects that delete markers hide in the pages of a ListObjectVersions response."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+from etcd_dr.adapters.stores import is_key
+from etcd_dr.adapters.stores.s3.bucket import BucketAnswer
+from etcd_dr.domain.snapshots.hidden import HiddenObject
+
+
+def parse_hidden_objects(pages: Iterable[BucketAnswer]) -> Iterator[HiddenObject]:
+    """Yield the hidden objects in key order.
+
+    S3 lists the versions of a key newest first, and they can span pages. A delete marker without any version hides
+    nothing.
+    """
+    newest_versions: dict[str, BucketAnswer] = {}
+    markers: defaultdict[str, list[BucketAnswer]] = defaultdict(list)
+    for page in pages:
+        for version in page.get("Versions", ()):
+            newest_versions.setdefault(version["Key"], version)
+        for marker in page.get("DeleteMarkers", ()):
+            markers[marker["Key"]].append(marker)
+
+    for key in sorted(markers):
+        version = newest_versions.get(key)
+        if version is None or version.get("IsLatest") or not is_key(key):
+            continue
+        # Older markers can lie below the version. Timestamps may have only whole seconds, so ties are included:
+        # removing a marker below the version changes nothing.
+        covering = [
+            marker
+            for marker in markers[key]
+            if marker.get("IsLatest") or marker["LastModified"] >= version["LastModified"]
+        ]
+        if covering:
+            yield HiddenObject(
+                key=key,
+                size_bytes=version["Size"],
+                version_id=version["VersionId"],
+                modified_at=version["LastModified"],
+                hidden_at=min(marker["LastModified"] for marker in covering),
+                marker_ids=tuple(marker["VersionId"] for marker in covering),
+            )

@@ -1,0 +1,65 @@
+"""`etcd-dr snapshot undelete`: restores the snapshots that delete markers hide.
+
+The command only adds restore points, so it does not ask for confirmation.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from etcd_dr.cli.output import Page, table
+from etcd_dr.cli.process import stopped_by_signals
+from etcd_dr.cli.run import Run, open_place
+from etcd_dr.domain.documents import as_document
+from etcd_dr.domain.snapshots.undelete import UndeletePlan
+from etcd_dr.domain.text import count, moment, table_age
+from etcd_dr.workflows.snapshots.undelete import prepare_undelete, undelete
+
+if TYPE_CHECKING:
+    from etcd_dr.commands import SnapshotUndelete
+
+
+def undelete_snapshots(run: Run, options: SnapshotUndelete) -> None:
+    with stopped_by_signals() as switch, open_place(run, run.context(switch, with_events=False)) as place:
+        plan = prepare_undelete(place.archive)
+        if plan is not None and plan.objects and not options.dry_run:
+            undelete(place.archive, plan)
+        url = place.store.url(place.layout.root)
+        now = place.context.clock.now()
+
+    def page() -> Page:
+        if plan is None:
+            yield f"nothing to restore: {url} keeps no object versions"
+        elif not plan.objects:
+            yield f"nothing to restore: no snapshot in {url} is hidden by a delete marker"
+        else:
+            yield from _plan_page(run, plan, now=now, dry_run=options.dry_run)
+
+    document = {
+        "cluster": place.cluster,
+        "store": url,
+        "dry_run": options.dry_run,
+        "snapshots": plan.snapshots[::-1] if plan else (),
+        "objects": sorted(hidden.key for hidden in plan.objects) if plan else (),
+    }
+    run.answer(as_document(document), page)
+
+
+def _plan_page(run: Run, plan: UndeletePlan, *, now: datetime, dry_run: bool) -> Page:
+    if plan.snapshots:
+        rows = (
+            (snapshot.snapshot_id, table_age(snapshot.taken_at, now=now), moment(snapshot.hidden_at))
+            for snapshot in reversed(plan.snapshots)
+        )
+        yield table(("ID", "AGE", "DELETED AT"), rows, right=("AGE",))
+    totals = (
+        f"{count(len(plan.snapshots), 'snapshot')} ({count(len(plan.snapshot_objects), 'object')}), "
+        f"{count(len(plan.segments), 'change log segment')} and {count(len(plan.records), 'other record')}"
+    )
+    if dry_run:
+        yield f"dry run: would restore {totals}"
+        return
+    yield f"restored {totals}"
+    yield "next: Find out who deleted them, and revoke those credentials. Then verify the snapshots:"
+    yield f"  {run.paste.completed('etcd-dr snapshot verify --all')}"

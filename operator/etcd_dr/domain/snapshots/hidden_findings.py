@@ -1,0 +1,65 @@
+"""Describes hidden snapshots, so that all commands report them in the same words."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from etcd_dr.domain.health.report import Severity
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
+from etcd_dr.domain.snapshots.judgement import Judgement
+from etcd_dr.domain.text import count, moment
+
+
+def judge_hidden(catalogue: Catalogue) -> Judgement | None:
+    """Return the finding about hidden snapshots, or None if there are known to be none.
+
+    The finding is critical if a hidden snapshot is newer than every verified snapshot that is still listed.
+    """
+    if catalogue.hidden_check_failure is not None:
+        return judge_check_failure(catalogue.hidden_check_failure)
+    if not catalogue.hidden:
+        return None
+    newest = catalogue.hidden[-1]
+    usable = catalogue.newest_proven
+    is_newest_hidden = usable is None or newest.taken_at >= usable.taken_at
+    summary = _summarize(catalogue.hidden)
+    if usable is not None and is_newest_hidden:
+        summary += f". A recovery would use the older snapshot {usable.id}"
+    them = "it" if len(catalogue.hidden) == 1 else "them"
+    return Judgement(
+        Severity.CRITICAL if is_newest_hidden else Severity.WARNING,
+        summary,
+        f"Another client or a lifecycle rule deleted {them}, but the bucket still has the data. Restore {them}: "
+        "etcd-dr snapshot undelete",
+        code="snapshot.hidden",
+        snapshot_ids=tuple(snapshot.snapshot_id for snapshot in reversed(catalogue.hidden)),
+    )
+
+
+def hidden_warnings(catalogue: Catalogue | None, *, is_critical: bool) -> tuple[str, ...]:
+    """Return the finding as one line of text if its severity matches `is_critical`."""
+    finding = judge_hidden(catalogue) if catalogue is not None else None
+    if finding is None or (finding.severity is Severity.CRITICAL) != is_critical:
+        return ()
+    return (f"{finding.summary}. {finding.next_step}",)
+
+
+def _summarize(hidden: Sequence[HiddenSnapshot]) -> str:
+    since = moment(min(snapshot.hidden_at for snapshot in hidden))
+    newest_id = hidden[-1].snapshot_id
+    if len(hidden) == 1:
+        return f"snapshot {newest_id} is hidden by delete markers (deleted at {since})"
+    return (
+        f"{count(len(hidden), 'snapshot')} are hidden by delete markers (first deleted at {since}, newest: {newest_id})"
+    )
+
+
+def judge_check_failure(failure: HiddenCheckFailure) -> Judgement:
+    """Return the finding for a bucket whose versions cannot be listed."""
+    return Judgement(
+        Severity.WARNING if failure.is_versioned else Severity.INFO,
+        f"cannot check whether delete markers hide snapshots: {failure.reason}",
+        failure.next_step,
+        code="store.versions_unknown",
+    )

@@ -1,0 +1,178 @@
+"""Compares a bucket's lifecycle rules with the retention policy.
+
+A rule conflicts with the policy if it deletes an object, or moves it to an archive storage class, while the policy
+still keeps it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from math import ceil
+from typing import TYPE_CHECKING
+
+from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.text import count, plain, size
+
+if TYPE_CHECKING:
+    from etcd_dr.domain.snapshots.retention import RetentionPolicy
+
+EXPIRES = "store.lifecycle_expires"
+ARCHIVES = "store.lifecycle_archives"
+UNKNOWN = "store.lifecycle_unknown"
+
+_DAY = timedelta(days=1)
+_PERIODS = {
+    "keep_hourly": timedelta(hours=1),
+    "keep_daily": _DAY,
+    "keep_weekly": timedelta(weeks=1),
+    "keep_monthly": timedelta(days=30.5),
+    "keep_yearly": timedelta(days=365),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LifecycleAction:
+    """An expiration or an archive transition of an enabled lifecycle rule.
+
+    Either `after_days` or `from_date` is set. From that date on, the action also applies to new objects.
+    """
+
+    rule_id: str
+    prefix: str = ""
+    after_days: int | None = None
+    from_date: datetime | None = None
+    archive_class: str | None = None
+    """None for an expiration."""
+    larger_than_bytes: int | None = None
+    smaller_than_bytes: int | None = None
+
+    @property
+    def has_size_filter(self) -> bool:
+        return self.larger_than_bytes is not None or self.smaller_than_bytes is not None
+
+    def matches_folder(self, folder: str) -> bool:
+        """Return whether the prefix matches any object in a folder whose entries are named by snapshot ID."""
+        if folder.startswith(self.prefix):
+            return True
+        return self.prefix.startswith(folder) and self.prefix[len(folder)].isdigit()
+
+    def matches_size(self, size_bytes: int) -> bool:
+        if self.larger_than_bytes is not None and size_bytes <= self.larger_than_bytes:
+            return False
+        return self.smaller_than_bytes is None or size_bytes < self.smaller_than_bytes
+
+
+@dataclass(frozen=True, slots=True)
+class RetainedObjects:
+    """The objects in one folder, and how long the configuration keeps them."""
+
+    name: str
+    folder: str
+    max_age: timedelta | None
+    """None if there is no age limit."""
+    reason: str
+    """A clause that names the setting, such as "retention.keep_daily keeps them for up to 30 days"."""
+
+
+@dataclass(frozen=True, slots=True)
+class LifecycleProblem:
+    """A conflict between a lifecycle rule and the configuration, or the reason why the rules cannot be read."""
+
+    code: str
+    summary: str
+    next_step: str
+    rule_id: str | None = None
+
+
+def retained_snapshots(
+    layout: ClusterLayout, policy: RetentionPolicy, *, interval: timedelta | None, has_pins: bool
+) -> RetainedObjects:
+    """Return how long snapshots are kept. `interval` is the longest gap of the schedule, or None without one."""
+    max_ages = dict(_max_ages(policy, interval))
+    max_age = None
+    if policy.is_empty:
+        reason = "etcd-dr keeps all snapshots because no retention is configured"
+    elif policy.keep_last and interval is None:
+        reason = "retention.keep_last keeps them regardless of their age"
+    elif has_pins:
+        reason = "etcd-dr keeps pinned snapshots regardless of their age"
+    else:
+        setting, max_age = max(max_ages.items(), key=lambda item: item[1])
+        reason = f"retention.{setting} keeps them for up to {_format_days(max_age)}"
+    return RetainedObjects("snapshots", layout.snapshots, max_age, reason)
+
+
+def retained_changes(layout: ClusterLayout, keep: timedelta) -> RetainedObjects:
+    """Return how long the change log is kept."""
+    reason = f"changes.keep keeps them for {_format_days(keep)}"
+    return RetainedObjects("change log segments", layout.changes, keep, reason)
+
+
+def _max_ages(policy: RetentionPolicy, interval: timedelta | None) -> Iterator[tuple[str, timedelta]]:
+    """Yield each setting with the age of the oldest snapshot that it keeps, just before the next scheduled one."""
+    for setting, period in _PERIODS.items():
+        if number := getattr(policy, setting):
+            gap = interval or period
+            yield setting, (number - 1) * max(period, gap) + gap
+    if policy.keep_within is not None:
+        yield "keep_within", policy.keep_within
+    if interval is not None:
+        yield "keep_last", policy.keep_last * interval
+        yield "min_restore_points", policy.min_restore_points * interval
+
+
+def conflicting_actions(actions: Iterable[LifecycleAction], retained: RetainedObjects) -> list[LifecycleAction]:
+    """Return the actions that take effect too early. Size filters are not evaluated."""
+    return [
+        action
+        for action in actions
+        if action.matches_folder(retained.folder) and _is_too_early(action, retained.max_age)
+    ]
+
+
+def _is_too_early(action: LifecycleAction, max_age: timedelta | None) -> bool:
+    return action.after_days is None or max_age is None or action.after_days < max_age / _DAY
+
+
+def matches_any_size(action: LifecycleAction, sizes_bytes: Collection[int]) -> bool:
+    """Return whether the size filter matches a stored object. If nothing is stored yet, assume that it will."""
+    return not sizes_bytes or any(map(action.matches_size, sizes_bytes))
+
+
+def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> LifecycleProblem:
+    """Return the problem to report for a conflicting action."""
+    rule = f'lifecycle rule "{plain(action.rule_id)}"' if action.rule_id else "an unnamed lifecycle rule"
+    objects = retained.name + _format_filter(action, retained.folder)
+    if action.after_days is not None:
+        when = f"after {count(action.after_days, 'day')}"
+    else:
+        when = f"from {action.from_date:%Y-%m-%d} on, whatever their age"
+    next_step = f"Change the rule so that it does not match {retained.folder}"
+    if retained.max_age is not None:
+        next_step += f", or so that it applies after more than {_format_days(retained.max_age)}"
+    if action.archive_class is None:
+        summary = f"{rule} of the bucket deletes {objects} {when}, but {retained.reason}"
+        return LifecycleProblem(EXPIRES, summary, f"{next_step}.", action.rule_id)
+    summary = (
+        f"{rule} of the bucket moves {objects} to the archive storage class {plain(action.archive_class)} {when}, but "
+        f"{retained.reason}. Archived objects cannot be read until they are restored, which can take hours"
+    )
+    next_step += ", or use a storage class with instant access, such as GLACIER_IR."
+    return LifecycleProblem(ARCHIVES, summary, next_step, action.rule_id)
+
+
+def _format_filter(action: LifecycleAction, folder: str) -> str:
+    conditions = []
+    if not folder.startswith(action.prefix):
+        conditions.append(f"with the prefix {plain(action.prefix)}")
+    if action.larger_than_bytes is not None:
+        conditions.append(f"larger than {size(action.larger_than_bytes)}")
+    if action.smaller_than_bytes is not None:
+        conditions.append(f"smaller than {size(action.smaller_than_bytes)}")
+    return f" (objects {' and '.join(conditions)})" if conditions else ""
+
+
+def _format_days(age: timedelta) -> str:
+    return count(ceil(age / _DAY), "day")

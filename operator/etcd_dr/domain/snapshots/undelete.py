@@ -1,0 +1,139 @@
+"""Chooses the hidden objects that `snapshot undelete` restores.
+
+In a versioned bucket without Object Lock, etcd-dr's own deletions also leave delete markers. Those must stay: removed
+snapshots, discarded uploads, removed pins, pruned change log segments, slot claims and released recovery locks. Only
+snapshots have removal records, so the other objects are told apart by their name and by the time of their marker.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from etcd_dr.domain.changes.change_log import Segment, SegmentName
+from etcd_dr.domain.changes.retention import covered_segments
+from etcd_dr.domain.layout import MANIFEST_NAME, PIN_NAME, ClusterLayout, SnapshotId
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
+
+_FOLDER_DELETION_TIME = timedelta(minutes=1)
+"""The time that a recursive delete can take for one snapshot folder."""
+_CLUSTER_DELETION_TIME = timedelta(hours=1)
+"""The same for all objects of a cluster. If a pruned segment is restored by mistake, retention removes it again."""
+
+
+@dataclass(frozen=True, slots=True)
+class UndeletePlan:
+    """The snapshots to restore, oldest first, and all objects to restore."""
+
+    snapshots: tuple[HiddenSnapshot, ...]
+    snapshot_objects: tuple[HiddenObject, ...]
+    segments: tuple[HiddenObject, ...]
+    records: tuple[HiddenObject, ...]
+
+    @property
+    def objects(self) -> tuple[HiddenObject, ...]:
+        return (*self.records, *self.segments, *self.snapshot_objects)
+
+    @property
+    def batches(self) -> tuple[list[HiddenObject], list[HiddenObject]]:
+        """The objects in two batches. Manifests come last, so that a snapshot is complete when it is listed again."""
+        manifests = [hidden for hidden in self.objects if hidden.key.endswith(f"/{MANIFEST_NAME}")]
+        others = [hidden for hidden in self.objects if not hidden.key.endswith(f"/{MANIFEST_NAME}")]
+        return others, manifests
+
+
+def plan_undelete(
+    layout: ClusterLayout,
+    catalogue: Catalogue,
+    hidden_objects: Sequence[HiddenObject],
+    listed_segments: Sequence[Segment],
+) -> UndeletePlan:
+    """Return the objects to restore. `hidden_objects` are all hidden objects of the cluster."""
+    snapshot_ids = {snapshot.snapshot_id for snapshot in catalogue.hidden}
+    snapshot_ids |= {snapshot.manifest.id for snapshot in catalogue.everything}
+    return UndeletePlan(
+        snapshots=catalogue.hidden,
+        snapshot_objects=tuple(_snapshot_objects(layout, hidden_objects, snapshot_ids)),
+        segments=tuple(_segments(layout, catalogue, hidden_objects, listed_segments)),
+        records=tuple(_records(layout, hidden_objects, snapshot_ids)) if catalogue.hidden else (),
+    )
+
+
+def _snapshot_objects(
+    layout: ClusterLayout, hidden_objects: Iterable[HiddenObject], snapshot_ids: set[str]
+) -> Iterator[HiddenObject]:
+    folders: defaultdict[str, dict[str, HiddenObject]] = defaultdict(dict)
+    for hidden in hidden_objects:
+        snapshot_id, _, name = hidden.key.removeprefix(layout.snapshots).partition("/")
+        if hidden.key.startswith(layout.snapshots) and snapshot_id in snapshot_ids:
+            folders[snapshot_id][name] = hidden
+    for folder in folders.values():
+        pin = folder.pop(PIN_NAME, None)
+        yield from folder.values()
+        if pin is not None and folder:
+            deleted_at = min(hidden.hidden_at for hidden in folder.values())
+            if pin.hidden_at >= deleted_at - _FOLDER_DELETION_TIME:
+                yield pin
+
+
+def _records(
+    layout: ClusterLayout, hidden_objects: Iterable[HiddenObject], snapshot_ids: set[str]
+) -> Iterator[HiddenObject]:
+    """Yield the cluster's records, the plans and journals of its recoveries, and its removal records."""
+    cluster_records = {layout.marker, layout.newest, layout.index, layout.upkeep}
+    for hidden in hidden_objects:
+        key = hidden.key
+        is_recovery_record = key.startswith(layout.recoveries) and "/" in key.removeprefix(layout.recoveries)
+        removed_id = key.removeprefix(layout.removed).removesuffix(".json")
+        is_removal_record = key.startswith(layout.removed) and removed_id not in snapshot_ids
+        if key in cluster_records or is_recovery_record or is_removal_record:
+            yield hidden
+
+
+def _segments(
+    layout: ClusterLayout, catalogue: Catalogue, hidden_objects: Iterable[HiddenObject], listed: Sequence[Segment]
+) -> Iterator[HiddenObject]:
+    """Yield the segments that were hidden since the deletion started, unless a listed segment has the same changes."""
+    hidden_segments = dict(_parse_segments(layout, hidden_objects))
+    merged_into = dict(covered_segments([*listed, *hidden_segments]))
+    unique = {segment: hidden for segment, hidden in hidden_segments.items() if segment not in merged_into}
+    deletion_times = [snapshot.hidden_at for snapshot in catalogue.hidden]
+    deletion_times += _unexplained_deletions(unique, listed, catalogue)
+    if not deletion_times:
+        return
+    started_at = min(deletion_times) - _CLUSTER_DELETION_TIME
+    for segment, hidden in hidden_segments.items():
+        is_redundant = segment in merged_into and merged_into[segment] not in hidden_segments
+        if hidden.hidden_at >= started_at and not is_redundant:
+            yield hidden
+
+
+def _unexplained_deletions(
+    hidden_segments: dict[Segment, HiddenObject], listed: Sequence[Segment], catalogue: Catalogue
+) -> Iterator[datetime]:
+    """Yield the deletion times of segments that retention cannot have pruned.
+
+    Retention prunes a recording from its start, and keeps the changes after the newest verified snapshot.
+    """
+    oldest_listed: dict[SnapshotId, SegmentName] = {}
+    for segment in sorted(listed):
+        oldest_listed.setdefault(segment.stretch, segment.name)
+    newest = catalogue.newest_proven
+    for segment, hidden in hidden_segments.items():
+        leaves_gap = segment.name > oldest_listed.get(segment.stretch, segment.name)
+        if leaves_gap or (newest is not None and segment.name.until > newest.taken_at):
+            yield hidden.hidden_at
+
+
+def _parse_segments(
+    layout: ClusterLayout, hidden_objects: Iterable[HiddenObject]
+) -> Iterator[tuple[Segment, HiddenObject]]:
+    for hidden in hidden_objects:
+        if hidden.key.startswith(layout.changes):
+            stretch, _, name = hidden.key.removeprefix(layout.changes).partition("/")
+            with suppress(ValueError):
+                yield Segment(SnapshotId.parse(stretch), SegmentName.parse(name), hidden.size_bytes), hidden

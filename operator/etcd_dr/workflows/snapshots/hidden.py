@@ -1,0 +1,168 @@
+"""Finds the snapshots that delete markers hide.
+
+1. Ask whether the bucket is versioned. If it is not, stop.
+2. List the names of all snapshot folders that have any version. If all of them are complete, stop.
+3. List the removal records. etcd-dr writes one whenever it removes a snapshot, so those snapshots are not reported.
+4. List the versions of the remaining folders.
+
+Steps 2 and 3 take one request for 1,000 snapshots.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+
+from etcd_dr.domain.layout import COMPANIONS_NAME, DATA_NAME, MANIFEST_NAME, SnapshotId
+from etcd_dr.domain.signatures import Standing
+from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovedSnapshot
+from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenObject, HiddenSnapshot
+from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
+from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
+from etcd_dr.ports.object_store import BucketStore
+from etcd_dr.workflows.archive import Archive, ParallelReader, ReadRecord
+from etcd_dr.workflows.snapshots.folders import SnapshotFolder, parse_folder_name
+
+_FOLDERS_PER_PAGE = 100
+"""A page has 1,000 versions, and a deleted snapshot has about five objects and five delete markers."""
+
+
+def with_hidden_snapshots(archive: Archive, catalogue: Catalogue, folders: Sequence[SnapshotFolder]) -> Catalogue:
+    """Return the catalogue with its hidden snapshots, or with the reason why they are unknown.
+
+    `folders` is the listing that the catalogue was read from. Store errors are not raised, because the listed
+    snapshots remain usable.
+    """
+    bucket = archive.store
+    if not isinstance(bucket, BucketStore):
+        return catalogue
+    is_versioned = None
+    try:
+        is_versioned = bucket.is_versioned()
+        if is_versioned is False:
+            return catalogue
+        return replace(catalogue, hidden=_find_hidden(archive, bucket, catalogue, folders))
+    except StoreError as error:
+        return replace(catalogue, hidden_check_failure=_describe_failure(error, is_versioned=is_versioned))
+
+
+def check_version_listing(archive: Archive) -> HiddenCheckFailure | None:
+    """Return the reason why hidden snapshots could not be detected, or None if they could."""
+    bucket = archive.store
+    is_versioned = None
+    try:
+        if isinstance(bucket, BucketStore) and (is_versioned := bucket.is_versioned()) is not False:
+            next(bucket.list_versioned_folders(archive.layout.snapshots), None)
+    except StoreError as error:
+        return _describe_failure(error, is_versioned=is_versioned)
+    return None
+
+
+def has_hidden_manifest(archive: Archive, snapshot_id: SnapshotId) -> bool:
+    """Return whether a folder that looks like an interrupted upload belongs to a hidden snapshot.
+
+    Without permission to list versions the result is False. Raises StoreError for other failures.
+    """
+    bucket = archive.store
+    if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
+        return False
+    try:
+        is_hidden = any(bucket.list_hidden(archive.layout.manifest(snapshot_id)))
+    except StoreDenied:
+        return False
+    return is_hidden and archive.size_of(archive.layout.removed_line(snapshot_id)) is None
+
+
+def _find_hidden(
+    archive: Archive, bucket: BucketStore, catalogue: Catalogue, folders: Sequence[SnapshotFolder]
+) -> tuple[HiddenSnapshot, ...]:
+    layout = archive.layout
+    names = {name for name in bucket.list_versioned_folders(layout.snapshots) if parse_folder_name(name)}
+    incomplete = names - _complete_folders(catalogue, folders)
+    if not incomplete:
+        return ()
+    candidates = sorted(incomplete - _removed_by_etcd_dr(archive, bucket, catalogue, incomplete))
+
+    prefixes = [f"{layout.snapshots}{name}/" for name in candidates]
+    if len(prefixes) > len(names) // _FOLDERS_PER_PAGE + 1:
+        prefixes = [layout.snapshots]
+    hidden_objects: defaultdict[str, dict[str, HiddenObject]] = defaultdict(dict)
+    for prefix in prefixes:
+        for hidden in bucket.list_hidden(prefix):
+            name, _, object_name = hidden.key.removeprefix(layout.snapshots).partition("/")
+            hidden_objects[name][object_name] = hidden
+
+    listed = {folder.name: folder for folder in folders}
+    snapshots = (_hidden_snapshot(name, hidden_objects[name], listed.get(name)) for name in candidates)
+    return tuple(snapshot for snapshot in snapshots if snapshot is not None)
+
+
+def _complete_folders(catalogue: Catalogue, folders: Iterable[SnapshotFolder]) -> set[str]:
+    with_companions = {snapshot.manifest.id for snapshot in catalogue.everything if snapshot.manifest.companions}
+    complete = set()
+    for folder in folders:
+        lacks_companions = folder.name in with_companions and folder.find(COMPANIONS_NAME) is None
+        if folder.manifest is not None and folder.find(DATA_NAME) is not None and not lacks_companions:
+            complete.add(folder.name)
+    return complete
+
+
+def _hidden_snapshot(
+    name: str, hidden: Mapping[str, HiddenObject], listed: SnapshotFolder | None
+) -> HiddenSnapshot | None:
+    """Return the snapshot if removing the markers restores it, which is not true of a discarded upload."""
+    for required in (MANIFEST_NAME, DATA_NAME):
+        if required not in hidden and (listed is None or listed.find(required) is None):
+            return None
+    times = [hidden[part].hidden_at for part in (MANIFEST_NAME, DATA_NAME, COMPANIONS_NAME) if part in hidden]
+    return HiddenSnapshot(name, SnapshotId.parse(name).taken_at, min(times)) if times else None
+
+
+def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalogue: Catalogue, names: set[str]) -> set[str]:
+    """Return the names that have a removal record. A recursive delete also hides the records, so those count too.
+
+    If signers are trusted, an unsigned record must not conceal a loss. To save requests, the signature is checked only
+    for snapshots that have vanished or that are newer than every listed snapshot.
+    """
+    layout = archive.layout
+    keys = {name: layout.removed_line(SnapshotId.parse(name)) for name in names}
+    listed_keys = {entry.key for entry in archive.store.list(layout.removed)}
+    hidden_records: dict[str, HiddenObject] = {}
+    if not listed_keys.issuperset(keys.values()):
+        hidden_records = {hidden.key: hidden for hidden in bucket.list_hidden(layout.removed)}
+    removed = {name for name, key in keys.items() if key in listed_keys or key in hidden_records}
+    if not archive.store.signatures.are_asked_for:
+        return removed
+
+    def is_signed(name: str) -> bool:
+        key = keys[name]
+        try:
+            if key in hidden_records:
+                body = reader.ask(key, lambda: bucket.get_hidden(hidden_records[key], limit_bytes=MAX_MANIFEST_BYTES))
+            else:
+                body = reader.ask(key, lambda: archive.store.get(key, limit_bytes=MAX_MANIFEST_BYTES))
+        except StoreUnreachable:
+            raise
+        except StoreError:
+            return False
+        return ReadRecord(archive, RemovedSnapshot, key, body).vouching.standing is Standing.SIGNED
+
+    reader = ParallelReader(archive.store)
+    newest_id = catalogue.newest.manifest.id if catalogue.newest is not None else ""
+    vanished = {snapshot.snapshot_id for snapshot in catalogue.vanished}
+    doubtful = sorted(name for name in removed - archive.cache.removed if name > newest_id or name in vanished)
+    for name, has_signature in zip(doubtful, reader.each(is_signed, doubtful), strict=True):
+        if not has_signature:
+            removed.remove(name)
+    return removed
+
+
+def _describe_failure(error: StoreError, *, is_versioned: bool | None) -> HiddenCheckFailure:
+    permission = error.context.get("action")
+    if not isinstance(error, StoreDenied) or not permission:
+        return HiddenCheckFailure(error.code, error.message, error.next_step, is_versioned)
+    next_step = f"Grant {permission} on the bucket."
+    if is_versioned is None:
+        next_step = f"Grant s3:GetBucketVersioning and {permission} on the bucket."
+    return HiddenCheckFailure(error.code, f"access denied ({permission})", next_step, is_versioned)

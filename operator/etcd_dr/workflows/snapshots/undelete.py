@@ -1,0 +1,54 @@
+"""Restores hidden snapshots by removing delete markers. No object version is changed or deleted."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+from etcd_dr.domain.snapshots.hidden import HiddenObject
+from etcd_dr.domain.snapshots.undelete import UndeletePlan, plan_undelete
+from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
+from etcd_dr.ports.object_store import BucketStore
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import list_changes
+from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+
+_PARALLEL_REQUESTS = 4
+_ERROR_TYPES: dict[str, type[StoreError]] = {StoreDenied.code: StoreDenied, StoreUnreachable.code: StoreUnreachable}
+
+
+def prepare_undelete(archive: Archive) -> UndeletePlan | None:
+    """Return the objects to restore, or None if the store keeps no versions.
+
+    Raises StoreError if the versions cannot be listed.
+    """
+    bucket = archive.store
+    if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
+        return None
+    catalogue = read_catalogue(archive)
+    if (failure := catalogue.hidden_check_failure) is not None:
+        raise _ERROR_TYPES.get(failure.error_code, StoreError)(
+            f"cannot list object versions: {failure.reason}",
+            subject=archive.store.url(archive.layout.root),
+            next_step=failure.next_step,
+        )
+    hidden_objects = list(bucket.list_hidden(archive.layout.root))
+    return plan_undelete(archive.layout, catalogue, hidden_objects, list_changes(archive))
+
+
+def undelete(archive: Archive, plan: UndeletePlan) -> None:
+    """Remove the delete markers of the planned objects.
+
+    Raises StoreError or Cancelled. A new plan then contains the remaining objects.
+    """
+    bucket = archive.store
+    if not isinstance(bucket, BucketStore):
+        raise TypeError("only a bucket has delete markers")
+
+    def restore(hidden: HiddenObject) -> None:
+        archive.context.raise_if_cancelled()
+        bucket.remove_delete_markers(hidden)
+
+    with ThreadPoolExecutor(_PARALLEL_REQUESTS, thread_name_prefix="undelete") as pool:
+        for batch in plan.batches:
+            list(pool.map(restore, batch))
+    archive.emit("snapshot.undeleted", snapshots=len(plan.snapshots), objects=len(plan.objects))
