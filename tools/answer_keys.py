@@ -71,6 +71,7 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "`emptied-cluster` or `before-recovery`",
         "unsigned": "snapshots that no trusted signer vouches for, which are never among the others",
         "hidden": "snapshots that delete markers hide, newest first: `snapshot_id`, `taken_at`, `hidden_at`",
+        "hidden_warning": "null, or the warning about `hidden` or `hidden_check_failure`: `code`, `summary`, `next_step`",
         "hidden_check_failure": "null, or why the bucket could not be checked for hidden snapshots: `error_code`, "
         "`reason`, `next_step`, `is_versioned` (null if unknown)",
         "vanished": "those that are gone, and that nobody says to have removed: `snapshot_id`, `named_by`",

@@ -78,4 +78,5 @@ def test_taking_snapshots_needs_the_published_policy(tmp_path: Path) -> None:
     policy = re.search(r"```json\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert policy is not None
     optional = {"s3:GetBucketObjectLockConfiguration", "s3:DeleteObjectVersion"}
+    optional |= {"s3:GetBucketVersioning", "s3:ListBucketVersions", "s3:GetLifecycleConfiguration"}
     assert needed(world.store) == set(re.findall(r"s3:\w+", policy[1])) - optional

@@ -205,7 +205,7 @@ PURPOSES: Mapping[str, Mapping[str, str]] = {
         "upkeep": "defragment defrag defragmentation fragmented shrink",
         "companions": "pki certificates",
         "import": "",
-        "stores": "s3 bucket minio ceph gcs azure directory nfs",
+        "stores": "s3 bucket minio ceph gcs azure directory nfs undelete lifecycle",
         "another-bucket": "move migrate change provider",
         "changes": "point-in-time pitr wal",
         "security": "permissions iam policy least privilege encrypt encryption rbac stolen compromised read secrets",

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from etcd_dr.cli.output import STYLE_OF, Cell, Output, Page, Table, Word, draw, facts, long_document_text, table
 from etcd_dr.cli.run import Place, Run, open_place, open_place_to_read
+from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
 from etcd_dr.cli.snapshots.usage import usage_page
 from etcd_dr.commands import Meant, SnapshotList, SnapshotShow
 from etcd_dr.domain.signatures import Standing
@@ -211,10 +212,11 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
         headings = ("ID", "AGE", "REVISION", "DATABASE", "PROVEN", *(["SIGNED BY"] if is_signed else []), "")
         if everything:
             yield table(headings, rows, right=headings[1:4])
-        else:
+        elif not catalogue.hidden:
             yield f"no snapshots of {catalogue.cluster} in {place.shell_url(place.layout.root)}"
             if place.target.watch is not None:
                 yield f"read the backups of the other tool: {run.paste.completed('etcd-dr watch')}"
+        yield from hidden_page(run, catalogue)
         yield from _explain_cautions(everything, catalogue)
         yield from draw_covered(run, log, catalogue, now=now)
         for cluster, _, there in elsewhere[:_MOST_ELSEWHERE]:
@@ -237,6 +239,7 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
         places = [{"cluster": cluster, "store": there} for cluster, there, _ in elsewhere]
         beside = {
             **catalogue_document(replace(catalogue, snapshots=()), store=url),
+            "hidden_warning": hidden_document(run, catalogue),
             "elsewhere": places,
             "needed_keys": as_document(needed),
             "changes": as_document(coverage(log, catalogue, now=now)),

@@ -6,18 +6,15 @@ The command only adds restore points, so it does not ask for confirmation.
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from etcd_dr.cli.output import Page, table
 from etcd_dr.cli.process import stopped_by_signals
 from etcd_dr.cli.run import Run, open_place
+from etcd_dr.commands import SnapshotUndelete
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.snapshots.undelete import UndeletePlan
 from etcd_dr.domain.text import count, moment, table_age
 from etcd_dr.workflows.snapshots.undelete import prepare_undelete, undelete
-
-if TYPE_CHECKING:
-    from etcd_dr.commands import SnapshotUndelete
 
 
 def undelete_snapshots(run: Run, options: SnapshotUndelete) -> None:

@@ -45,6 +45,7 @@ from etcd_dr.domain.recovery.setbacks import (
     why_look_again,
 )
 from etcd_dr.domain.recovery.source_choice import common_version
+from etcd_dr.domain.snapshots.hidden_findings import hidden_warnings
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, count, is_ahead
 from etcd_dr.errors import AccessDenied, ConfigError, MemberNotAsked, TlsRefused, UsageError
@@ -97,7 +98,7 @@ def assess(gathered: Gathered) -> Assessment:
             *written_in(gathered.snapshots),
             *(written_by(m.revision, entries=m.applied_index) for m in members if m.revision is not None),
         ),
-        urgent=(*_urgent(members), *_hold_first(members)),
+        urgent=(*_urgent(members), *_hold_first(members), *hidden_warnings(gathered.catalogue.value, is_critical=True)),
         server=next((m.launch.server for m in members if m.launch is not None and m.launch.server), gathered.server),
         alarms=tuple(sorted({kind for kinds in cluster.alarms.values() for kind in kinds})),
     )
@@ -545,6 +546,7 @@ def _notes(gathered: Gathered, table: MemberTable, members: Sequence[MemberAsses
     if gathered.catalogue.value is not None and (unsigned := len(gathered.catalogue.value.unsigned)):
         are = "snapshot in the store is" if unsigned == 1 else "snapshots in the store are"
         yield f"{unsigned} {are} left out, because no trusted signer vouches for them; see them with: etcd-dr snapshot list"
+    yield from hidden_warnings(gathered.catalogue.value, is_critical=False)
     if gathered.marker_problem:
         yield f"the store does not say which cluster ids are ours: {gathered.marker_problem}"
     if gathered.in_progress:

@@ -351,6 +351,9 @@ def _choose_snapshot(
         return SnapshotChoice(
             None, (), Terms(f"{problem}. {next_step}. Or name one that you know: --snapshot ID --trust-unsigned ID")
         )
+    if catalogue.hidden:
+        obstacle = "delete markers hide this cluster's snapshots. Restore them first: etcd-dr snapshot undelete"
+        return SnapshotChoice(None, (), Terms(obstacle))
     unreadable = [f"{entry.name} is skipped: {entry.reason}" for entry in catalogue.unreadable]
     lost = [f"{each} vanished from it" for each in sorted(catalogue.lost_ids, reverse=True)]
     why = "; ".join(_name_first([*skipped, *unreadable, *lost]))

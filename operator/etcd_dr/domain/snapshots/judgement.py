@@ -175,6 +175,8 @@ def judge_nothing_proven(
     damaged = sum(each.is_damaged for each in snapshots)
     severity, age, limit = Severity.INFO, None, None
     summary, next_step = "there is no snapshot yet", _TAKE_ONE
+    if catalogue.hidden:
+        summary, next_step = "no snapshot is visible", "Restore the hidden snapshots: etcd-dr snapshot undelete"
     if len(snapshots) == 1:
         summary = "the only snapshot is damaged" if damaged else "the only snapshot is not proven"
     elif snapshots:

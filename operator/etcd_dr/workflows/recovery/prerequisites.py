@@ -19,6 +19,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_target, local_bytes_needed
 from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
 from etcd_dr.domain.text import ago, size
 from etcd_dr.errors import EtcdDrError, StoreError
 from etcd_dr.ports.machine import Restorer
@@ -52,6 +53,8 @@ def check_prerequisites(
     """Yield the checks that need no plan. `node_error` is the reason why the nodes could not be found."""
     yield _check_snapshot(survey, snapshot, candidates, ports.archive)
     if survey.catalogue.value is not None:
+        if (hidden := judge_hidden(survey.catalogue.value)) is not None:
+            yield warned("hidden snapshots", hidden.summary, hidden.next_step)
         yield _check_write_access(survey, ports.archive)
     if snapshot is not None:
         yield _check_key(snapshot, ports)

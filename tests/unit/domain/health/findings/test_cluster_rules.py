@@ -208,6 +208,13 @@ SIGNATURES: Cases = {
 
 STORE: Cases = {
     "warning store.unreachable": ("{store_fails store.unreachable|store}", {"error_code": "store.unreachable"}),
+    "critical snapshot.hidden": ("snapshot 1; {hide_snapshot 0.5|}", {"snapshots": 1}),
+    "warning snapshot.hidden: a newer one is listed": ("snapshot 0.5; {hide_snapshot 1|}", {"snapshots": 1}),
+    "warning store.versions_unknown": ("{deny_versions is_versioned=True|store}", {}),
+    "info store.versions_unknown: the bucket may have none": ("{deny_versions is_versioned=None|store}", {}),
+    "warning store.lifecycle_expires": ("{lifecycle_problem store.lifecycle_expires|store}", {"rule_id": "old"}),
+    "warning store.lifecycle_archives": ("{lifecycle_problem store.lifecycle_archives|store}", {"rule_id": "old"}),
+    "info store.lifecycle_unknown": ("{lifecycle_problem store.lifecycle_unknown|store}", {}),
     "critical store.marker_damaged": ("{store_fails invalid marker_failure|store}", {"error_code": "invalid"}),
     "critical snapshot.damaged_newest": ("snapshot 0.04; snapshot {state=damaged|}", {}),
     "warning snapshot.unreadable": ("{odd unreadable|store}", {"unreadable": 1}),
