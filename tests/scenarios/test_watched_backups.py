@@ -218,9 +218,11 @@ def test_what_is_no_backup_is_passed_over_and_counted(world: WatchWorld) -> None
     world.write("postgres.gz", gzip.compress(bytes(range(256)) * 4096, compresslevel=0), hours_ago=1)
     world.look()
 
-    assert sum(world.ledger.passed_over.values()) == 7
-    assert [(file.name, file.is_backup) for file in world.ledger.bad] == [("postgres.gz", False)]
-    assert list(world.other.reads) == ["rke2/postgres.gz"]
+    assert sum(world.ledger.passed_over.values()) == 8
+    assert world.ledger.faulty == ()
+    assert "postgres.gz" in [file.name for file in world.ledger.skipped]
+    assert f"rke2/{others[1]}" not in world.other.reads
+    assert set(world.other.reads.values()) == {1}
     assert "watch.bad_files" not in world.findings
 
 

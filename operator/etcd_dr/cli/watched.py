@@ -32,7 +32,7 @@ from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
 from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Snapshot
 from etcd_dr.domain.text import count, duration, plain, size, table_age
-from etcd_dr.domain.watched.files import OWN_SNAPSHOTS, BadFile, FoundFile
+from etcd_dr.domain.watched.files import OWN_SNAPSHOTS, BadFile, FoundFile, NameGroup
 from etcd_dr.domain.watched.judgement import WatchAnswer
 from etcd_dr.errors import EtcdDrError, UsageError
 from etcd_dr.wiring import layout_of, open_store, with_watched_files
@@ -60,6 +60,7 @@ _NEWEST_BY_HAND = 10
 _WORDS = {Severity.OK: "GOOD", Severity.INFO: "GOOD"}
 _MOST_ROWS = 10
 _MOST_RESTING = 3
+_MAX_SKIPPED_NAMES = 3
 
 
 def watch(run: Run, options: Watch) -> int:
@@ -74,7 +75,9 @@ def watch(run: Run, options: Watch) -> int:
         archive = Archive(store, layout_of(target.need_store(), target.name or ""), context)
         ports = ConfiguredToolset(target, context, archive, environ=run.environment).with_identities()
         limit = options.newest or (target.watch.newest if is_kept and target.watch is not None else _NEWEST_BY_HAND)
-        order = watch_order(target, taken_by=whoami(), newest=limit, at_once=2 * limit, token_file=options.token_file)
+        order = watch_order(
+            target, taken_by=whoami(), newest=limit, at_once=len(NameGroup) * limit, token_file=options.token_file
+        )
         # Kept beside themselves, our own snapshots would be there twice.
         order = replace(order, reads_own=options.place is not None and not is_kept)
         outcome = _look(order, store, ports, progress)
@@ -286,6 +289,7 @@ def _document(found: _Watched, answer: WatchAnswer) -> dict[str, Any]:
             for each in answer.findings
         ],
         "passed_over": [{"what": what, "files": number} for what, number in ledger.passed_over.items()],
+        "skipped": [{"name": file.name, "what": file.skip_reason} for file in ledger.skipped],
         "not_read": ledger.beyond_limit,
         "still_written": [file.name for file in found.outcome.survey.resting_soon],
         "restored_in_seconds": found.restored_seconds,
@@ -365,4 +369,6 @@ def _unread(found: _Watched) -> Iterator[str]:
         if what == OWN_SNAPSHOTS and found.said:
             yield f"{count(number, 'file')} here {'belongs' if number == 1 else 'belong'} to snapshots of etcd-dr, which tells more of them: etcd-dr snapshot list --store{found.said}"
         else:
-            yield f"passed over: {count(number, 'file')}: {what}"
+            names = [plain(file.name) for file in ledger.skipped if file.skip_reason == what][:_MAX_SKIPPED_NAMES]
+            examples = f" ({', '.join(names)}{', …' if number > len(names) else ''})" if names else ""
+            yield f"skipped {count(number, 'file')}: {what}{examples}"

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import struct
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
 
@@ -63,6 +63,29 @@ class FileFormat(StrEnum):
     OTHER = "other"
 
 
+class Content(StrEnum):
+    """What a file contains inside all of its layers. The values are stored in `watched.json`."""
+
+    DATABASE = "database"
+    """An etcd database, intact or damaged."""
+    UNDECODABLE = "undecodable"
+    """Data that is damaged too early to identify it."""
+    FAILED_OUTPUT = "failed-output"
+    """What a failed job leaves behind: no data, zeros, an error message or an incomplete archive."""
+    ENCRYPTED = "encrypted"
+    UNSUPPORTED = "unsupported"
+    """A container format that etcd-dr cannot unpack."""
+    UNREADABLE = "unreadable"
+    """The file could not be downloaded or opened."""
+    BINARY = "binary"
+    """Binary data of an unknown format."""
+    TEXT = "text"
+    ARCHIVE = "archive"
+    """A complete archive without an etcd database."""
+    OTHER = "other"
+    """A known format that is not an etcd database, such as a certificate."""
+
+
 @dataclass(frozen=True, slots=True)
 class FileKind:
     """What a file is. `description` is a phrase ("an etcd snapshot with its trailer"), `advice` a sentence for what
@@ -74,6 +97,8 @@ class FileKind:
     advice: str = ""
     start: int = 0
     end: int | None = None
+    content: Content = Content.OTHER
+    """Not meaningful for a layer."""
 
     @property
     def is_database(self) -> bool:
@@ -83,7 +108,7 @@ class FileKind:
     @property
     def is_encrypted(self) -> bool:
         """Whether it needs a key, which another program or nobody here has."""
-        return self.description.startswith("encrypted")
+        return self.content is Content.ENCRYPTED
 
     @property
     def is_layer(self) -> bool:
@@ -107,7 +132,7 @@ def recognise(*, head: bytes, tail: bytes, size_bytes: int) -> FileKind:
         or (_COPIED_AS_TEXT if _is_encoded_anew(head) else None)
         or _zlib(head)
         or _text(head)
-        or (_other("of no format that etcd-dr knows") if any(head) or any(tail) else _ZEROS)
+        or (_other("of no format that etcd-dr knows", content=Content.BINARY) if any(head) or any(tail) else _ZEROS)
     )
 
 
@@ -115,21 +140,25 @@ _EMPTY = FileKind(
     FileFormat.EMPTY,
     "empty",
     "Nothing was ever written to it, or its upload failed. Look for another one where it came from.",
+    content=Content.FAILED_OUTPUT,
 )
 
 
-def _other(description: str, advice: str = _NOT_A_DATABASE) -> FileKind:
-    return FileKind(FileFormat.OTHER, description, advice)
+def _other(description: str, advice: str = _NOT_A_DATABASE, *, content: Content = Content.OTHER) -> FileKind:
+    return FileKind(FileFormat.OTHER, description, advice, content=content)
 
 
 _ZEROS = _other(
-    "nothing but zeros", "Its blocks were reserved and never written, or lost. Look for another one where it came from."
+    "nothing but zeros",
+    "Its blocks were reserved and never written, or lost. Look for another one where it came from.",
+    content=Content.FAILED_OUTPUT,
 )
 
 _COPIED_AS_TEXT = _other(
     "a binary file that was copied as text: its line ends or its encoding were changed on the way, and cannot be put back",
     "Copy it again, byte by byte: kubectl exec without -t (kubectl exec POD -- cat FILE > COPY), scp, or FTP in binary "
     "mode; PowerShell's > changes what it writes, so let the program write the file itself. Compare with sha256sum.",
+    content=Content.UNDECODABLE,
 )
 
 
@@ -172,13 +201,18 @@ def _database(head: bytes, size_bytes: int) -> FileKind | None:
     if page_size is None:
         return None
     if size_bytes % _SECTOR_BYTES == TRAILER_BYTES:
-        return FileKind(FileFormat.SNAPSHOT, "an etcd snapshot with its trailer")
+        return FileKind(FileFormat.SNAPSHOT, "an etcd snapshot with its trailer", content=Content.DATABASE)
     if size_bytes % page_size == 0:
-        return FileKind(FileFormat.DATABASE, "an etcd database without a trailer, as it lies in a data directory")
+        return FileKind(
+            FileFormat.DATABASE,
+            "an etcd database without a trailer, as it lies in a data directory",
+            content=Content.DATABASE,
+        )
     return FileKind(
         FileFormat.CUT_DATABASE,
         f"the beginning of an etcd database: {size_bytes} bytes are neither whole pages nor pages and a trailer",
         "A download or a disk cut it off. Fetch it again where it came from, and compare the sizes.",
+        content=Content.DATABASE,
     )
 
 
@@ -209,16 +243,36 @@ _SIGNATURES = (
             "an upload with the marks of its HTTP chunks between the data",
             "What received it kept the transport's marks (aws-chunked, or Transfer-Encoding: chunked). Upload the snapshot "
             "again with another program, and compare the sizes.",
+            content=Content.UNDECODABLE,
         ),
     ),
-    (rb"\x04\x22\x4d\x18", _other("compressed with lz4", "Unpack it first: lz4 --decompress FILE OUTPUT")),
-    (rb"\x1f\x9d", _other("compressed with compress (LZW)", "Unpack it first: uncompress -c FILE > OUTPUT")),
-    (rb"7z\xbc\xaf\x27\x1c", _other("a 7-Zip archive", "Unpack it first: 7z x FILE")),
+    (
+        rb"\x04\x22\x4d\x18",
+        _other("compressed with lz4", "Unpack it first: lz4 --decompress FILE OUTPUT", content=Content.UNSUPPORTED),
+    ),
+    (
+        rb"\x1f\x9d",
+        _other(
+            "compressed with compress (LZW)",
+            "Unpack it first: uncompress -c FILE > OUTPUT",
+            content=Content.UNSUPPORTED,
+        ),
+    ),
+    (rb"7z\xbc\xaf\x27\x1c", _other("a 7-Zip archive", "Unpack it first: 7z x FILE", content=Content.UNSUPPORTED)),
     (
         rb"-----BEGIN PGP MESSAGE-----|\x85[\x01-\x04].\x03|[\x84\xc1].\x03",
-        _other("encrypted with OpenPGP", "Decrypt it first: gpg --output OUTPUT --decrypt FILE"),
+        _other(
+            "encrypted with OpenPGP", "Decrypt it first: gpg --output OUTPUT --decrypt FILE", content=Content.ENCRYPTED
+        ),
     ),
-    (rb"Salted__", _other("encrypted with openssl", "Decrypt it first: openssl enc -d -in FILE -out OUTPUT …")),
+    (
+        rb"Salted__",
+        _other(
+            "encrypted with openssl",
+            "Decrypt it first: openssl enc -d -in FILE -out OUTPUT …",
+            content=Content.ENCRYPTED,
+        ),
+    ),
     (
         rb"SQLite format 3\x00",
         _other(
@@ -259,6 +313,7 @@ _TEXTS = (
         _other(
             "a web page",
             "A download saved an error or log-in page in place of the snapshot: read it, and fetch the snapshot again.",
+            content=Content.FAILED_OUTPUT,
         ),
     ),
     (
@@ -266,9 +321,10 @@ _TEXTS = (
         _other(
             "an error message of an object store",
             "The download failed and saved the answer: read it, and fetch the snapshot again.",
+            content=Content.FAILED_OUTPUT,
         ),
     ),
-    (r"<\?xml", _other("an XML document")),
+    (r"<\?xml", _other("an XML document", content=Content.TEXT)),
     (
         r"\[?\s*\{\s*\"etcdEvent\"",
         _other(
@@ -276,14 +332,23 @@ _TEXTS = (
             "It holds changes since a full snapshot, not a database: import the newest Full-… file before it.",
         ),
     ),
-    (r"[{\[]", _other("a JSON document")),
+    (r"[{\[]", _other("a JSON document", content=Content.TEXT)),
     (
         r"AAAAAAAAAAA|H4sI|KLUv|YWdlLW",
-        _other("written in base64, as Secrets hold it", "Decode it first: base64 --decode FILE > OUTPUT"),
+        _other(
+            "written in base64, as Secrets hold it",
+            "Decode it first: base64 --decode FILE > OUTPUT",
+            content=Content.UNSUPPORTED,
+        ),
     ),
     (r"-----BEGIN ", _other("a PEM file, such as a certificate or key")),
-    (r"", _other("a text file")),
+    (r"", _other("a text file", content=Content.TEXT)),
 )
+_JOB_OUTPUT = (
+    r"(?i)\b(?:error|fatal|panic|failed|cannot|unable to|denied|refused|not found|no such|no space left|timed out"
+    r"|deadline exceeded|snapshot saved)\b"
+)
+"""Messages that a backup job writes into the backup file if its output is redirected there."""
 
 
 def _text(head: bytes) -> FileKind | None:
@@ -297,7 +362,11 @@ def _text(head: bytes) -> FileKind | None:
     if any(ord(character) < 32 and character not in "\t\n\r\f" for character in text):
         return None
     stripped = text.lstrip("\ufeff \t\r\n")
-    return next(kind for pattern, kind in _TEXTS if re.match(pattern, stripped))
+    kind = next(kind for pattern, kind in _TEXTS if re.match(pattern, stripped))
+    is_script = stripped.startswith("#!")
+    if kind.content is Content.TEXT and not is_script and (not stripped or re.search(_JOB_OUTPUT, stripped)):
+        return replace(kind, content=Content.FAILED_OUTPUT)
+    return kind
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,17 +7,18 @@
   to itself.
 - The other tool removes its old files as it likes. Where a newer file is there, that is no damage
   (domain/snapshots/catalogue.py).
-- A name decides only what is surely no backup (`survey`). What a file is, its bytes say.
+- Every listed file is evaluated or counted. The content decides whether a file is a backup (classification.py).
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
+from enum import Enum, auto
 from itertools import pairwise
 from os.path import commonprefix
 from typing import Literal
@@ -25,6 +26,13 @@ from typing import Literal
 from etcd_dr.domain.records import NOTHING, StoredRecord
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.manifest import WatchedFile, member_marks
+from etcd_dr.domain.watched.classification import (
+    BackupClassifier,
+    describe_auxiliary_name,
+    is_named_as_backup,
+    skip_reason,
+)
+from etcd_dr.domain.watched.file_kind import Content
 from etcd_dr.domain.watched.names import DAY_AND_ZONE, clocks_of, clocks_of_days, read_file_name, series_of
 from etcd_dr.errors import (
     DecryptionFailed,
@@ -43,6 +51,8 @@ _SAME_RUN = timedelta(minutes=10)
 """k3s takes a snapshot on every server at once, and each has a file of its own."""
 _RESTS_AFTER = timedelta(minutes=1)
 _MOST_BAD_FILES = 1000
+_EXTRA_SKIPPED_FILES = 100
+"""In each name group, at most this many files are inspected in addition to the `newest` backups."""
 _LOCKED = (IdentityMissing.code, DecryptionFailed.code)
 _OF_THE_FILE = (SnapshotDamaged.code, UnsupportedFormat.code, *_LOCKED)
 
@@ -52,19 +62,9 @@ _FOR_AGENTS = re.compile(r"[a-z0-9]{6}\.[a-z0-9]{16}", re.ASCII)
 OWN_SNAPSHOTS = "snapshots of etcd-dr itself"
 _OWN_ID = r"\d{8}T\d{6}Z-[0-9a-f]{12}"
 _OWN_DATABASE = re.compile(rf"(?:.*/)?{_OWN_ID}/data", re.ASCII)
-_NO_BACKUPS: tuple[tuple[str, re.Pattern[str]], ...] = tuple(
-    (what, re.compile(pattern, re.IGNORECASE | re.ASCII))
-    for what, pattern in (
-        (OWN_SNAPSHOTS, rf"(?:.*/)?(?:v1/[^/]+/(?:(?:recoveries|claims)/.*|[^/]+\.json)|{_OWN_ID}(?:/.*|\.json))"),
-        ("unfinished files (.part, .tmp)", r".*\.(?:part\d*|tmp|partial|swp)"),
-        ("OpenShift's static pod resources, which a restore needs too", r"(?:.*/)?static_kuberesources_.*"),
-        ("changes between full snapshots of etcd-backup-restore", r"(?:.*/)?(?:Incr|Chunk)-\d+-\d+-\d+.*"),
-        ("notes that tools keep beside their backups", r"(?:.*/)?(?:control/.*|_etcd_backup\.meta|.*\.(?:meta|rkestate|json|ya?ml))"),
-        ("checksums and signatures", r".*\.(?:sha\d+(?:sums?)?|md5(?:sums?)?|asc|sig|minisig)|(?:.*/)?(?:sha\d+|md5)sums?(?:\.txt)?"),
-        ("logs, texts, keys and scripts", r".*\.(?:log|txt|md|html?|csv|sh|py|conf|cfg|ini|service|pem|crt|cer|key|pub|rpm|deb|iso|img)"),
-        ("etcd's write-ahead log and raft snapshots", r"(?:.*/)?(?:wal/.*|.*\.wal|[0-9a-f]{16}-[0-9a-f]{16}\.snap)"),
-    )
-)  # fmt: skip
+_OWN_FILE = re.compile(
+    rf"(?:.*/)?(?:v1/[^/]+/(?:(?:recoveries|claims)/.*|[^/]+\.json)|{_OWN_ID}(?:/.*|\.json))", re.IGNORECASE | re.ASCII
+)
 
 
 def file_token(name: str, size_bytes: int, modified_at: datetime) -> str:
@@ -85,6 +85,23 @@ class BadFile(StoredRecord):
     next_step: str = ""
     is_backup: bool = True
     """False: it is no etcd database, and nothing says that it was meant to be one."""
+    content: str = ""
+    """What the file contains, such as `database`, `archive` or `text`. If the value is missing or unknown, the file is read again."""
+
+    @property
+    def is_classified(self) -> bool:
+        """Whether `content` is valid. Earlier releases classified files by name and did not record it."""
+        return self.content in tuple(Content)
+
+    @property
+    def needs_retry(self) -> bool:
+        """Whether the file is read again in later rounds, because the failure may be temporary."""
+        return self.is_unread and (self.is_backup or self.content == Content.UNREADABLE)
+
+    @property
+    def skip_reason(self) -> str:
+        """The category under which the file is counted if it is not a backup."""
+        return skip_reason(self.name, Content(self.content))
 
     @property
     def token(self) -> str:
@@ -103,12 +120,20 @@ class BadFile(StoredRecord):
             return "EMPTY"
         if self.is_unread:
             return "NO ACCESS" if self.code == StoreDenied.code else "NOT READ"
-        return "NO KEY" if self.code in _LOCKED else "NO BACKUP" if not self.is_backup else "DAMAGED"
+        if self.code in _LOCKED:
+            return "NO KEY"
+        if self._is_unsupported:
+            return "UNSUPPORTED"
+        return "NO DATABASE" if self.content in (Content.ARCHIVE, Content.OTHER) else "DAMAGED"
+
+    @property
+    def _is_unsupported(self) -> bool:
+        return self.code == UnsupportedFormat.code and self.content in (Content.DATABASE, Content.UNSUPPORTED)
 
     @property
     def may_be_good(self) -> bool:
         """Whether it may be good where it is, and only nobody here can tell."""
-        return self.is_unread or self.code in _LOCKED
+        return self.is_unread or self.code in _LOCKED or self._is_unsupported
 
 
 class ServerToken(StoredRecord):
@@ -170,7 +195,7 @@ class WatchLedger(StoredRecord):
     """When the youngest file was taken that the other tool has removed since; None: it has removed none."""
     bad: tuple[BadFile, ...] = ()
     passed_over: Mapping[str, int] = NOTHING
-    """How many files are no backups by their names, and what they are."""
+    """The number of skipped files in each category."""
     beyond_limit: int = 0
     """Older files that are not read."""
     server_token: ServerToken | None = None
@@ -187,6 +212,11 @@ class WatchLedger(StoredRecord):
     def faulty(self) -> tuple[BadFile, ...]:
         """Those that were meant to be backups, the newest first."""
         return tuple(sorted((f for f in self.bad if f.is_backup), key=lambda f: (f.taken_at, f.name), reverse=True))
+
+    @property
+    def skipped(self) -> tuple[BadFile, ...]:
+        """The files that were inspected and are not backups, newest first."""
+        return tuple(file for file in self.bad if file.is_classified and not file.is_backup)
 
     def since(self, good_at: datetime | None) -> tuple[BadFile, ...]:
         """Return the bad ones that are newer than the newest good one, the newest first."""
@@ -302,27 +332,56 @@ def with_clocks(files: Iterable[FoundFile]) -> list[FoundFile]:
     return found
 
 
-def why_no_backup(name: str) -> str:
-    """Return what a file of this name is instead, in the plural; empty where it may be a backup."""
-    return next((what for what, pattern in _NO_BACKUPS if pattern.fullmatch(name)), "")
+class NameGroup(Enum):
+    """Each group has its own read limit, so that frequent unrelated files do not displace the backups."""
 
+    BACKUP = auto()
+    NEUTRAL = auto()
+    AUXILIARY = auto()
 
-def is_named_as_backup(name: str) -> bool:
-    """Whether a tool that we know gives such names, or a person would: then a file that is none is a
-    fault, and not somebody else's."""
-    said = read_file_name(name)
-    return said.platform != "etcd" or re.search(r"etcd|snapshot|backup", name, re.IGNORECASE) is not None
+    @classmethod
+    def of(cls, name: str) -> NameGroup:
+        if describe_auxiliary_name(name):
+            return cls.AUXILIARY
+        return cls.BACKUP if is_named_as_backup(name) else cls.NEUTRAL
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What one look at the names tells: `to_read` the newest first, `resting_soon` are being written just now."""
+    """The listed files that have not been read yet. All tuples are ordered newest first."""
 
     to_read: tuple[FoundFile, ...] = ()
     resting_soon: tuple[FoundFile, ...] = ()
-    passed_over: dict[str, int] = field(default_factory=dict)
+    """Files that may still be being written."""
+    reserve: Mapping[NameGroup, tuple[FoundFile, ...]] = field(default_factory=dict)
+    """Files beyond the read limit. One of them is read for each file of its group that is not a backup."""
+    passed_over: Mapping[str, int] = field(default_factory=dict)
+    """The number of files that are skipped without inspection, by category."""
     beyond_limit: int = 0
-    count: int = 0
+    """The number of files beyond the read limit that do not have an auxiliary name."""
+
+    def without_first(self) -> Survey:
+        """Return the survey after the first file of `to_read` has been read."""
+        return replace(self, to_read=self.to_read[1:])
+
+    def with_replacement_for(self, skipped: FoundFile) -> Survey:
+        """Return the survey with the next older file added to `to_read` in place of a skipped file."""
+        group = NameGroup.of(skipped.name)
+        if not self.reserve.get(group):
+            return self
+        replacement, *rest = self.reserve[group]
+        description = describe_auxiliary_name(replacement.name)
+        return replace(
+            self,
+            to_read=tuple(sorted((*self.to_read, replacement), key=_age_order, reverse=True)),
+            reserve={**self.reserve, group: tuple(rest)},
+            passed_over=Counter(self.passed_over) - Counter([description]),
+            beyond_limit=self.beyond_limit - (not description),
+        )
+
+
+def _age_order(file: FoundFile | BadFile) -> tuple[datetime, str]:
+    return file.taken_at, file.name
 
 
 def survey(
@@ -334,47 +393,86 @@ def survey(
     now: datetime | None,
     reads_own: bool = False,
 ) -> Survey:
-    """Return which files are to be read. `known` are the tokens of those that were, `strange` of those that were no
-    backups at all; of the others only the `newest` so many are looked at: of those that are named as backups, and of
-    the rest, because others may write to the same place every minute. `now` None: no file is seen before it is whole.
-    `reads_own`: where nothing else is there, snapshots of etcd-dr are read like any other."""
-    candidates: list[FoundFile] = []
-    own: list[FoundFile] = []
-    passed_over: dict[str, int] = {}
-    for file in with_clocks(files):
-        if what := why_no_backup(file.name):
-            passed_over[what] = passed_over.get(what, 0) + 1
-            own += [file] if reads_own and _OWN_DATABASE.fullmatch(file.name) else []
-        elif file.token not in strange:
-            candidates.append(file)
-    candidates = candidates or own
-    candidates.sort(key=lambda f: (f.taken_at, f.name), reverse=True)
-    new: list[FoundFile] = []
-    beyond_limit, left = 0, {True: newest, False: newest}
-    for file in candidates:
-        is_named, is_new = is_named_as_backup(file.name), file.token not in known
-        beyond_limit += is_new and not left[is_named]
-        if is_new and left[is_named]:
-            new.append(file)
-        left[is_named] = max(left[is_named] - 1, 0)
-    return Survey(
-        to_read=tuple(file for file in new if now is None or file.rests(now)),
-        resting_soon=tuple(file for file in new if now is not None and not file.rests(now)),
-        passed_over=dict(sorted(passed_over.items())),
-        beyond_limit=beyond_limit,
-        count=len(candidates),
-    )
+    """Select the files to read: the `newest` files of each name group, not counting skipped files.
 
-
-def kept_bad(bad: Iterable[BadFile], files: Iterable[FoundFile], good: Iterable[str]) -> tuple[BadFile, ...]:
-    """Return those that are still there, the newest first, and not without end.
-
-    `good` are the names of good backups. One that is empty or damaged and named as they are
-    (`mon.db`, `tue.db`) was meant to be one.
+    `known` has the tokens of all files that were read, and `strange` the tokens of those that were skipped. `now` is
+    None if the store lists only complete files. With `reads_own`, snapshots of etcd-dr are read if the location has no
+    other candidates.
     """
-    there, series = {file.token for file in files}, {series_of(name) for name in good}
-    found = sorted((f for f in bad if f.token in there), key=lambda f: (f.taken_at, f.name), reverse=True)
-    return tuple(
-        file.but(is_backup=True) if file.code == SnapshotDamaged.code and series_of(file.name) in series else file
-        for file in found[:_MOST_BAD_FILES]
+    groups: dict[NameGroup, list[FoundFile]] = {group: [] for group in NameGroup}
+    own: list[FoundFile] = []
+    for file in with_clocks(files):
+        (own if _OWN_FILE.fullmatch(file.name) else groups[NameGroup.of(file.name)]).append(file)
+    passed_over = Counter({OWN_SNAPSHOTS: len(own)})
+    if reads_own and not groups[NameGroup.BACKUP] and not groups[NameGroup.NEUTRAL]:
+        groups[NameGroup.NEUTRAL] = [file for file in own if _OWN_DATABASE.fullmatch(file.name)]
+        passed_over[OWN_SNAPSHOTS] -= len(groups[NameGroup.NEUTRAL])
+
+    to_read: list[FoundFile] = []
+    resting_soon: list[FoundFile] = []
+    reserve: dict[NameGroup, tuple[FoundFile, ...]] = {}
+    beyond_limit = 0
+    for group, members in groups.items():
+        selected, older, replacements = _apply_limit(members, known=known, skipped=strange, newest=newest)
+        changing = [file for file in selected if now is not None and not file.rests(now)]
+        to_read += [file for file in selected if now is None or file.rests(now)]
+        reserve[group] = tuple(file for file in older[:replacements] if now is None or file.rests(now))
+        if group is NameGroup.AUXILIARY:  # an active log is not a backup in progress
+            passed_over.update(describe_auxiliary_name(file.name) for file in (*changing, *older))
+        else:
+            resting_soon += changing
+            beyond_limit += len(older)
+    return Survey(
+        to_read=tuple(sorted(to_read, key=_age_order, reverse=True)),
+        resting_soon=tuple(sorted(resting_soon, key=_age_order, reverse=True)),
+        reserve=reserve,
+        passed_over=+passed_over,
+        beyond_limit=beyond_limit,
     )
+
+
+def _apply_limit(
+    files: Iterable[FoundFile], *, known: Collection[str], skipped: Collection[str], newest: int
+) -> tuple[list[FoundFile], list[FoundFile], int]:
+    """Return the new files within the read limit, the new files beyond it, and how many replacements are allowed."""
+    selected: list[FoundFile] = []
+    older: list[FoundFile] = []
+    backups_left = newest
+    files_left = newest + _EXTRA_SKIPPED_FILES
+    for file in sorted(files, key=_age_order, reverse=True):
+        is_within_limit = backups_left > 0 and files_left > 0
+        if file.token not in known:
+            (selected if is_within_limit else older).append(file)
+        if is_within_limit:
+            backups_left -= file.token not in skipped
+            files_left -= 1
+    return selected, older, files_left
+
+
+def classify_bad_files(
+    bad: Iterable[BadFile], files: Iterable[FoundFile], good_names: Iterable[str], *, newest: int
+) -> tuple[BadFile, ...]:
+    """Return the records to keep, newest first, with `is_backup` set.
+
+    A record is dropped if its file is gone or if an earlier release wrote it. The number of records is limited, but
+    skipped files never displace failed backups, and every skipped file within the read limit is kept.
+    """
+    tokens = {file.token for file in files}
+    present = sorted(
+        (file for file in bad if file.token in tokens and file.is_classified), key=_age_order, reverse=True
+    )
+    classifier = BackupClassifier([*good_names, *(file.name for file in present if file.content == Content.DATABASE)])
+    kept: list[BadFile] = []
+    backups_left = max(_MOST_BAD_FILES, len(NameGroup) * newest)
+    skipped_left = dict.fromkeys(NameGroup, newest + _EXTRA_SKIPPED_FILES)
+    for file in present:
+        if classifier.is_backup(file.name, Content(file.content)):
+            backups_left -= 1
+            if backups_left >= 0:
+                kept.append(file.but(is_backup=True))
+        else:
+            group = NameGroup.of(file.name)
+            skipped_left[group] -= 1
+            if skipped_left[group] >= 0:
+                kept.append(file.but(is_backup=False))
+    return tuple(kept)

@@ -22,6 +22,8 @@ from etcd_dr.domain.watched.files import BadFile, WatchLedger
 _KINDS = {
     "EMPTY": ("has 0 bytes", "files of 0 bytes"),
     "DAMAGED": ("is damaged or cut off", "files that are damaged or cut off"),
+    "NO DATABASE": ("contains no etcd database", "files without an etcd database"),
+    "UNSUPPORTED": ("is packed in a way that etcd-dr does not support", "files in an unsupported format"),
     "NO KEY": ("is encrypted, and no key here opens it", "files that no key here opens"),
     "NO ACCESS": ("may not be read from here", "files that may not be read from here"),
     "NOT READ": ("could not be read", "files that could not be read"),
@@ -30,6 +32,8 @@ _SEE = "See each file: etcd-dr watch"
 _STEPS = {
     "EMPTY": f"Look at the log of the job that writes them, and at the room on its disk. {_SEE}",
     "DAMAGED": f"Look at the log of the job that writes them: was it stopped while it wrote? {_SEE}",
+    "NO DATABASE": f"Check the log of the backup job for a failed snapshot command. {_SEE}",
+    "UNSUPPORTED": "Unpack the file, then check the database: etcd-dr snapshot status FILE",
     "NO KEY": "Where the key is, look with it: etcd-dr watch --identity KEYFILE. To have them watched, name it under "
     "encryption.identity_files",
     "NOT READ": _SEE,

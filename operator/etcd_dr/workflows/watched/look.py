@@ -5,6 +5,7 @@
 3. Read each new file, the newest first: into a scratch file, out of its envelopes, through every page. A good one
    becomes a snapshot whose data stay where they are: nothing is stored but proofs and the manifest, which says where
    the file lies and how its envelopes are undone. A bad one becomes a line in `watched.json`, with what is wrong.
+   A file that is not a backup is also recorded there, and counted as skipped (domain/watched/classification.py).
 4. Where live members still have its revision, ask them whether they hold the same.
 
 - Nothing is ever written to the other store: what is given here for it has no method that could
@@ -17,10 +18,13 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
+from itertools import chain
+from operator import attrgetter
 from pathlib import Path
 
 from etcd_dr.domain.cluster import id_text
@@ -30,7 +34,8 @@ from etcd_dr.domain.records import Digest
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, expired
 from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
-from etcd_dr.domain.watched.file_kind import HEAD_BYTES, FileFormat, FileKind, recognise
+from etcd_dr.domain.watched.classification import BackupClassifier, NameMatch, match_name
+from etcd_dr.domain.watched.file_kind import Content
 from etcd_dr.domain.watched.files import (
     LEDGER_NAME,
     BadFile,
@@ -38,10 +43,10 @@ from etcd_dr.domain.watched.files import (
     ServerToken,
     Survey,
     WatchLedger,
+    classify_bad_files,
     clusters_in,
-    is_named_as_backup,
-    kept_bad,
     survey,
+    with_clocks,
 )
 from etcd_dr.domain.watched.imported_time import ImportedTime, TimeClues, imported_time
 from etcd_dr.errors import (
@@ -59,7 +64,6 @@ from etcd_dr.errors import (
     UnsupportedFormat,
 )
 from etcd_dr.ports.context import Phase
-from etcd_dr.ports.machine import ScratchFile
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.health.observe_members import observe_members
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
@@ -67,13 +71,14 @@ from etcd_dr.workflows.snapshots.commit import stored_usage
 from etcd_dr.workflows.snapshots.database import PlainFile, ask_hash, prove_consistent
 from etcd_dr.workflows.snapshots.removal import delete_objects, line_of, list_lines
 from etcd_dr.workflows.snapshots.stream import StoredAnswer, StoredCopy
+from etcd_dr.workflows.watched.identify import identify_file, identify_head, read_head
 from etcd_dr.workflows.watched.import_file import BOOTSTRAP_LABEL, FileImport, ImportOrder
 from etcd_dr.workflows.watched.store import WatchedFiles, read_ledger
 from etcd_dr.workflows.watched.unwrap import unwrap_file
 
-_COMPRESSED = (FileFormat.GZIP, FileFormat.ZSTD, FileFormat.XZ, FileFormat.BZIP2, FileFormat.ZLIB)
-_PEEKED_BYTES = 64 << 10
-_UNKNOWN_SIZE = 1 << 40
+_LARGE_FILE_BYTES = 16 << 20
+"""A skipped file of this size counts toward the read limit, which bounds the download of unrelated archives."""
+_NO_RECORD = "files whose record is deleted, unsigned or unreadable"
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +97,8 @@ class WatchOrder:
 
 @dataclass(frozen=True, slots=True)
 class WatchOutcome:
-    """What one round came to. `is_behind`: there is more to read, so another round should follow at once."""
+    """The result of one round. `survey` has the files that are still unread. If `is_behind` is set, another round
+    should follow immediately."""
 
     catalogue: Catalogue
     ledger: WatchLedger
@@ -124,7 +130,7 @@ def read_newest_good(order: WatchOrder, files: WatchedFiles, *, ports: Toolset) 
     one_by_one = replace(order, at_once=1)
     while True:
         outcome = watch_files(one_by_one, files, ports=ports)
-        good, left = outcome.catalogue.newest_proven, outcome.survey.to_read[1:]
+        good, left = outcome.catalogue.newest_proven, outcome.survey.to_read
         if not outcome.is_behind or (good is not None and good.taken_at >= left[0].taken_at):
             return
 
@@ -137,6 +143,9 @@ class _Round:
     on_file: Callable[[FoundFile, int, int], object]
     bad: list[BadFile] = field(default_factory=list)
     denied: list[StoreDenied] = field(default_factory=list)
+    changed: list[FoundFile] = field(default_factory=list)
+    """Files that changed while they were read. The next round lists them again."""
+    attempts: int = 0
 
     def carry_out(self) -> WatchOutcome:
         archive, clock = self.ports.archive, self.ports.context.clock
@@ -146,40 +155,72 @@ class _Round:
         self._forget(gone.values())
         catalogue = replace(catalogue, snapshots=tuple(each for each in catalogue.snapshots if each.id not in gone))
         before = read_ledger(archive)
-        known_bad = before.bad if before is not None else ()
-        self.bad += kept_bad(known_bad, files, _good_names(catalogue))
+        self.bad += self._classify(before.bad if before is not None else (), catalogue)
+        reported = {(file.token, file.code, file.is_backup) for file in self.bad}
         known = {each.id.token for each in catalogue.everything} | {file.token for file in self.bad}
         known |= {each.name.rpartition("-")[2] for each in catalogue.unreadable}  # as a newer release writes them
-        found = self._survey(files, known)
-        if found.to_read:  # some of these may have been removed from our records
-            found = self._survey(files, known | {line.snapshot_id.token for line in list_lines(archive)})
-        at_once, unread = self.order.at_once, {file.token for file in self.bad if file.is_unread}
-        if unread and not found.to_read:  # somebody may have given the right since, or brought them back
-            found, at_once = self._survey(files, known - unread), len(unread)
-        now, has_settled = found.to_read[:at_once], False
-        for number, file in enumerate(now, start=1):
-            self.on_file(file, number, len(now))
-            has_settled |= self._read(file, catalogue)
-        if now and len(self.denied) == len(now) and catalogue.newest is None:
+        pending = self._survey(files, known)
+        if pending.to_read:  # some of these may have been removed from our records
+            known |= {line.snapshot_id.token for line in list_lines(archive)}
+            pending = self._survey(files, known)
+        retries = {file.token for file in self.bad if file.needs_retry}
+        if pending.to_read:
+            pending = self._read_batch(pending, catalogue)
+        elif retries:  # access may have been granted, or the file restored from an archive tier
+            self._retry([file for file in with_clocks(files) if file.token in retries], catalogue)
+        if self.attempts and len(self.denied) == self.attempts and catalogue.newest is None:
             raise self.denied[0]  # not one file may be read
-        if now:
+        if self.attempts:
             catalogue = read_catalogue(archive)
+        bad = self._classify(self.bad, catalogue)
+        for file in bad:
+            if (file.token, file.code, file.is_backup) not in reported:
+                self._report(file)
+        shown = {each.id.token for each in catalogue.snapshots} | {file.token for file in bad}
+        skipped = Counter(pending.passed_over) + Counter(file.skip_reason for file in bad if not file.is_backup)
+        skipped += Counter(_NO_RECORD for file in files if file.token in known and file.token not in shown)
         ledger = WatchLedger(
             store=self.files.url,
             looking_since=before.looking_since if before is not None else clock.now(),
             removed_until=_newest(
                 [*(s.taken_at for s in gone.values()), before.removed_until if before is not None else None]
             ),
-            bad=kept_bad(self.bad, files, _good_names(catalogue)),
-            passed_over=found.passed_over,
-            beyond_limit=found.beyond_limit,
+            bad=bad,
+            passed_over=dict(sorted(skipped.items())),
+            beyond_limit=pending.beyond_limit,
             server_token=self._server_token(catalogue),
             clusters=clusters_in(catalogue),
         )
         if ledger != before:
             archive.write(archive.layout.root + LEDGER_NAME, ledger)
-        is_behind = has_settled and len(now) < len(found.to_read)
-        return WatchOutcome(catalogue, ledger, found, read=len(now), is_behind=is_behind)
+        is_behind = self.attempts > len(self.changed) and bool(pending.to_read)
+        pending = replace(pending, resting_soon=(*self.changed, *pending.resting_soon))
+        return WatchOutcome(catalogue, ledger, pending, read=self.attempts, is_behind=is_behind)
+
+    def _read_batch(self, pending: Survey, catalogue: Catalogue) -> Survey:
+        """Read files until `at_once` backups have been read, and return the files that are left."""
+        classifier = BackupClassifier(_good_names(catalogue))
+        backups_left = self.order.at_once
+        while pending.to_read and backups_left:
+            file = pending.to_read[0]
+            self.on_file(file, self.attempts + 1, self.attempts + len(pending.to_read))
+            pending = pending.without_first()
+            content = self._read(file, catalogue)
+            if content is Content.DATABASE:
+                classifier.add_database(file.name)
+            if content is None or classifier.is_backup(file.name, content) or file.size_bytes >= _LARGE_FILE_BYTES:
+                backups_left -= 1
+            else:
+                pending = pending.with_replacement_for(file)
+        return pending
+
+    def _retry(self, files: Sequence[FoundFile], catalogue: Catalogue) -> None:
+        for number, file in enumerate(sorted(files, key=attrgetter("taken_at"), reverse=True), start=1):
+            self.on_file(file, number, len(files))
+            self._read(file, catalogue)
+
+    def _classify(self, bad: Iterable[BadFile], catalogue: Catalogue) -> tuple[BadFile, ...]:
+        return classify_bad_files(bad, self.files.listed, _good_names(catalogue), newest=self.order.newest)
 
     def _survey(self, files: Iterable[FoundFile], known: Collection[str]) -> Survey:
         return survey(
@@ -191,47 +232,53 @@ class _Round:
             reads_own=self.order.reads_own,
         )
 
-    def _read(self, file: FoundFile, catalogue: Catalogue) -> bool:
-        """Read one file, and keep what came of it. False: it was changed meanwhile, and is looked at
-        again in the next round."""
-        known = next((bad for bad in self.bad if bad.token == file.token), None)
-        self.bad = [bad for bad in self.bad if bad is not known]
+    def _read(self, file: FoundFile, catalogue: Catalogue) -> Content | None:
+        """Read one file, record the result and return its content. Return None if the file changed or disappeared."""
+        self.attempts += 1
+        self.bad = [bad for bad in self.bad if bad.token != file.token]
+        if not file.size_bytes:
+            return self._put_aside(file, SnapshotDamaged("has 0 bytes"), Content.FAILED_OUTPUT)
         try:
-            return self._record(file, catalogue)
-        except _Strange:
-            self._put_aside(file, UnsupportedFormat("is no etcd database"), known, is_backup=False)
+            with self._copied(file) as (path, digest):
+                if not self._was_changed(file):
+                    return self._evaluate(file, path, digest, catalogue)
+            self._tell("watch.still_written", file)
+        except _NoDatabase as rejection:
+            return self._put_aside(file, rejection.error, rejection.content)
         except _NotCopied as failure:
             if isinstance(failure.error, ObjectMissing):
                 self._tell("watch.gone", file)  # the other tool was faster
-                return True
-            if self._was_changed(file):
-                return False
-            self.denied += [failure.error] if isinstance(failure.error, StoreDenied) else []
-            self._put_aside(file, failure.error, known)
+                return None
+            if not self._was_changed(file):
+                self.denied += [failure.error] if isinstance(failure.error, StoreDenied) else []
+                return self._put_aside(file, failure.error, failure.content)
+        self.changed.append(file)
+        return None
+
+    def _evaluate(self, file: FoundFile, path: Path, digest: Digest, catalogue: Catalogue) -> Content:
+        """Record the local copy at `path` as a snapshot or as a bad file, and return its content."""
+        order = ImportOrder(self.order.taken_by, labels=self.order.labels, reason="watched", clock=file.clock)
+        try:
+            _record_file(
+                path, _WatchedCopy(file, self.files, digest, self._compare), order, catalogue, ports=self.ports
+            )
         except ObjectExists:
-            self._tell("watch.known", file)  # another process was
+            self._tell("watch.known", file)  # another process was faster
         except (StoreError, Cancelled):  # of our own store
             raise
         except EtcdDrError as error:
-            self._put_aside(file, error, known)
+            return self._put_aside(file, error, self._identify(path))
         except Exception as error:  # noqa: BLE001 - whatever a file of others does to a library, the next one is read
-            step = "This is a bug in etcd-dr: report it with this file."
-            unforeseen = EtcdDrError(f"unexpected {type(error).__name__}: {error}", next_step=step)
-            self._put_aside(file, unforeseen, known)
-        return True
+            return self._put_aside(file, _unexpected(error), self._identify(path))
+        return Content.DATABASE
 
-    def _record(self, file: FoundFile, catalogue: Catalogue) -> bool:
-        """Copy a file here, and record what is in it. False: it was changed meanwhile."""
-        if not file.size_bytes:
-            raise SnapshotDamaged("has 0 bytes")
-        with self._copied(file) as (path, digest):
-            if self._was_changed(file):
-                self._tell("watch.still_written", file)
-                return False
-            order = ImportOrder(self.order.taken_by, labels=self.order.labels, reason="watched", clock=file.clock)
-            copy = _WatchedCopy(file, self.files, digest, self._compare)
-            _record_file(path, copy, order, catalogue, ports=self.ports)
-        return True
+    def _identify(self, path: Path) -> Content:
+        try:
+            return identify_file(path, ports=self.ports)
+        except Cancelled:
+            raise
+        except Exception:  # noqa: BLE001 - one malformed or oversized file must not stop the round
+            return Content.UNSUPPORTED
 
     def _tell(self, event: str, file: FoundFile) -> None:
         self.ports.context.events.emit(event, cluster=self.ports.archive.cluster, file=file.name)
@@ -245,86 +292,62 @@ class _Round:
         except StoreError:
             return False
 
-    def _put_aside(
-        self, file: FoundFile, error: EtcdDrError, known: BadFile | None, *, is_backup: bool | None = None
-    ) -> None:
-        """Remember what is wrong with a file; `known` is what was known of it before, which is not told twice.
-        `is_backup` None: its name says whether it was meant to be one."""
-        is_backup = is_named_as_backup(file.name) if is_backup is None else is_backup
+    def _put_aside(self, file: FoundFile, error: EtcdDrError, content: Content) -> Content:
+        """Record why a file is not a usable backup, and return `content`. `_classify` sets `is_backup` later."""
         is_locked = isinstance(error, DecryptionFailed | IdentityMissing) or "is_encrypted" in error.context
-        code = IdentityMissing.code if is_locked else error.code
-        bad = BadFile(
-            name=file.name,
-            size_bytes=file.size_bytes,
-            modified_at=file.modified_at,
-            taken_at=file.taken_at,
-            code=code,
-            reason=error.message[:300],
-            next_step=error.next_step,
-            is_backup=is_backup,
+        self.bad.append(
+            BadFile(
+                name=file.name,
+                size_bytes=file.size_bytes,
+                modified_at=file.modified_at,
+                taken_at=file.taken_at,
+                code=IdentityMissing.code if is_locked else error.code,
+                reason=error.message[:300],
+                next_step=error.next_step,
+                content=content.value,
+            )
         )
-        self.bad.append(bad)
-        if known is not None and known.code == bad.code:
-            return
+        return content
+
+    def _report(self, file: BadFile) -> None:
         self.ports.context.events.emit(
-            "watch.bad_file" if is_backup else "watch.no_backup",
-            level="warning" if is_backup else "info",
+            "watch.bad_file" if file.is_backup else "watch.no_backup",
+            level="warning" if file.is_backup else "info",
             cluster=self.ports.archive.cluster,
             file=file.name,
             bytes=file.size_bytes,
-            error_code=code,
-            reason=bad.reason,
+            error_code=file.code,
+            reason=file.reason,
         )
 
     @contextmanager
     def _copied(self, file: FoundFile) -> Iterator[tuple[Path, Digest]]:
-        """Lend a copy of a file on this machine, with the digest of its bytes.
+        """Yield the path of a local copy of a file, and its digest.
 
-        Others keep their backups in the same bucket, and large ones. So where the name says nothing, the first bytes
-        must be those of a database, also inside one layer; else the rest is not fetched, and _Strange is raised.
+        The location may hold large unrelated files. If the first bytes rule out a database and the name does not suggest
+        one, the download stops with _NoDatabase. Any other failure raises _NotCopied.
         """
+        context = self.ports.context
+        sha256 = hashlib.sha256()
+        content = None
         with ExitStack() as held:
             try:
-                scratch = held.enter_context(self.ports.scratch.create(expected_bytes=file.size_bytes))
-                digest = self._copy(file, scratch)
-            except Cancelled:
+                with context.phase("reading", total_bytes=file.size_bytes), self.files.read(file) as source:
+                    chunks = iter(context.follow(source))
+                    head = read_head(chunks)
+                    content = identify_head(head, ports=self.ports)
+                    if len(head) < file.size_bytes:
+                        _raise_if_unrelated(file, content)
+                    scratch = held.enter_context(self.ports.scratch.create(expected_bytes=file.size_bytes))
+                    for chunk in chain([head], chunks):
+                        sha256.update(chunk)
+                        scratch.append(chunk)
+            except (Cancelled, _NoDatabase):
                 raise
-            except EtcdDrError as error:
-                raise _NotCopied(error) from error
-            yield scratch.path, digest
-
-    def _copy(self, file: FoundFile, scratch: ScratchFile) -> Digest:
-        context, sha256, head = self.ports.context, hashlib.sha256(), bytearray()
-        is_decided = is_named_as_backup(file.name)
-        with context.phase("reading", total_bytes=file.size_bytes), self.files.read(file) as chunks:
-            for chunk in context.follow(chunks):
-                sha256.update(chunk)
-                scratch.append(chunk)
-                if not is_decided:
-                    head += chunk
-                    is_decided = len(head) >= min(HEAD_BYTES, file.size_bytes)
-                    if is_decided and not self._may_hold_database(bytes(head), file.size_bytes):
-                        raise _Strange
-        return Digest.of_sha256(sha256.digest())
-
-    def _may_hold_database(self, head: bytes, size_bytes: int) -> bool:
-        kind = recognise(head=head[:HEAD_BYTES], tail=b"", size_bytes=size_bytes)
-        if kind.format in _COMPRESSED:
-            kind = self._inside(head, kind) or kind
-        return kind.is_database or kind.is_layer
-
-    def _inside(self, head: bytes, kind: FileKind) -> FileKind | None:
-        plain = bytearray()
-
-        def take(piece: bytes) -> None:
-            plain.extend(piece)
-            if len(plain) >= _PEEKED_BYTES:
-                raise _Enough
-
-        stages = (StageFacts(name=kind.format.value),)
-        with suppress(_Enough, EtcdDrError):  # the head alone has no end
-            self.ports.decoder.decode(iter([head]), take, stages=stages, subject="", limit_bytes=_UNKNOWN_SIZE)
-        return recognise(head=bytes(plain), tail=b"", size_bytes=_UNKNOWN_SIZE) if len(plain) >= _PEEKED_BYTES else None
+            except Exception as error:
+                cause = error if isinstance(error, EtcdDrError) else _unexpected(error)
+                raise _NotCopied(cause, content or Content.UNREADABLE) from error
+            yield scratch.path, Digest.of_sha256(sha256.digest())
 
     def _compare(self, file: PlainFile, status: DatabaseStatus) -> Proof | None:
         """Return what live members say of the database; None where they cannot: there are none, it is of another
@@ -473,17 +496,30 @@ def _newest(moments: Iterable[datetime | None]) -> datetime | None:
     return max(filter(None, moments), default=None)
 
 
-class _Strange(Exception):
-    """The file is no database, and its name never said so."""
+def _raise_if_unrelated(file: FoundFile, content: Content | None) -> None:
+    if content is not None and content is not Content.DATABASE and match_name(file.name) < NameMatch.KEYWORD:
+        raise _NoDatabase(content)
+
+
+def _unexpected(error: Exception) -> EtcdDrError:
+    step = "This is a bug in etcd-dr: report it with this file."
+    return EtcdDrError(f"unexpected {type(error).__name__}: {error}", next_step=step)
+
+
+class _NoDatabase(Exception):
+    """The first bytes of the file show that it is not an etcd database."""
+
+    def __init__(self, content: Content) -> None:
+        super().__init__(content)
+        self.content = content
+        context = {"is_encrypted": True} if content is Content.ENCRYPTED else None
+        self.error = UnsupportedFormat("does not start with an etcd database", context=context)
 
 
 class _NotCopied(Exception):
-    """The file could not be brought here; `error` says why."""
+    """The file could not be downloaded. `content` is what is known from its first bytes."""
 
-    def __init__(self, error: EtcdDrError) -> None:
+    def __init__(self, error: EtcdDrError, content: Content) -> None:
         super().__init__(str(error))
         self.error = error
-
-
-class _Enough(Exception):
-    """As much was unpacked as was wanted."""
+        self.content = content

@@ -34,7 +34,7 @@ from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import ScratchFile
 from etcd_dr.workflows import Toolset
 
-_MOST_LAYERS = 4
+MAX_LAYERS = 4
 _MOST_FILES = 1000
 """In an archive with more, nobody looks for the one that is a database."""
 MAX_PLAIN_BYTES = 64 << 30
@@ -76,9 +76,9 @@ def unwrap_file(
     with ExitStack() as held:
         kind, size_bytes, changed_at = unwrapping.look_at(path)
         while kind.is_layer:
-            if len(layers) == _MOST_LAYERS:
+            if len(layers) == MAX_LAYERS:
                 raise UnsupportedFormat(
-                    f"has more than {_MOST_LAYERS} layers: {', '.join(layers)}, …",
+                    f"has more than {MAX_LAYERS} layers: {', '.join(layers)}, …",
                     subject=name,
                     next_step="Unpack the outer ones by hand, and name what comes out.",
                 )

@@ -1,0 +1,149 @@
+"""Decides which files in a watched location are backups.
+
+A file that contains an etcd database is always a backup, whatever its name. Any other file is either a failed backup
+or unrelated. An empty file can be both, so the name decides: the more a content looks like the output of a failed job,
+the weaker the name match that is required (`_REQUIRED_MATCH`).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from enum import IntEnum
+
+from etcd_dr.domain.watched.file_kind import Content
+from etcd_dr.domain.watched.names import original_name, read_file_name, series_of
+
+_FLAGS = re.IGNORECASE | re.ASCII
+_ENVELOPE = r"\.(?:t?gz|t?zst|t?xz|t?bz2|zlib|lz4|7z|z|zip|tar|age|gpg|pgp|enc)"
+_ENVELOPES_AND_NUMBERS = re.compile(rf"(?:{_ENVELOPE}|[._-]\d[\dTZ:]*)+$", _FLAGS)
+_EXTENSIONS = re.compile(r"(?:\.[a-z][a-z0-9]{0,9})+$", _FLAGS)
+_DATABASE_STEM = re.compile(r"(?:.*\.)?db|.*\.(?:snap|snapshot|backup)", _FLAGS)
+_UNRELATED_EXTENSION = re.compile(r"\.(?!(?:bak|bkp|bin|dat|dump)$)[a-z][a-z0-9]{0,9}$", _FLAGS)
+_BACKUP_KEYWORD = re.compile(r"etcd|snapshot|backup", _FLAGS)
+_AUXILIARY_KEYWORD = re.compile(
+    r"(?<![a-z])(?:pki|certs?|certificates?|ssl|tls|keys?|token|manifests?|configs?|logs?|lock|lockfile|pid|status"
+    r"|done|ok|success|completed?|stamp|timestamp|checksums?)(?![a-z])",
+    _FLAGS,
+)
+_AUXILIARY_NAMES: tuple[tuple[str, re.Pattern[str]], ...] = tuple(
+    (description, re.compile(pattern, _FLAGS))
+    for description, pattern in (
+        ("unfinished files (.part, .tmp)", r".*\.(?:part\d*|tmp|partial|swp)"),
+        ("OpenShift's static pod resources, which a restore needs too", r"(?:.*/)?static_kuberesources_.*"),
+        ("changes between full snapshots of etcd-backup-restore", r"(?:.*/)?(?:Incr|Chunk)-\d+-\d+-\d+.*"),
+        ("notes that tools keep beside their backups", r"(?:.*/)?(?:control/.*|_etcd_backup\.meta|Thumbs\.db|.*\.(?:meta|rkestate|json|ya?ml))"),
+        ("checksums and signatures", r".*\.(?:sha\d+(?:sums?)?|md5(?:sums?)?|asc|sig|minisig)|(?:.*/)?(?:sha\d+|md5)sums?(?:\.txt)?"),
+        ("lock files", r".*\.(?:lock|lck|pid)"),
+        ("logs, texts, keys and scripts", r".*\.(?:log|out|err|txt|md|html?|csv|sh|py|conf|cfg|ini|service|pem|crt|cer|key|pub|rpm|deb|iso|img)"),
+        ("etcd's write-ahead log and raft snapshots", r"(?:.*/)?(?:wal/.*|.*\.wal|[0-9a-f]{16}-[0-9a-f]{16}\.snap)"),
+    )
+)  # fmt: skip
+
+
+class NameMatch(IntEnum):
+    """How strongly a file name suggests an etcd backup, from weakest to strongest."""
+
+    AUXILIARY = 0
+    """The name describes something else, such as a log, a lock or certificates."""
+    NEUTRAL = 1
+    SAME_EXTENSION = 2
+    """A database in the same location has the same file extensions."""
+    KEYWORD = 3
+    """The name contains "etcd", "snapshot" or "backup"."""
+    DATABASE_NAME = 4
+    """A known backup tool uses the name, or it has an extension such as `.db`."""
+    SAME_SERIES = 5
+    """The name differs from the name of a database in the same location only in numbers and dates."""
+
+
+_REQUIRED_MATCH = {
+    Content.DATABASE: NameMatch.AUXILIARY,
+    Content.UNDECODABLE: NameMatch.NEUTRAL,
+    Content.FAILED_OUTPUT: NameMatch.SAME_EXTENSION,
+    Content.ENCRYPTED: NameMatch.SAME_EXTENSION,
+    Content.UNSUPPORTED: NameMatch.SAME_EXTENSION,
+    Content.UNREADABLE: NameMatch.SAME_EXTENSION,
+    Content.BINARY: NameMatch.KEYWORD,
+    Content.TEXT: NameMatch.DATABASE_NAME,
+    Content.ARCHIVE: NameMatch.SAME_SERIES,
+    Content.OTHER: NameMatch.SAME_SERIES,
+}
+_UNKNOWN_CONTENTS = (Content.ENCRYPTED, Content.UNSUPPORTED, Content.UNREADABLE)
+_SKIP_REASONS = {
+    Content.UNDECODABLE: "damaged files that are not named like a backup",
+    Content.FAILED_OUTPUT: "empty or incomplete files and error messages that are not named like a backup",
+    Content.ENCRYPTED: "encrypted files that are not named like a backup",
+    Content.UNSUPPORTED: "files that could not be unpacked and are not named like a backup",
+    Content.UNREADABLE: "files that could not be read and are not named like a backup",
+    Content.TEXT: "text files",
+    Content.ARCHIVE: "archives without an etcd database",
+}
+
+
+def describe_auxiliary_name(name: str) -> str:
+    """Return the kind of auxiliary file that `name` denotes, in the plural, or "" if it denotes none."""
+    stem = _ENVELOPES_AND_NUMBERS.sub("", name)  # backup.log.2.gz is a log
+    for description, pattern in _AUXILIARY_NAMES:
+        if pattern.fullmatch(name) or pattern.fullmatch(stem):
+            return description
+    return ""
+
+
+def is_named_as_backup(name: str) -> bool:
+    """Return whether a known backup tool uses `name`, or the path contains a backup keyword."""
+    return read_file_name(name).platform != "etcd" or _BACKUP_KEYWORD.search(name) is not None
+
+
+def match_name(name: str) -> NameMatch:
+    """Return how strongly `name` suggests a backup, without comparing it with other files."""
+    if describe_auxiliary_name(name):
+        return NameMatch.AUXILIARY
+    stem = _ENVELOPES_AND_NUMBERS.sub("", original_name(name.rpartition("/")[2]))
+    if _DATABASE_STEM.fullmatch(stem) or read_file_name(name).platform != "etcd":
+        return NameMatch.DATABASE_NAME
+    if _AUXILIARY_KEYWORD.search(stem):
+        return NameMatch.AUXILIARY
+    if _BACKUP_KEYWORD.search(stem) and not _UNRELATED_EXTENSION.search(stem):
+        return NameMatch.KEYWORD
+    return NameMatch.NEUTRAL
+
+
+def skip_reason(name: str, content: Content) -> str:
+    """Return the category under which a file that is not a backup is counted."""
+    return describe_auxiliary_name(name) or _SKIP_REASONS.get(content, "other files without an etcd database")
+
+
+class BackupClassifier:
+    """Classifies the files of one location, given the names of its files that contain an etcd database."""
+
+    def __init__(self, database_names: Iterable[str]) -> None:
+        self._series: set[str] = set()
+        self._extensions: set[str] = set()
+        for name in database_names:
+            self.add_database(name)
+
+    def add_database(self, name: str) -> None:
+        self._series.add(series_of(name))
+        if extensions := _extensions(name):
+            self._extensions.add(extensions)
+
+    def is_backup(self, name: str, content: Content) -> bool:
+        """Return whether a file is a backup, or stands in the place of one."""
+        if content in _UNKNOWN_CONTENTS and not self._series:
+            # Do not report "no backups" while a file that nobody could inspect may be one.
+            return self._match(name) >= NameMatch.NEUTRAL
+        return self._match(name) >= _REQUIRED_MATCH[content]
+
+    def _match(self, name: str) -> NameMatch:
+        if series_of(name) in self._series:
+            return NameMatch.SAME_SERIES
+        match = match_name(name)
+        if match is NameMatch.NEUTRAL and _extensions(name) in self._extensions:
+            return NameMatch.SAME_EXTENSION
+        return match
+
+
+def _extensions(name: str) -> str:
+    match = _EXTENSIONS.search(name)
+    return match[0].lower() if match else ""

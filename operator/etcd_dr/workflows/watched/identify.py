@@ -1,0 +1,238 @@
+"""Identifies the content of a file, looking inside compression, encryption and archives.
+
+`unwrap_file` stops at the first damage. This module inspects everything that can be decoded before the damage, so it
+also finds a database inside a truncated archive.
+"""
+
+from __future__ import annotations
+
+import mmap
+import struct
+import tarfile
+import zipfile
+import zlib
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from pathlib import Path
+from typing import IO
+
+from etcd_dr.domain.snapshots.manifest import StageFacts
+from etcd_dr.domain.watched.classification import NameMatch, match_name
+from etcd_dr.domain.watched.file_kind import HEAD_BYTES, Content, FileFormat, FileKind, recognise
+from etcd_dr.errors import DecryptionFailed, IdentityMissing, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.workflows import Toolset
+from etcd_dr.workflows.watched.unwrap import MAX_LAYERS, MAX_PLAIN_BYTES
+
+_COMPRESSED = (FileFormat.GZIP, FileFormat.ZSTD, FileFormat.XZ, FileFormat.BZIP2, FileFormat.ZLIB)
+_CHUNK_BYTES = 1 << 20
+_SMALL_SLICE_BYTES = 256
+_ARCHIVE_ERRORS = (tarfile.TarError, zipfile.BadZipFile, zlib.error, EOFError)
+_ZIP_ENTRY_SIGNATURE = b"PK\x03\x04"
+_ZIP_ENTRY_HEADER = struct.Struct("<8xH16xHH")  # method, name length, extra length (APPNOTE.TXT, 4.3.7)
+
+
+def read_head(chunks: Iterator[bytes]) -> bytes:
+    """Consume and return at least `HEAD_BYTES` bytes, unless the input ends earlier."""
+    head = bytearray()
+    while len(head) < HEAD_BYTES and (chunk := next(chunks, None)) is not None:
+        head += chunk
+    return bytes(head)
+
+
+def identify_head(head: bytes, *, ports: Toolset) -> Content | None:
+    """Return the content of a file from its first bytes, or None if the whole file is needed."""
+    for _ in range(MAX_LAYERS):
+        kind = _recognize(head)
+        if not kind.is_layer:
+            return kind.content
+        if kind.format not in _COMPRESSED:
+            return None
+        head = read_head(_Stream(_decompress([head], kind, ports), ports))
+        if len(head) < HEAD_BYTES // 2:
+            return None
+    return None
+
+
+def identify_file(path: Path, *, ports: Toolset) -> Content:
+    """Return the content of a local file. Raises LocalStorageFull, ToolMissing, ToolFailed and Cancelled."""
+    with path.open("rb") as file:
+        return _identify(_read(file), ports, depth=0)
+
+
+def _identify(chunks: Iterator[bytes], ports: Toolset, *, depth: int) -> Content:
+    stream = _Stream(chunks, ports)
+    head = read_head(stream)
+    kind = _recognize(head)
+    if kind.content is Content.DATABASE:
+        return Content.DATABASE
+    if not kind.is_layer:
+        content = kind.content
+    elif depth == MAX_LAYERS:
+        content = Content.UNSUPPORTED
+    else:
+        content = _identify_layer(kind, chain([head], stream), ports, depth=depth + 1)
+    if stream.error is None or content is Content.DATABASE:
+        return content
+    if isinstance(stream.error, UnsupportedFormat):
+        return Content.UNSUPPORTED
+    return Content.UNDECODABLE if len(head) < HEAD_BYTES or content is Content.UNDECODABLE else Content.FAILED_OUTPUT
+
+
+def _identify_layer(kind: FileKind, chunks: Iterator[bytes], ports: Toolset, *, depth: int) -> Content:
+    if kind.format in _COMPRESSED:
+        return _identify(_decompress(chunks, kind, ports), ports, depth=depth)
+    if kind.format is FileFormat.FRAMED:
+        return _identify(chain([next(chunks)[kind.start :]], chunks), ports, depth=depth)
+    with ports.scratch.create(expected_bytes=HEAD_BYTES) as scratch:
+        if kind.format is FileFormat.AGE:
+            stages = (StageFacts(name=kind.format.value),)
+            try:
+                ports.decoder.decode(chunks, scratch.append, stages=stages, subject="", limit_bytes=MAX_PLAIN_BYTES)
+            except (IdentityMissing, DecryptionFailed, UnsupportedFormat):
+                return Content.ENCRYPTED
+            except SnapshotDamaged:
+                return Content.UNDECODABLE
+            with scratch.path.open("rb") as file:
+                return _identify(_read(file), ports, depth=depth)
+        for chunk in chunks:
+            scratch.append(chunk)
+        identify_members = _identify_tar_members if kind.format is FileFormat.TAR else _identify_zip_members
+        return _identify_archive(identify_members(scratch.path, ports, depth=depth))
+
+
+def _identify_archive(members: Iterator[tuple[str, Content]]) -> Content:
+    """Return the content of an archive from the names and contents of its members."""
+    content = None
+    try:
+        for name, member_content in members:
+            if member_content is Content.DATABASE:
+                return Content.DATABASE
+            if match_name(name) is NameMatch.DATABASE_NAME and member_content not in (Content.ARCHIVE, Content.OTHER):
+                content = member_content
+            elif content is None:
+                content = Content.ARCHIVE
+    except _ARCHIVE_ERRORS:
+        return Content.UNDECODABLE if content is None else Content.FAILED_OUTPUT
+    except _EncryptedArchive:
+        return Content.ENCRYPTED
+    return content or Content.FAILED_OUTPUT
+
+
+def _identify_tar_members(path: Path, ports: Toolset, *, depth: int) -> Iterator[tuple[str, Content]]:
+    with tarfile.open(path, "r:") as archive, path.open("rb") as raw:
+        for member in archive:
+            if not member.isfile():
+                continue
+            if member.issparse():
+                file = archive.extractfile(member) or raw
+            else:
+                # `extractfile` raises an error instead of returning the start of a truncated member.
+                raw.seek(member.offset_data)
+                file = raw
+            yield member.name, _identify(_read(file, limit_bytes=member.size), ports, depth=depth)
+
+
+def _identify_zip_members(path: Path, ports: Toolset, *, depth: int) -> Iterator[tuple[str, Content]]:
+    try:
+        archive = zipfile.ZipFile(path)
+    except zipfile.BadZipFile:
+        if _damaged_zip_has_database(path, ports, depth=depth):
+            yield "", Content.DATABASE
+        raise
+    with archive:
+        for member in archive.infolist():
+            if member.flag_bits & 1:
+                raise _EncryptedArchive
+            if member.is_dir():
+                continue
+            if member.compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
+                yield (
+                    member.filename,
+                    _identify_zip_entry(path, member.header_offset, member.compress_size, ports, depth),
+                )
+            else:
+                yield member.filename, Content.UNSUPPORTED
+
+
+def _damaged_zip_has_database(path: Path, ports: Toolset, *, depth: int) -> bool:
+    """Search the entry headers, because a truncated zip archive has lost the directory at its end."""
+    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+        offset = data.find(_ZIP_ENTRY_SIGNATURE)
+        while offset >= 0:
+            if _identify_zip_entry(path, offset, HEAD_BYTES, ports, depth) is Content.DATABASE:
+                return True
+            offset = data.find(_ZIP_ENTRY_SIGNATURE, offset + 1)
+    return False
+
+
+def _identify_zip_entry(path: Path, offset: int, packed_bytes: int, ports: Toolset, depth: int) -> Content:
+    """Decode an entry directly, because `zipfile` returns no data from a small entry with a wrong checksum."""
+    with path.open("rb") as file:
+        file.seek(max(offset, 0))
+        header = file.read(_ZIP_ENTRY_HEADER.size)
+        if len(header) < _ZIP_ENTRY_HEADER.size:
+            return Content.UNDECODABLE
+        method, name_bytes, extra_bytes = _ZIP_ENTRY_HEADER.unpack(header)
+        file.seek(file.tell() + name_bytes + extra_bytes)
+        chunks = _read(file, limit_bytes=packed_bytes)
+        if method == zipfile.ZIP_DEFLATED:
+            chunks = ports.decoder.decompress(_small_slices_first(chunks), stage=StageFacts(name="deflate"), subject="")
+        return _identify(chunks, ports, depth=depth)
+
+
+def _recognize(head: bytes) -> FileKind:
+    return recognise(head=head[:HEAD_BYTES], tail=b"", size_bytes=len(head))
+
+
+def _read(file: IO[bytes], *, limit_bytes: int = MAX_PLAIN_BYTES) -> Iterator[bytes]:
+    while chunk := file.read(min(_CHUNK_BYTES, limit_bytes)):
+        limit_bytes -= len(chunk)
+        yield chunk
+
+
+def _decompress(chunks: Iterable[bytes], kind: FileKind, ports: Toolset) -> Iterator[bytes]:
+    return ports.decoder.decompress(_small_slices_first(chunks), stage=StageFacts(name=kind.format.value), subject="")
+
+
+def _small_slices_first(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Split the start of the input, because a decompressor discards the output of the call that hits the damage."""
+    sliced_bytes = 0
+    for chunk in chunks:
+        offset = 0
+        while sliced_bytes < HEAD_BYTES and offset < len(chunk):
+            yield chunk[offset : offset + _SMALL_SLICE_BYTES]
+            offset += _SMALL_SLICE_BYTES
+            sliced_bytes += _SMALL_SLICE_BYTES
+        if offset < len(chunk):
+            yield chunk[offset:]
+
+
+class _Stream:
+    """An iterator over decoded chunks that stops at a decoding error and keeps it in `error`."""
+
+    def __init__(self, chunks: Iterator[bytes], ports: Toolset) -> None:
+        self.error: SnapshotDamaged | UnsupportedFormat | None = None
+        self._chunks = chunks
+        self._context = ports.context
+        self._total_bytes = 0
+
+    def __iter__(self) -> _Stream:
+        return self
+
+    def __next__(self) -> bytes:
+        self._context.raise_if_cancelled()
+        if self.error is None and self._total_bytes > MAX_PLAIN_BYTES:
+            self.error = UnsupportedFormat("is too large to inspect")
+        if self.error is not None:
+            raise StopIteration
+        try:
+            chunk = next(self._chunks)
+        except (SnapshotDamaged, UnsupportedFormat) as error:
+            self.error = error
+            raise StopIteration from None
+        self._total_bytes += len(chunk)
+        return chunk
+
+
+class _EncryptedArchive(Exception):
+    """A zip archive has encrypted members."""

@@ -1,0 +1,229 @@
+"""`watch` classifies files by content, and evaluates or counts every file."""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import json
+import lzma
+import random
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+import zstandard
+
+from etcd_dr.config.cluster import WatchSection
+from etcd_dr.errors import StoreError
+from fakes.backup_files import flipped, snapshot_bytes, tarred, zipped
+from scenarios.test_watch_command import HOUR, Place
+from scenarios.test_watched_backups import WatchWorld
+
+SNAPSHOT = snapshot_bytes(300)
+DAMAGED = flipped(SNAPSHOT, len(SNAPSHOT) // 2)
+CERTIFICATE = b"-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
+PKI = {"pki/ca.crt": CERTIFICATE, "pki/etcd/ca.crt": CERTIFICATE}
+ERROR = b"Error: context deadline exceeded\n"
+NOISE = random.Random(0).randbytes(300_000)
+ENCRYPTED = b"age-encryption.org/v1\n-> X25519 x\n" + bytes(400)
+
+
+def truncated(body: bytes) -> bytes:
+    return body[: len(body) * 3 // 4]
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Place:
+    """A directory with one good backup that is two hours old."""
+    place = Place(tmp_path)
+    add_file(place, "prod-1.tar.gz", gzip.compress(tarred({"etcd.db": SNAPSHOT, **PKI})), hours_ago=2)
+    return place
+
+
+def add_file(place: Place, name: str, body: bytes, *, hours_ago: int = 1) -> None:
+    place.lay(name, body, at=int(time.time()) - hours_ago * HOUR)
+
+
+def watch(place: Place, *options: str) -> dict[str, Any]:
+    document: dict[str, Any] = place.cli("watch", place.path, *options, "-o", "json").document
+    return document
+
+
+def skipped_count(document: dict[str, Any]) -> int:
+    return sum(category["files"] for category in document["passed_over"])
+
+
+FAILED_BACKUPS = {
+    "before-upgrade.db": DAMAGED,
+    "before-upgrade": DAMAGED,
+    "disk.img": DAMAGED,
+    "job.log": truncated(SNAPSHOT),
+    "download.part": truncated(SNAPSHOT),
+    "gzip.tmp": truncated(gzip.compress(SNAPSHOT)),
+    "gzip-checksum.tmp": flipped(gzip.compress(SNAPSHOT), -6),
+    "zstd.tmp": zstandard.compress(DAMAGED),
+    "xz.tmp": truncated(lzma.compress(SNAPSHOT, preset=0)),
+    "zip.tmp": truncated(zipped({"data": SNAPSHOT})),
+    "zip-data.tmp": flipped(zipped({"data": SNAPSHOT}), 1000),
+    "tar.tmp": truncated(tarred({"data": SNAPSHOT})),
+    "pki.tgz": gzip.compress(tarred({"noise": NOISE, "data": SNAPSHOT}))[:-300],
+    "nested.tmp": tarred({**PKI, "data.gz": gzip.compress(DAMAGED)}),
+    "two-databases.tmp": tarred({"main": SNAPSHOT, "events": SNAPSHOT}),
+    "truncated.zst": truncated(zstandard.compress(SNAPSHOT)),
+    "truncated.bz2": truncated(bz2.compress(SNAPSHOT)),
+    "fri.db": ERROR,
+    "sat.db": b"",
+    "sun.db": b"any text\n",
+    "mon.db.gz": gzip.compress(b""),
+    "tue.snap": bytes(8192),
+    "etcd-manual": ERROR,
+    "etcd-manual.zip": zipped({"snapshot.db": b"", **PKI}),
+    "manual.tar.gz": b"",
+    "manual.db.age": ENCRYPTED,
+    "prod-2.tar.gz": gzip.compress(tarred(PKI)),
+}
+
+
+@pytest.mark.parametrize("name", FAILED_BACKUPS)
+def test_failed_backup_is_reported(place: Place, name: str) -> None:
+    add_file(place, name, FAILED_BACKUPS[name])
+
+    document = watch(place)
+
+    assert [(file["name"], file["is_good"]) for file in document["files"]] == [(name, False), ("prod-1.tar.gz", True)]
+    assert document["exit_status"] == 1
+    assert skipped_count(document) == 0
+
+
+UNRELATED_FILES = {
+    "etcd-pki-20260820.tar.gz": gzip.compress(tarred(PKI)),
+    "etcd-kubernetes.tar.gz": gzip.compress(tarred({"noise": NOISE, **PKI})),
+    "backup-extras.zip": zipped(PKI),
+    "backup-extras.tar.zst": zstandard.compress(tarred({"ca.crt": CERTIFICATE})),
+    "etcd-certs.tar.gz.age": ENCRYPTED,
+    "etcd-ca": CERTIFICATE,
+    "etcd-client.p12": NOISE[:2000],
+    "etcd-backup.lock": b"",
+    "etcd-backup-lock": b"",
+    "etcd-backup.flock": b"",
+    "etcd.db.lock": b"4711\n",
+    "backup.pid": b"4711\n",
+    "backup.done": b"",
+    "last-backup": b"2026-08-20\n",
+    "etcd.db.sha256": b"0" * 64 + b"  etcd.db\n",
+    "etcd.db.b2": b"0" * 128 + b"  etcd.db\n",
+    "etcd-backup.log": ERROR,
+    "etcd-backup.log.2.gz": gzip.compress(ERROR),
+    "etcd-backup.err": b"",
+    "etcd-backup": b"#!/bin/sh\netcdctl snapshot save x || echo failed\n",
+    "etcdctl": b"\x7fELF" + NOISE,
+    "grafana.db": b"SQLite format 3\0" + bytes(4080),
+    "postgres.gz": gzip.compress(NOISE),
+    "notes": b"",
+}
+
+
+@pytest.mark.parametrize("name", UNRELATED_FILES)
+def test_unrelated_file_is_counted_as_skipped(place: Place, name: str) -> None:
+    add_file(place, name, UNRELATED_FILES[name])
+
+    document = watch(place)
+
+    assert document["exit_status"] == 0
+    assert [file["name"] for file in document["files"]] == ["prod-1.tar.gz"]
+    assert [file["name"] for file in document["skipped"]] == [name]
+    assert skipped_count(document) == 1
+
+
+def test_text_output_names_skipped_files(place: Place) -> None:
+    add_file(place, "etcd-pki.zip", zipped(PKI))
+
+    assert "skipped 1 file: archives without an etcd database (etcd-pki.zip)" in place.cli("watch", place.path).out
+
+
+@pytest.mark.parametrize("name", ["etcd.img", "latest.tmp", "data.json"])
+def test_intact_database_is_a_good_backup_under_any_name(tmp_path: Path, name: str) -> None:
+    place = Place(tmp_path)
+    add_file(place, name, SNAPSHOT)
+
+    assert [file["is_good"] for file in watch(place)["files"]] == [True]
+
+
+def test_damaged_files_are_reported_without_any_good_backup(tmp_path: Path) -> None:
+    place = Place(tmp_path)
+    add_file(place, "mon", DAMAGED, hours_ago=2)
+    add_file(place, "tue", ERROR)
+
+    document = watch(place)
+
+    assert [file["name"] for file in document["files"]] == ["tue", "mon"]
+    assert document["severity"] == "critical"
+
+
+def test_encrypted_files_without_any_other_backup_are_unknown(tmp_path: Path) -> None:
+    place = Place(tmp_path)
+    add_file(place, "prod.age", ENCRYPTED)
+
+    assert watch(place)["severity"] == "unknown"
+
+
+def test_skipped_files_do_not_use_up_the_read_limit(tmp_path: Path) -> None:
+    place = Place(tmp_path)
+    for number in range(1, 6):
+        add_file(place, f"etcd-{number}.db", snapshot_bytes(60 - number), hours_ago=10 + number)
+        add_file(place, f"etcd-pki-{number}.zip", zipped(PKI), hours_ago=number)
+        add_file(place, f"etcd-{number}.log", ERROR, hours_ago=number)
+
+    document = watch(place, "--newest", "2")
+
+    assert [file["name"] for file in document["files"]] == ["etcd-1.db", "etcd-2.db"]
+    assert (skipped_count(document), document["not_read"]) == (10, 3)
+
+
+def test_many_unrelated_files_are_counted_and_read_at_most_once(world: WatchWorld) -> None:
+    world.restart(watch=WatchSection(store="rke2-backups", newest=2))
+    world.write("etcd.db", hours_ago=1)
+    for number in range(120):
+        world.write(f"orders/{number}", b"order", hours_ago=1)
+        world.write(f"job-{number}.log", b"started", hours_ago=1)
+
+    for _ in range(3):
+        world.look(5)
+
+    assert world.names == ["etcd.db"]
+    assert sum(world.ledger.passed_over.values()) + world.ledger.beyond_limit == 240
+    assert set(world.other.reads.values()) == {1}
+    assert len(world.other.reads) < 240
+
+
+def test_file_with_an_ordinary_name_is_read_again_after_a_store_error(world: WatchWorld) -> None:
+    world.write("etcd-1.db", hours_ago=2)
+    world.look()
+    world.write("before-upgrade", hours_ago=1)
+    world.backups.fail("read", StoreError("the file system failed (EIO)"))
+    world.look(5)
+    assert [file.name for file in world.ledger.skipped] == ["before-upgrade"]
+
+    world.look(5)
+
+    assert world.names == ["etcd-1.db", "before-upgrade"]
+
+
+def test_classification_of_an_earlier_release_is_replaced(world: WatchWorld) -> None:
+    world.write("prod-1.db", hours_ago=3)
+    world.write("before-upgrade.db", DAMAGED, hours_ago=2)
+    world.write("etcd-pki.tar.gz", gzip.compress(tarred(PKI)), hours_ago=1)
+    world.look()
+    key = world.layout.root + "watched.json"
+    ledger = json.loads(world.own.body(key))
+    for record in ledger["bad"]:
+        del record["content"]
+        record["is_backup"] = record["name"].startswith("etcd")
+    world.own.plant(key, json.dumps(ledger).encode())
+
+    world.restart()
+    world.look(5)
+
+    assert [file.name for file in world.ledger.faulty] == ["before-upgrade.db"]
+    assert [file.name for file in world.ledger.skipped] == ["etcd-pki.tar.gz"]
