@@ -67,7 +67,13 @@ def find_chart_values(document: Mapping[str, Any]) -> Mapping[str, Any] | None:
     for values in (document, document.get(_CHART_NAME)):
         if isinstance(values, Mapping) and isinstance(values.get("config"), dict):
             return values
-    return None
+    # A parent chart can give its dependency any alias. With several candidates, the intended one is unknown.
+    candidates = [values for values in document.values() if _has_chart_config(values)]
+    return candidates[0] if len(candidates) == 1 else None
+
+
+def _has_chart_config(values: object) -> bool:
+    return _mapping(_mapping(values).get("config")).keys() >= {"clusters", "stores"}
 
 
 def read_chart_values(

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.config import parse_config, resolve_all, resolve_target
+from etcd_dr.errors import ConfigError
 from scenarios.command_line import CommandLine
 
 VALUES = """\
@@ -34,6 +35,19 @@ def test_settings_apply_outside_the_pod(text):
 
     assert (target.name, target.etcd.cacert, target.store_doubt) == ("prod", None, None)
     assert (target.store.s3.bucket, target.store.s3.endpoint) == ("company-backups", "http://127.0.0.1:1")
+
+
+def test_values_are_found_under_the_alias_of_a_dependency():
+    text = f"other: {{config: {{clusters: []}}}}\nbackups:\n{textwrap.indent(VALUES, '  ')}"
+
+    assert target_of(text, CREDENTIALS).name == "prod"
+
+
+def test_values_with_two_aliases_are_rejected():
+    text = "".join(f"{alias}:\n{textwrap.indent(VALUES, '  ')}" for alias in ("first", "second"))
+
+    with pytest.raises(ConfigError):
+        target_of(text, CREDENTIALS)
 
 
 def test_own_variables_take_precedence_over_those_of_the_pod():
