@@ -20,11 +20,10 @@ CHART = _PROJECT / "charts" / "etcd-dr"
 _NAMESPACES = {"kubeadm": "kube-system", "kubeadm-host-certificates": "kube-system"}
 # Nothing may change with the release of helm that renders.
 _KUBERNETES = "1.31.0"
-_APIS = ("monitoring.coreos.com/v1",)
 _HEADER = """\
 # Made from {values} by `python -m tools.chart_renderings`; change it there, or render your own:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n {namespace} -f VALUES --api-versions monitoring.coreos.com/v1
+#   helm template etcd-dr charts/etcd-dr --no-hooks -n {namespace} -f VALUES
 """
 
 
@@ -39,14 +38,14 @@ class Rendering:
     def text(self, helm: Path) -> str:
         """Return the manifest as the chart gives it today."""
         named = self.values.relative_to(_PROJECT)
-        rendered = render(helm, CHART, values=self.values, namespace=self.namespace, apis=_APIS)
+        rendered = render(helm, CHART, values=self.values, namespace=self.namespace)
         return _HEADER.format(values=named, namespace=self.namespace) + rendered
 
 
-def render(helm: Path, chart: Path, *, values: Path, namespace: str, apis: tuple[str, ...] = ()) -> str:
-    """Return what a chart, as a directory or a package, gives for values; `apis` are those that a cluster has beside its own."""
+def render(helm: Path, chart: Path, *, values: Path, namespace: str) -> str:
+    """Return what a chart, as a directory or a package, gives for values."""
     command = ["template", "etcd-dr", chart, "--no-hooks", "--namespace", namespace, "--values", values]
-    command += ["--kube-version", _KUBERNETES, *(word for api in apis for word in ("--api-versions", api))]
+    command += ["--kube-version", _KUBERNETES]
     with tempfile.TemporaryDirectory() as home:
         done = subprocess.run(
             [helm, *command], env={"HOME": home, "PATH": ""}, capture_output=True, text=True, check=False

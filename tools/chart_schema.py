@@ -53,6 +53,12 @@ OTHER_NAMES = {
 
 _PORT: dict[str, Any] = {"type": "integer", "minimum": 1, "maximum": 65535}
 _NAMES: dict[str, Any] = {"type": "array", "items": {"type": "string", "pattern": "^([a-z0-9-]+/)?[a-z0-9.-]+$"}}
+_SUBJECT = _section(
+    kind={"enum": ["User", "Group", "ServiceAccount"]},
+    name={"type": "string", "minLength": 1},
+    namespace=_TEXT,
+    apiGroup=_TEXT,
+) | {"required": ["kind", "name"]}
 _MONITOR = _section(
     enabled=_BOOL,
     namespace=_TEXT,
@@ -100,6 +106,7 @@ VALUES = _section(
     recovery=_section(
         enabled=_BOOL,
         bind=_BOOL,
+        approvers={"type": "array", "items": _SUBJECT},
         identitySecretName=_TEXT,
         volume=_section(
             size={"type": "string", "minLength": 1},
@@ -167,6 +174,10 @@ VALUES = _section(
         ),
     ),
     grafana=_section(dashboards=_section(enabled=_BOOL, namespace=_TEXT, labels=_TEXTS, annotations=_TEXTS)),
+    # For the `condition` and `tags` of a parent chart. The templates ignore both. `enabled` must have no default in
+    # values.yaml, because a condition that is set overrides the parent's tags.
+    enabled={"type": ["boolean", "null"]},
+    tags={"type": ["object", "null"]},
     # Helm puts these in by itself.
     **{"global": {"type": ["object", "null"]}},
     **{name: {} for name in OTHER_NAMES},
@@ -206,14 +217,35 @@ def schema_text() -> str:
                 "if": {"type": "object"},
                 "then": properties[name]["items"],
             }
-    definitions["HealthSection"]["properties"]["thresholds"]["propertyNames"] = {"enum": _THRESHOLDS}
+    thresholds = definitions["HealthSection"]["properties"]["thresholds"]
+    thresholds |= _section(**dict.fromkeys(_THRESHOLDS, thresholds["additionalProperties"]))
     schema = {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
         **VALUES,
         "properties": {**VALUES["properties"], "config": config},
         "$defs": definitions,
     }
-    return json.dumps(schema, indent=2, ensure_ascii=False) + "\n"
+    return json.dumps(_explain_unknown_keys(schema), indent=2, ensure_ascii=False) + "\n"
+
+
+def _explain_unknown_keys(schema: Any) -> Any:
+    """Return the schema with each `additionalProperties: false` replaced by a rule whose error lists the valid keys.
+
+    JSON Schema has no custom messages, but Helm prints the key's path and "value must be CONSTANT" for a `const`.
+    `propertyNames` makes Helm 4 print a wrong path, and a check in a template would not fail `helm lint`.
+    """
+    if isinstance(schema, list):
+        return [_explain_unknown_keys(entry) for entry in schema]
+    if not isinstance(schema, dict):
+        return schema
+    explained = {keyword: _explain_unknown_keys(value) for keyword, value in schema.items()}
+    if schema.get("additionalProperties") is False:
+        # The keys of OTHER_NAMES have an empty rule. The schema accepts them only so that a template can reject them.
+        valid_keys = ", ".join(sorted(key for key, rule in schema["properties"].items() if rule))
+        explained["additionalProperties"] = {
+            "const": f"removed or renamed, because its key is unknown. Valid keys: {valid_keys}"
+        }
+    return explained
 
 
 def sections(section: type[Section] = Config) -> Iterator[type[Section]]:

@@ -121,7 +121,11 @@ recovery:
   enabled: false
   # Bind these Roles to the operator's account; no pod restarts for it. With them it can read every Secret and claim in the
   # namespace of a set, and change any PersistentVolume: say true for a recovery, and false after it.
+  # Anyone with `edit` in the release's namespace can act as the operator and use these permissions without an approval.
   bind: false
+  # The RBAC subjects that can create and approve an EtcdRecovery, such as [{kind: Group, name: sre}]. If the list is empty, the
+  # permission is aggregated to the `admin` role instead (see rbac.aggregate and docs/security.md#who-can-approve-a-recovery).
+  approvers: []
   # A Secret with an age identity as identity.txt, without which the operator restores no encrypted snapshot. Whoever reads it
   # opens all snapshots. The other ways of a recovery need none.
   identitySecretName: ""
@@ -167,13 +171,14 @@ priorityClassName: system-cluster-critical
 # Above config.operator.shutdown_grace (25 s), in which a running upload is ended cleanly.
 terminationGracePeriodSeconds: 30
 
-# On control-plane nodes, next to what it protects: their label is asked for, their taint tolerated.
+# Run on nodes with the role control-plane, master, controlplane or etcd (node-role.kubernetes.io/ROLE with any value), and
+# tolerate the taints of these roles and CriticalAddonsOnly. This covers kubeadm, Talos, k3s, RKE1, RKE2 and OpenShift.
 onControlPlane: true
 # Further labels of the node.
 nodeSelector: {}
 # Further taints of the node.
 tolerations: []
-# Instead of the spread above.
+# Replaces `spread`. With onControlPlane, a node must match both this affinity and one of the roles.
 affinity: {}
 # Further rules of spreading; without a labelSelector they mean this release's pods.
 topologySpreadConstraints: []
@@ -198,7 +203,7 @@ resources:
   limits: {cpu: "2", memory: 512Mi, ephemeral-storage: auto}
 
 service:
-  # Of /metrics, /healthz and /readyz.
+  # The port for /metrics, /healthz, /readyz and /storez.
   port: 9379
   # On dual-stack clusters PreferDualStack gives the Service an address of each family. Empty: one of the first family.
   ipFamilyPolicy: ""
@@ -236,7 +241,7 @@ networkPolicy:
   # Egress rules (NetworkPolicyEgressRule). Empty: egress is not restricted, because the store may be anywhere.
   egress: []
 
-# Off until asked for, and rendered only where the cluster has the kinds.
+# Disabled by default. Enabled objects are skipped only if Helm knows that the cluster lacks the monitoring.coreos.com/v1 API.
 metrics:
   # By the Service.
   serviceMonitor:

@@ -1,6 +1,6 @@
 # Made from deploy/examples/external-etcd.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES --api-versions monitoring.coreos.com/v1
+#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -688,7 +688,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 3
-  # The old pod goes on until the new one has looked at every cluster: one whose configuration is refused replaces nothing.
+  # The old pods run until a new pod is ready, so a pod with an invalid configuration or a misconfigured store replaces none.
   # Where they meet at a slot of the schedule without leases, it has two snapshots, each whole.
   strategy:
     type: RollingUpdate
@@ -786,15 +786,14 @@ spec:
           secret:
             secretName: etcd-dr-signing
             defaultMode: 0440
-      
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - podAffinityTerm:
-                labelSelector:
-                  matchLabels:
-                    app.kubernetes.io/component: operator
-                    app.kubernetes.io/instance: etcd-dr
-                    app.kubernetes.io/name: etcd-dr
-                topologyKey: kubernetes.io/hostname
-              weight: 100
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: operator
+                  app.kubernetes.io/instance: etcd-dr
+                  app.kubernetes.io/name: etcd-dr
+              topologyKey: kubernetes.io/hostname
+            weight: 100

@@ -1,6 +1,6 @@
 # Made from deploy/examples/kubeadm-host-certificates.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n kube-system -f VALUES --api-versions monitoring.coreos.com/v1
+#   helm template etcd-dr charts/etcd-dr --no-hooks -n kube-system -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -121,7 +121,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
-  # The old pod goes on until the new one has looked at every cluster: one whose configuration is refused replaces nothing.
+  # The old pods run until a new pod is ready, so a pod with an invalid configuration or a misconfigured store replaces none.
   # Where they meet at a slot of the schedule without leases, it has two snapshots, each whole.
   strategy:
     type: RollingUpdate
@@ -215,9 +215,30 @@ spec:
           hostPath: {path: /etc/kubernetes/pki/etcd, type: Directory}
         - name: store-credentials
           secret: {secretName: etcd-dr-store, defaultMode: 0440}
-      nodeSelector:
-        node-role.kubernetes.io/control-plane: ""
       tolerations:
-        - effect: NoSchedule
-          key: node-role.kubernetes.io/control-plane
+        - key: node-role.kubernetes.io/control-plane
           operator: Exists
+        - key: node-role.kubernetes.io/master
+          operator: Exists
+        - key: node-role.kubernetes.io/controlplane
+          operator: Exists
+        - key: node-role.kubernetes.io/etcd
+          operator: Exists
+        - key: CriticalAddonsOnly
+          operator: Exists
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: node-role.kubernetes.io/control-plane
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/master
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/controlplane
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/etcd
+                operator: Exists

@@ -1,6 +1,6 @@
 # Made from deploy/examples/kubeadm.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n kube-system -f VALUES --api-versions monitoring.coreos.com/v1
+#   helm template etcd-dr charts/etcd-dr --no-hooks -n kube-system -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -672,7 +672,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 2
-  # The old pod goes on until the new one has looked at every cluster: one whose configuration is refused replaces nothing.
+  # The old pods run until a new pod is ready, so a pod with an invalid configuration or a misconfigured store replaces none.
   # Where they meet at a slot of the schedule without leases, it has two snapshots, each whole.
   strategy:
     type: RollingUpdate
@@ -769,23 +769,43 @@ spec:
           secret: {secretName: etcd-client, defaultMode: 0440}
         - name: store-credentials
           secret: {secretName: etcd-dr-store, defaultMode: 0440}
-      nodeSelector:
-        node-role.kubernetes.io/control-plane: ""
       tolerations:
-        - effect: NoSchedule
-          key: node-role.kubernetes.io/control-plane
+        - key: node-role.kubernetes.io/control-plane
+          operator: Exists
+        - key: node-role.kubernetes.io/master
+          operator: Exists
+        - key: node-role.kubernetes.io/controlplane
+          operator: Exists
+        - key: node-role.kubernetes.io/etcd
+          operator: Exists
+        - key: CriticalAddonsOnly
           operator: Exists
       affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: node-role.kubernetes.io/control-plane
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/master
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/controlplane
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/etcd
+                operator: Exists
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            - podAffinityTerm:
-                labelSelector:
-                  matchLabels:
-                    app.kubernetes.io/component: operator
-                    app.kubernetes.io/instance: etcd-dr
-                    app.kubernetes.io/name: etcd-dr
-                topologyKey: kubernetes.io/hostname
-              weight: 100
+          - podAffinityTerm:
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/component: operator
+                  app.kubernetes.io/instance: etcd-dr
+                  app.kubernetes.io/name: etcd-dr
+              topologyKey: kubernetes.io/hostname
+            weight: 100
 ---
 # Source: etcd-dr/templates/prometheusrule.yaml
 apiVersion: monitoring.coreos.com/v1

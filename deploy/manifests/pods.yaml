@@ -1,6 +1,6 @@
 # Made from deploy/examples/pods.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES --api-versions monitoring.coreos.com/v1
+#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -984,7 +984,8 @@ rules:
     verbs: ["get","list","watch"]
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Who may write an EtcdRecovery may approve it: those who administer the namespace, and not all who edit there.
+# Write access to an EtcdRecovery is the permission to approve it. `admin` gets it, and `edit` does not. However, `edit` in the
+# release's namespace can act as the operator, and needs no approval to use the permissions that recovery.bind grants.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

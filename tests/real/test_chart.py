@@ -136,14 +136,37 @@ def test_alerts_say_what_to_do_and_can_be_left_out_and_labelled(chart: Chart) ->
 
 
 @pytest.mark.quick
-def test_dashboards_arrive_as_they_are_and_monitors_need_their_operator(chart: Chart) -> None:
+def test_dashboards_arrive_as_they_are(chart: Chart) -> None:
     """Grafana's sidecar finds each file in a ConfigMap with its label."""
-    done = chart.template(KUBEADM, {"grafana.dashboards.enabled": True, "metrics.podMonitor.enabled": True})
+    done = chart.template(KUBEADM, {"grafana.dashboards.enabled": True})
 
     labelled = [each for each in manifests(done.stdout) if each["metadata"]["labels"].get("grafana_dashboard") == "1"]
     carried = {name: text.strip() for each in labelled for name, text in each["data"].items()}
     assert carried == {path.name: path.read_text("utf-8").strip() for path in CHART.glob("files/dashboards/*.json")}
-    assert "monitoring.coreos.com" not in done.stdout
+
+
+MONITORING_VALUES = {"ServiceMonitor": "serviceMonitor", "PodMonitor": "podMonitor", "PrometheusRule": "prometheusRule"}
+
+
+@pytest.mark.parametrize("kind", MONITORING_VALUES)
+@pytest.mark.parametrize(
+    ("api_versions", "is_rendered"),
+    [
+        pytest.param([], True, id="no cluster"),
+        pytest.param(["talos.dev/v1alpha1"], True, id="no cluster, one unrelated API"),
+        pytest.param(["apps/v1/Deployment"], False, id="Argo CD, cluster without the CRDs"),
+        pytest.param(["apps/v1/Deployment", "monitoring.coreos.com/v1"], True, id="Argo CD, cluster with the CRDs"),
+    ],
+)
+def test_monitoring_object_is_rendered_unless_the_cluster_lacks_its_api(
+    chart: Chart, kind: str, api_versions: list[str], is_rendered: bool
+) -> None:
+    flags = [f"--api-versions={version}" for version in api_versions]
+
+    result = chart.template(ALONE, {f"metrics.{MONITORING_VALUES[kind]}.enabled": True}, *flags)
+
+    assert result.returncode == 0, result.stderr
+    assert (kind in {manifest["kind"] for manifest in manifests(result.stdout)}) is is_rendered
 
 
 @pytest.mark.quick
@@ -242,6 +265,16 @@ def test_pod_of_helm_test_is_no_replica_and_may_read_metrics(chart: Chart) -> No
     assert not found["Deployment"][0]["spec"]["selector"]["matchLabels"].items() <= labels
 
 
+def test_pod_of_helm_test_has_egress_to_dns_and_the_operator_if_egress_is_restricted(chart: Chart) -> None:
+    rendered = chart.rendered(EVERYTHING)
+
+    _, policy = (manifest["spec"] for manifest in rendered["NetworkPolicy"])
+    ports = {(port["protocol"], port["port"]) for rule in policy["egress"] for port in rule["ports"]}
+    assert policy["podSelector"]["matchLabels"].items() <= rendered["Pod"][0]["metadata"]["labels"].items()
+    assert ports >= {("UDP", 53), ("TCP", 80), ("TCP", 9379)}
+    assert len(chart.rendered(KUBEADM)["NetworkPolicy"]) == 1
+
+
 def notes(chart, values):
     result = chart.run("install", "etcd-dr", CHART, "--dry-run=client", "--values", values, "--namespace", "etcd-dr")
     assert result.returncode == 0, result.stderr
@@ -259,6 +292,11 @@ def test_notes_are_short_and_list_what_to_keep(chart):
 
     assert len(text.splitlines()) <= 22
     assert all(part in text for part in ("helm test", "s3://company-backups/etcd", "etcd-dr-store", "private key"))
+
+
+def test_notes_warn_if_an_upgrade_stops_the_only_pod(chart: Chart) -> None:
+    assert "helm rollback etcd-dr -n etcd-dr" in notes(chart, PODS)
+    assert "helm rollback" not in notes(chart, KUBEADM)
 
 
 RESTORE_FLAGS = {

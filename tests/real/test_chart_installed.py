@@ -110,8 +110,8 @@ def test_second_release_takes_the_definitions_as_they_are(site: Site) -> None:
     values = (CHART, "--values", KUBEADM)
     site.helm("install", "one", *values)
 
-    assert "of release one in etcd-dr" in site.helm("install", "two", *values)
-    assert "were here before" not in site.helm("upgrade", "one", *values)
+    assert "belong to release one in etcd-dr" in site.helm("install", "two", *values)
+    assert "already existed" not in site.helm("upgrade", "one", *values)
     site.helm("uninstall", "one")
     site.helm("upgrade", "two", *values)
     site.helm("install", "three", *values)
@@ -128,7 +128,11 @@ def test_plain_manifests_are_accepted(site: Site) -> None:
 
         done = site.ask("apply", "--server-side", "--dry-run=server", "-f", "-", said=yaml.safe_dump_all(ours))
 
-        warned = ["restricted volume types" in line for line in done.stderr.splitlines() if line.startswith("Warning")]
+        warnings = [line for line in done.stderr.splitlines() if line.startswith("Warning")]
+        # The node affinity includes this deprecated label on purpose, and the chart's README explains the warning.
+        warned = [
+            "restricted volume types" in line for line in warnings if "node-role.kubernetes.io/master" not in line
+        ]
         assert warned == [True] * (rendering.values == ALONE), done.stderr
 
 
@@ -139,7 +143,7 @@ def test_definitions_that_a_person_applied_are_left_alone_and_take_the_examples(
     examples = yaml.safe_dump_all(yaml.safe_load(annotations["artifacthub.io/crdsExamples"]))
     site.ask("apply", "-f", CHART / "files" / "crds")
 
-    assert "of no release" in site.helm("install", "one", CHART, "--values", KUBEADM)
+    assert "belong to no release" in site.helm("install", "one", CHART, "--values", KUBEADM)
     served = ("api-resources", "-o", "name")  # the list lags behind the definitions that the server has taken
     wait_for("the definitions", lambda: set(DEFINITIONS) <= set(site.ask(*served).stdout.split()), seconds=60)
     site.ask("create", "-n", "etcd-dr", "--dry-run=server", "-f", "-", said=examples)

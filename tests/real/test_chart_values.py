@@ -157,7 +157,9 @@ def test_pods_are_spread_as_asked(chart: Chart) -> None:
     selector = found["Deployment"][0]["spec"]["selector"]
     assert found.pod["topologySpreadConstraints"] == [{**zone, "labelSelector": selector}, own]
     assert "requiredDuringSchedulingIgnoredDuringExecution" in found.pod["affinity"]["podAntiAffinity"]
-    assert chart.rendered(KUBEADM, {"affinity": {"nodeAffinity": {}}}).pod["affinity"] == {"nodeAffinity": {}}
+    own_affinity = {"affinity": {"nodeAffinity": {}}}
+    assert chart.rendered(KUBEADM, own_affinity).pod["affinity"].keys() == {"nodeAffinity"}
+    assert chart.rendered(KUBEADM, own_affinity | {"onControlPlane": False}).pod["affinity"] == {"nodeAffinity": {}}
 
 
 def test_security_contexts_lie_over_ours(chart: Chart) -> None:
@@ -184,6 +186,7 @@ CLAIM = {"extraVolumes": [{"name": "a", "persistentVolumeClaim": {"claimName": "
 AFTER = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}}
 IN_TURN = {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}}
 BEFORE = {"type": "Recreate"}
+ONE_POD_PER_NODE = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname"}]}
 REPLICAS = {
     "no Kubernetes": ({"config.kubernetes": None}, 1, AFTER),
     "no leases": ({"config.kubernetes": {"leases": {"enabled": False}}}, 1, AFTER),
@@ -192,7 +195,8 @@ REPLICAS = {
     "three on wish": ({**LEASES, "replicas": 3}, 3, AFTER),
     "a volume that two can mount": ({"extraVolumes": [{"name": "ca", "configMap": {"name": "ca"}}]}, 1, AFTER),
     "a node for each": ({**LEASES, "spread": "required"}, 2, IN_TURN),
-    "an affinity of one's own": ({**LEASES, "affinity": {"podAntiAffinity": {}}}, 2, IN_TURN),
+    "a required anti-affinity": ({**LEASES, "affinity": {"podAntiAffinity": ONE_POD_PER_NODE}}, 2, IN_TURN),
+    "an affinity that allows one more pod": ({**LEASES, "affinity": {"podAntiAffinity": {}}}, 2, AFTER),
     "the ports of the nodes": ({**LEASES, "hostNetwork": True}, 2, IN_TURN),
     "a claim": ({**LEASES, **CLAIM}, 2, IN_TURN),
     "alone with the ports of the node": ({"hostNetwork": True}, 1, BEFORE),
@@ -243,6 +247,7 @@ AGAINST_THE_SCHEMA = {
     "choices": {"spread": "always", "image.pullPolicy": "Sometimes", "talos.roles": ["os:admin"]},
     "patterns": {"image.digest": "latest", "etcdCertificates.hostPath": "etc/pki"},
     "typos": {"etcdCertificates.hostpath": "/a", "grafana.dashboard": {}, "metrics.serviceMonitor.enable": True},
+    "an approver without a name": {"recovery.approvers": [{"kind": "Group"}]},
     "what other charts have": {"podDisruptionBudget.minAvailable": 1},
     "typos in sections": {"config.cluster": [], "config.kubernetes.lease": False, "config.encryption.recipient": "a"},
     "typos in a cluster": {f"{CLUSTER}.scheduel": {}, f"{CLUSTER}.schedule.corn": "", f"{CLUSTER}.etcd.endpoint": ""},
@@ -255,6 +260,34 @@ def test_helm_names_each_wrong_value(chart: Chart, said: Said) -> None:
     complaint = chart.complaint(KUBEADM, said)
 
     assert [key for key in said if not re.search(rf"\b{key.rpartition('.')[2]}\b", complaint)] == []
+
+
+@pytest.mark.parametrize(
+    ("misspelled_path", "valid_key"),
+    [
+        (f"{CLUSTER}.retention.keep_lst", "keep_last"),
+        (f"{CLUSTER}.health.thresholds.ca_warning", "ca_warning_days"),
+        (f"{STORE}.s3.bukcet", "bucket"),
+        ("metrics.serviceMonitor.intervall", "interval"),
+        ("tolerashuns", "tolerations"),
+    ],
+)
+def test_error_for_an_unknown_key_has_its_path_and_the_valid_keys(
+    chart: Chart, misspelled_path: str, valid_key: str
+) -> None:
+    error = chart.complaint(KUBEADM, {misspelled_path: {"nested": 1}})
+
+    problem, _, valid_keys = error.partition("Valid keys:")
+    assert "/".join(re.findall(r"\w+", misspelled_path)) in problem
+    assert valid_key in re.findall(r"\w+", valid_keys)
+    assert "replicaCount" not in valid_keys
+
+
+def test_lint_fails_for_an_unknown_key(chart: Chart) -> None:
+    result = chart.run("lint", CHART, "--values", KUBEADM, "--set", "image.tga=1")
+
+    assert result.returncode != 0
+    assert "Valid keys:" in result.stdout
 
 
 REFUSED = [

@@ -45,12 +45,14 @@ sections:
   recovery:
     enabled: false
     bind: false
+    approvers: []
     identitySecretName: ''
     volume:
       size: 20Gi
       storageClassName: ''
       accessMode: ReadWriteOnce
       existingClaim: ''
+  recovery.approvers: []
   recovery.volume:
     size: 20Gi
     storageClassName: ''

@@ -22,7 +22,8 @@ it.
 {{- if .Values.fullnameOverride -}}
 {{- .Values.fullnameOverride | trunc 63 | trimSuffix "-" }}
 {{- else -}}
-{{- $name := include "etcd-dr.name" . -}}
+{{- /* In a dependency, .Chart.Name is the alias, which can contain characters that object names cannot. */ -}}
+{{- $name := .Values.nameOverride | default (.Chart.Name | lower | replace "_" "-") | trunc 63 | trimSuffix "-" -}}
 {{- ternary .Release.Name (printf "%s-%s" .Release.Name $name) (contains $name .Release.Name) | trunc 63 | trimSuffix "-" }}
 {{- end -}}
 {{- end }}
@@ -86,7 +87,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- /* Secrets for the registry as a YAML list: each is said by its name, or as Kubernetes has it. */}}
 {{- define "etcd-dr.pullSecrets" -}}
 {{- $found := list }}
-{{- range concat (dig "imagePullSecrets" list (default dict .Values.global)) .Values.imagePullSecrets }}
+{{- range concat (dig "imagePullSecrets" list (default dict .Values.global) | default list) .Values.imagePullSecrets }}
 {{- $found = append $found (ternary (dict "name" .) . (kindIs "string" .)) }}
 {{- end }}
 {{- with uniq $found }}{{ toYaml . }}{{ end }}
@@ -338,18 +339,12 @@ fsGroup: 65532
 seccompProfile: {type: RuntimeDefault}
 {{- end }}
 
-{{- /* Where pods of ours run. A switch rather than default labels: helm merges maps, so `nodeSelector: {}` clears nothing. */}}
-{{- define "etcd-dr.placement" -}}
-{{- $labels := dict }}
-{{- $taints := list }}
-{{- if .Values.onControlPlane }}
-{{- $_ := set $labels "node-role.kubernetes.io/control-plane" "" }}
-{{- $taints = list (dict "key" "node-role.kubernetes.io/control-plane" "operator" "Exists" "effect" "NoSchedule") }}
-{{- end }}
-{{- with merge (dict) .Values.nodeSelector $labels }}
-nodeSelector: {{- toYaml . | nindent 2 }}
-{{- end }}
-{{- with concat $taints .Values.tolerations }}
-tolerations: {{- toYaml . | nindent 2 }}
-{{- end }}
+{{- /*
+"true" unless the target cluster is known to lack the Prometheus operator's API; else empty.
+Helm lists kinds such as apps/v1/Deployment only if it discovered them in a cluster, or if a tool such as Argo CD passed that
+cluster's list. Unlike `lookup`, this needs no permissions.
+*/}}
+{{- define "etcd-dr.rendersMonitoring" -}}
+{{- $apis := .Capabilities.APIVersions }}
+{{- if or ($apis.Has "monitoring.coreos.com/v1") (not ($apis.Has "apps/v1/Deployment")) }}true{{ end }}
 {{- end }}

@@ -5,6 +5,8 @@
 {{- end }}
 {{- $replicas := include "etcd-dr.replicas" . | int }}
 {{- $signing := include "etcd-dr.signingSecret" . }}
+{{- $affinity := include "etcd-dr.operatorAffinity" . | fromYaml }}
+{{- $needsOwnNode := (default dict $affinity.podAntiAffinity).requiredDuringSchedulingIgnoredDuringExecution }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -18,13 +20,13 @@ spec:
   {{- else if and (eq $replicas 1) (include "etcd-dr.heldByOnePod" .) }}
   # The new pod cannot start beside the old one, which has {{ include "etcd-dr.heldByOnePod" . }}.
   strategy: {type: Recreate}
-  {{- else if or (include "etcd-dr.heldByOnePod" .) .Values.affinity (eq .Values.spread "required") | and (gt $replicas 1) }}
+  {{- else if and (gt $replicas 1) (or (include "etcd-dr.heldByOnePod" .) $needsOwnNode) }}
   # There may be no place for one more; while one is replaced, another one goes on.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
   {{- else }}
-  # The old pod goes on until the new one has looked at every cluster: one whose configuration is refused replaces nothing.
+  # The old pods run until a new pod is ready, so a pod with an invalid configuration or a misconfigured store replaces none.
   # Where they meet at a slot of the schedule without leases, it has two snapshots, each whole.
   strategy:
     type: RollingUpdate
@@ -215,18 +217,8 @@ spec:
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- include "etcd-dr.placement" . | trim | nindent 6 }}
-      {{- if .Values.affinity }}
-      affinity: {{- toYaml .Values.affinity | nindent 8 }}
-      {{- else if gt $replicas 1 }}
-      affinity:
-        podAntiAffinity:
-          {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "etcd-dr.selector" . | fromYaml)) }}
-          {{- if eq .Values.spread "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution: {{- list $apart | toYaml | nindent 12 }}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution: {{- list (dict "weight" 100 "podAffinityTerm" $apart) | toYaml | nindent 12 }}
-          {{- end }}
+      {{- with include "etcd-dr.schedulingFields" (list . $affinity) | trim }}
+      {{- nindent 6 . }}
       {{- end }}
       {{- with .Values.topologySpreadConstraints }}
       topologySpreadConstraints:

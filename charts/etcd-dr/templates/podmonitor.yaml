@@ -1,5 +1,5 @@
 {{- include "etcd-dr.complete" . }}
-{{- if and .Values.metrics.podMonitor.enabled (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1") }}
+{{- if and .Values.metrics.podMonitor.enabled (include "etcd-dr.rendersMonitoring" .) }}
 {{- if .Values.metrics.serviceMonitor.enabled }}
 {{- fail "metrics: enable serviceMonitor or podMonitor, not both: every sample would be stored twice" }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- include "etcd-dr.complete" . }}
-{{- if and .Values.metrics.prometheusRule.enabled (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1") }}
+{{- if and .Values.metrics.prometheusRule.enabled (include "etcd-dr.rendersMonitoring" .) }}
 {{- $said := .Values.metrics.prometheusRule }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -72,9 +72,10 @@ rules:
     resources: [etcdsnapshots, etcddrills{{ if and $.Values.recovery.enabled (eq $role "view") }}, etcdrecoveries{{ end }}]
     verbs: {{ toJson $verbs }}
 {{- end }}
-{{- if .Values.recovery.enabled }}
+{{- if and .Values.recovery.enabled (not .Values.recovery.approvers) }}
 ---
-# Who may write an EtcdRecovery may approve it: those who administer the namespace, and not all who edit there.
+# Write access to an EtcdRecovery is the permission to approve it. `admin` gets it, and `edit` does not. However, `edit` in the
+# release's namespace can act as the operator, and needs no approval to use the permissions that recovery.bind grants.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -87,5 +88,31 @@ rules:
     resources: [etcdrecoveries]
     verbs: [get, list, watch, create, update, patch, delete]
 {{- end }}
+{{- end }}
+{{- if and .Values.recovery.enabled .Values.recovery.approvers }}
+---
+# Write access to an EtcdRecovery is the permission to approve it. This Role replaces the ClusterRole that is aggregated to `admin`.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ .Release.Namespace }}-{{ include "etcd-dr.fullname" . }}-approve
+  namespace: {{ $namespace }}
+  labels: {{- include "etcd-dr.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [etcd-dr.io]
+    resources: [etcdrecoveries]
+    verbs: [get, list, watch, create, update, patch, delete]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ .Release.Namespace }}-{{ include "etcd-dr.fullname" . }}-approve
+  namespace: {{ $namespace }}
+  labels: {{- include "etcd-dr.labels" . | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ .Release.Namespace }}-{{ include "etcd-dr.fullname" . }}-approve
+subjects: {{- toYaml .Values.recovery.approvers | nindent 2 }}
 {{- end }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- include "etcd-dr.complete" . }}
-{{- if and .Values.metrics.serviceMonitor.enabled (.Capabilities.APIVersions.Has "monitoring.coreos.com/v1") }}
+{{- if and .Values.metrics.serviceMonitor.enabled (include "etcd-dr.rendersMonitoring" .) }}
 {{- with .Values.metrics.serviceMonitor }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

@@ -1,6 +1,6 @@
 # Made from tests/real/chart/everything.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
 #
-#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES --api-versions monitoring.coreos.com/v1
+#   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
 ---
 # Source: etcd-dr/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
@@ -46,6 +46,36 @@ spec:
     - ports:
       - port: 443
         protocol: TCP
+---
+# Source: etcd-dr/templates/networkpolicy.yaml
+# In a namespace that denies egress by default, the `helm test` pod needs DNS and the operator's port.
+# The rule has no peers, because a pod selector does not match a node-local DNS cache or an operator with hostNetwork.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: etcd-dr-test
+  namespace: etcd-dr
+  labels:
+    helm.sh/chart: etcd-dr-0.1.0
+    app.kubernetes.io/name: etcd-dr
+    app.kubernetes.io/instance: etcd-dr
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/managed-by: Helm
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: etcd-dr
+      app.kubernetes.io/instance: etcd-dr
+      app.kubernetes.io/component: test
+  policyTypes: [Egress]
+  egress:
+    - ports:
+        - {port: 53, protocol: UDP}
+        - {port: 53, protocol: TCP}
+        - {port: 5353, protocol: UDP}
+        - {port: 5353, protocol: TCP}
+        - {port: 9379, protocol: TCP}
+        - {port: 80, protocol: TCP}
 ---
 # Source: etcd-dr/templates/poddisruptionbudget.yaml
 # One of them goes on while a node is drained. A single replica has no budget: it would only hold the drain up.
@@ -404,24 +434,45 @@ spec:
           name: store-ca
       nodeSelector:
         kubernetes.io/os: linux
-        node-role.kubernetes.io/control-plane: ""
       tolerations:
-        - effect: NoSchedule
-          key: node-role.kubernetes.io/control-plane
+        - key: node-role.kubernetes.io/control-plane
+          operator: Exists
+        - key: node-role.kubernetes.io/master
+          operator: Exists
+        - key: node-role.kubernetes.io/controlplane
+          operator: Exists
+        - key: node-role.kubernetes.io/etcd
+          operator: Exists
+        - key: CriticalAddonsOnly
           operator: Exists
         - effect: NoSchedule
           key: dedicated
           operator: Equal
           value: etcd
       affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: node-role.kubernetes.io/control-plane
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/master
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/controlplane
+                operator: Exists
+            - matchExpressions:
+              - key: node-role.kubernetes.io/etcd
+                operator: Exists
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            - labelSelector:
-                matchLabels:
-                  app.kubernetes.io/component: operator
-                  app.kubernetes.io/instance: etcd-dr
-                  app.kubernetes.io/name: etcd-dr
-              topologyKey: kubernetes.io/hostname
+          - labelSelector:
+              matchLabels:
+                app.kubernetes.io/component: operator
+                app.kubernetes.io/instance: etcd-dr
+                app.kubernetes.io/name: etcd-dr
+            topologyKey: kubernetes.io/hostname
 ---
 # Source: etcd-dr/templates/ingress.yaml
 apiVersion: networking.k8s.io/v1

@@ -1,0 +1,78 @@
+{{- /*
+The labels that mark control-plane and etcd nodes, as a YAML list. Distributions use the same keys for their taints.
+Only the keys are compared, because the value is empty on kubeadm and OpenShift, and "true" on k3s and RKE2.
+*/}}
+{{- define "etcd-dr.controlPlaneRoles" -}}
+- node-role.kubernetes.io/control-plane
+- node-role.kubernetes.io/master  # OpenShift, and clusters that were installed before Kubernetes 1.20
+- node-role.kubernetes.io/controlplane  # RKE1
+- node-role.kubernetes.io/etcd  # dedicated etcd nodes of k3s, RKE1 and RKE2
+{{- end }}
+
+{{- /*
+The `affinity` value, restricted to control-plane nodes if `onControlPlane` is set.
+Kubernetes ORs node selector terms and ANDs the expressions of one term, so each term of the user is repeated for each role.
+*/}}
+{{- define "etcd-dr.affinity" -}}
+{{- $affinity := deepCopy .Values.affinity }}
+{{- if .Values.onControlPlane }}
+{{- $nodeAffinity := default dict $affinity.nodeAffinity }}
+{{- $required := default dict $nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution }}
+{{- $terms := list }}
+{{- range $userTerm := default (list dict) $required.nodeSelectorTerms }}
+{{- if and $required.nodeSelectorTerms (not $userTerm.matchExpressions) (not $userTerm.matchFields) }}
+{{- /* An empty term matches no node. Adding a role would make it match. */}}
+{{- $terms = append $terms $userTerm }}
+{{- else }}
+{{- range include "etcd-dr.controlPlaneRoles" $ | fromYamlArray }}
+{{- $expressions := append (default list $userTerm.matchExpressions) (dict "key" . "operator" "Exists") }}
+{{- $terms = append $terms (set (deepCopy $userTerm) "matchExpressions" $expressions) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $_ := set $required "nodeSelectorTerms" $terms }}
+{{- $_ := set $nodeAffinity "requiredDuringSchedulingIgnoredDuringExecution" $required }}
+{{- $_ := set $affinity "nodeAffinity" $nodeAffinity }}
+{{- end }}
+{{- toYaml $affinity }}
+{{- end }}
+
+{{- /* The affinity of the operator's pods. Replicas are spread across nodes unless the user sets `affinity`. */}}
+{{- define "etcd-dr.operatorAffinity" -}}
+{{- $affinity := include "etcd-dr.affinity" . | fromYaml }}
+{{- if and (not .Values.affinity) (gt (include "etcd-dr.replicas" . | int) 1) }}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "etcd-dr.selector" . | fromYaml)) }}
+{{- if eq .Values.spread "required" }}
+{{- $_ := set $affinity "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $term)) }}
+{{- else }}
+{{- $_ := set $affinity "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" (list (dict "weight" 100 "podAffinityTerm" $term))) }}
+{{- end }}
+{{- end }}
+{{- toYaml $affinity }}
+{{- end }}
+
+{{- /* The nodeSelector, tolerations and affinity of a pod. The arguments are the chart's context and the pod's affinity. */}}
+{{- define "etcd-dr.schedulingFields" -}}
+{{- $values := (first .).Values }}
+{{- $tolerations := list }}
+{{- if $values.onControlPlane }}
+{{- /* k3s and RKE2 recommend CriticalAddonsOnly for servers. No effect is given, because both NoSchedule and NoExecute are in use. */}}
+{{- range append (include "etcd-dr.controlPlaneRoles" (first .) | fromYamlArray) "CriticalAddonsOnly" }}
+{{- $tolerations = append $tolerations (dict "key" . "operator" "Exists") }}
+{{- end }}
+{{- end }}
+{{- with $values.nodeSelector }}
+nodeSelector: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with concat $tolerations $values.tolerations }}
+tolerations: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with last . }}
+affinity: {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+
+{{- /* The scheduling fields of the `helm test` pod. It runs on the same nodes as the operator, without the rules between pods. */}}
+{{- define "etcd-dr.placement" -}}
+{{- include "etcd-dr.schedulingFields" (list . (pick (include "etcd-dr.affinity" . | fromYaml) "nodeAffinity")) }}
+{{- end }}
