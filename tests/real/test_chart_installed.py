@@ -121,6 +121,7 @@ def test_second_release_takes_the_definitions_as_they_are(site: Site) -> None:
 @pytest.mark.matrix
 def test_plain_manifests_are_accepted(site: Site) -> None:
     """The server takes each, but for the kinds that others define; only a host path breaks "restricted"."""
+    site.ask("create", "namespace", "apisix")
     for rendering in renderings():
         whole = manifests(rendering.manifest.read_text(encoding="utf-8"))
         ours = [each for each in whole if not each["apiVersion"].startswith(("monitoring.coreos.com", "talos.dev"))]
