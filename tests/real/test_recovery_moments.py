@@ -84,7 +84,7 @@ def test_last_seconds_survive_the_loss_of_all_members_and_a_mistake_is_taken_bac
     [built] = nodes.facts_of(parse_plan_file(json.dumps(lost).encode(), subject="plan"), "fetch-snapshot")
     assert built["hash"] == then
     assert restored["report"]["verification"]["is_as_predicted"] is True
-    assert restored["report"]["real_loss_revisions"] == 0
+    assert restored["report"]["real_loss_revisions"] is None
     assert nodes.value_of("prices") == "prices"
 
     nodes.write_keys("right")

@@ -95,7 +95,7 @@ def test_running_survivor_is_rebuilt_from_with_everything_it_had_applied(rig: Re
 
     assert (plan.way, plan.chosen.target) == (Way.REBUILD, "m1")
     assert rig.is_as_planned(plan)
-    assert (rig.lost_keys(), report.real_loss_revisions) == (0, 0)
+    assert (rig.lost_keys(), report.real_loss_revisions) == (0, None)
     assert rig.facts_of(plan, "fetch-survivor")[0]["equals_live_hash"] is True
     assert len(rig.aside("m1")) == 1
     assert Path(report.safety_copies["m1"]).stat().st_size > 0

@@ -95,7 +95,12 @@ SOURCES = {
     "a snapshot that has more than the survivor stands first, with both losses": Row(
         "save revision=5000; wipe cp1 cp2",
         "lost, cp1 cp2 wiped: restore S1",
-        {"possible": "restore rebuild", "ways.0.is_recommended": True, "rebuild.loss.revisions": 4000},
+        {
+            "possible": "restore rebuild",
+            "ways.0.is_recommended": True,
+            "rebuild.loss.revisions": None,
+            "rebuild.loss.text": "at least 4000 revisions...",
+        },
     ),
 }
 
@@ -134,10 +139,10 @@ EMPTY_DISKS = {
         LESS_THAN_STORED,
         DOWN_IN_DOUBT,
         {
-            "commands": "--way start --snapshot S1 --roll-back",
-            "ways.0.loss.revisions": 4600,
-            "ways.0.loss.text": "...S1...",
-            "seen.setback.revisions": 4600,
+            "commands": "--snapshot S1 --roll-back --way start",
+            "start.loss.revisions": None,
+            "start.loss.text": "...S1...",
+            "seen.setback.new_revisions": 399,
         },
     ),
     "it is rolled back on a word": Row(
@@ -197,7 +202,7 @@ EMPTY_DISKS = {
         for cluster_id in (CLUSTER_ID, 0xABC)
     },
     "a snapshot of seconds ago says so too": Row(
-        "save revision=5000 hours_ago=0.001", DISPUTE, {"seen.setback.revisions": 4000}
+        "save revision=5000 hours_ago=0.001", DISPUTE, {"seen.setback.lost": "...S1 (revision 5000)"}
     ),
     "a snapshot of meanwhile, or of another id, is no sign of loss": Row(
         f"save revision=5000 hours_ago=0; {OF_ANOTHER_ID}; write_meanwhile up_to=5001", "held: nothing"
@@ -217,11 +222,11 @@ TWO_HISTORIES = {
         {
             "histories": [(("cp1",), 1000, True), (("cp2", "cp3"), 5000, False)],
             "history_text": f"...{CLUSTER_ID:x}...dd...revision 5000...",
-            "offered": "--way replace --member cp2 ...--way rebuild --member cp2",
+            "offered": "--way rebuild --member cp2 --way replace --member cp2...",
         },
     ),
     "the one that serves goes on by a word": Row(
-        f"{RESTORED_ON_ONE}; ask replace member=cp2", more={"loss.revisions": 4000}
+        f"{RESTORED_ON_ONE}; ask replace member=cp2", more={"loss.revisions": None, "loss.text": "...cp2...5000..."}
     ),
     "the stopped history goes on by a word, and all data is kept": Row(
         f"{RESTORED_ON_ONE}; ask rebuild member=cp2",
@@ -237,7 +242,7 @@ TWO_HISTORIES = {
     ),
     "what that snapshot has is part of the loss": Row(
         f"{RESTORED_ON_ONE}; save revision=9000; ask replace member=cp2",
-        more={"loss.revisions": 8000, "loss.text": "...cp2...S1..."},
+        more={"loss.revisions": None, "loss.text": "...S1...cp2..."},
     ),
     "kubeadm's first node begins anew under its old id, and replaces nobody": Row(
         f"{BESIDE_ONE} revision=5000", TWO_CLUSTERS, {"cp2.evidence.-1": "...began anew..."}
@@ -255,11 +260,12 @@ TWO_HISTORIES = {
         ONE_HAS_MORE,
         {
             "histories": [(("cp1", "cp2"), 1000, True), (("cp3",), 1040, True)],
-            "offered": "--way replace --member cp3 --way rebuild --member cp3",
+            "offered": "--way rebuild --member cp3 --way replace --member cp3",
         },
     ),
     "the majority goes on without it": Row(
-        "diverge cp3 revision=1040; ask replace member=cp3", more={"loss.revisions": 40}
+        "diverge cp3 revision=1040; ask replace member=cp3",
+        more={"loss.revisions": None, "loss.text": "at least 40 revisions..."},
     ),
     "all go on with the member that has more": Row(
         "diverge cp3 revision=1040; ask rebuild member=cp3",
@@ -379,7 +385,7 @@ LOG_OF_CHANGES = {
         {"commands": "--way rebuild --member cp1 --snapshot S1", "refusal": "...restored by other means..."},
     ),
     "a cluster that serves with less than the log is in question": Row(
-        "record", DISPUTE, {"seen.setback.revisions": 500, "seen.dispute": "...--roll-back --at..."}
+        "record", DISPUTE, {"seen.setback.lost": "...(revision 1500)", "seen.dispute": "...--roll-back --at..."}
     ),
     "what was logged while members were asked raises no question": Row(
         "record last=1001 minutes_ago=0; write_meanwhile up_to=1001", "held: nothing"

@@ -121,7 +121,7 @@ def test_end_of_the_log_is_restored_when_all_members_are_lost(world: RecordedDis
     assert (plan.source and plan.source.revision) == world.last
     assert outcome.state is RecoveryState.FINISHED
     assert outcome.report.verification["is_as_predicted"] is True
-    assert outcome.report.real_loss_revisions == 0
+    assert outcome.report.real_loss_revisions is None  # the lost members may have had later writes
     assert world.fetched_hash(plan) == boltdb.hash_kv(world.database.to_bytes()).hash
     for node in world.plane.nodes:
         assert node.data is not None
@@ -162,7 +162,7 @@ def test_damaged_log_is_used_up_to_the_damage_and_said_so(world: RecordedDisaste
 
     assert (restore.moment and restore.moment.revision) == world.last - 1
     assert any("can be read until" in reason for reason in restore.reasons)
-    assert restore.loss.revisions == 1
+    assert "at least 1 revision;" in restore.loss.text
 
 
 def test_log_that_no_key_opens_leaves_the_snapshot_alone_and_says_so(world: RecordedDisaster) -> None:
@@ -177,7 +177,7 @@ def test_log_that_no_key_opens_leaves_the_snapshot_alone_and_says_so(world: Reco
 
     assert (restore.is_possible, restore.moment) == (True, None)
     assert any("no key is at hand" in reason for reason in restore.reasons)
-    assert restore.loss.revisions == world.last - world.snapshot.manifest.database.revision
+    assert f"at least {world.last - world.snapshot.manifest.database.revision} revisions" in restore.loss.text
 
 
 def test_survivor_with_less_than_the_log_is_not_recommended(world: RecordedDisaster) -> None:
@@ -189,7 +189,7 @@ def test_survivor_with_less_than_the_log_is_not_recommended(world: RecordedDisas
 
     assert (candidates[0].way, candidates[0].is_recommended) == (Way.RESTORE, True)
     rebuild = next(each for each in candidates if each.way is Way.REBUILD)
-    assert rebuild.loss.revisions == 2
+    assert "at least 2 revisions" in rebuild.loss.text
 
 
 def test_quiet_time_behind_the_snapshot_is_no_loss(world: RecordedDisaster) -> None:

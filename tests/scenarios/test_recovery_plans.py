@@ -423,7 +423,8 @@ RESTORE = {
         "save cluster_id=0xBAD; wipe all; ask restore snapshot=S1 foreign_snapshot=True", more={"chosen": "restore S1"}
     ),
     "to name a snapshot is to ask for a restore": Row(
-        "save; wipe cp1 cp2; ask snapshot=S1", more={"chosen": "restore S1", "loss.revisions": 100}
+        "save; wipe cp1 cp2; ask snapshot=S1",
+        more={"chosen": "restore S1", "loss.revisions": None, "loss.text": "...at least 100 revisions"},
     ),
     "data of an unknown cluster asks whether the store is the right one": Row(
         STRAY, "lost, cp1 cp2 wiped, cp3 foreign: no advice", {"restore.reasons": "...right store..."}

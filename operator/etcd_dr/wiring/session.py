@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -36,6 +37,7 @@ from etcd_dr.errors import (
     EtcdDrError,
     FileUnreadable,
     IdentityMissing,
+    KubernetesError,
     RecipientInvalid,
     UsageError,
 )
@@ -256,6 +258,20 @@ class Session:
         except (ConfigError, FileUnreadable) as error:
             reason, now = f"nothing can be looked at from here: {error}", self.context.clock.now()
             return Present(now, QuorumStatus.CANNOT_TELL, reason, "etcd-dr recover assess")
+
+    def is_statefulset_held(self) -> bool:
+        """Return whether etcd-dr is blocking pod scheduling for the members' StatefulSet. False if that is unknown."""
+        from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
+
+        section = self.target.control_plane.pods if self.target.control_plane is not None else None
+        if section is None:
+            return False
+        try:
+            with closing(open_statefulset(section)) as api:
+                statefulset = api.statefulset()
+        except KubernetesError:
+            return False  # the hold or the assessment that follows reports the error
+        return statefulset is not None and statefulset.is_held
 
     def unfinished(self, said: str | None) -> str | None:
         """Return which recovery is meant, as `only_unfinished` does."""

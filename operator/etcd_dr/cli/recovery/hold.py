@@ -62,6 +62,9 @@ def agree_while_held(
     plane, screen = session.control_plane, questions.screen
     if plane is None or not platform_named(plane.platform).makes_members_anew:
         return agree(session, questions, choice)
+    if session.is_statefulset_held():
+        screen.line(f"{_name(session)} is already held: {_HELD}.")
+        return agree(session, questions, choice)
     screen.line("A StatefulSet starts etcd on an empty claim within seconds, and that may begin an empty cluster.")
     screen.line(f"While it is held, {_HELD}.")
     is_wanted = questions.choose(f"Hold {_name(session)} before anything else", ("yes", "no"), default="yes") == "yes"

@@ -70,15 +70,27 @@ _RUN_WORDS = {
 }
 
 
-def standing_lines(assessment: Assessment, lock: RecoveryLock | None = None) -> Page:
-    """Yield how the quorum stands, and what must be known before anything is done. `lock` is of a recovery that has not ended."""
+def standing_lines(assessment: Assessment, lock: RecoveryLock | None = None, *, paste: Paste | None = None) -> Page:
+    """Yield how the quorum stands, and what must be known before anything is done. `lock` is of a recovery that has not ended.
+
+    `paste` completes the command that restores missing data. Omit it if the running command offers that restore.
+    """
     words, style = STANDING_WORDS[assessment.quorum]
-    if assessment.setback and assessment.quorum is QuorumStatus.MAY_RETURN:
+    setback = assessment.setback
+    if setback is not None and assessment.is_held:
+        words, style = "the cluster is missing data, although it has quorum", "bad"
+    elif setback is not None:
         words = "quorum is lost, and would return with less than there was"
     yield f"{assessment.cluster}: {words}", style
+    if setback is not None:
+        yield setback.finding, "bad"
+        yield setback.advice
+        if setback.command and paste is not None:
+            yield ["To restore the data from the store, run:", f"  {paste.completed(setback.command)}"]
     yield assessment.reason
     yield from ((line, "bad") for told in assessment.urgent for line in told.splitlines())
-    yield from ((told, "bad") for told in (assessment.dispute, history_text(assessment)) if told)
+    dispute = "" if setback is not None and assessment.dispute == setback.reason else assessment.dispute
+    yield from ((told, "bad") for told in (dispute, history_text(assessment)) if told)
     if unpaused := to_pause(assessment.owners):
         yield ["", ("No recovery begins until this is paused:", "doubtful")]
         yield from ((line, "whole") for told in unpaused for line in told.splitlines())
@@ -92,10 +104,15 @@ def standing_lines(assessment: Assessment, lock: RecoveryLock | None = None) -> 
 
 
 def assessment_page(
-    assessment: Assessment, lock: RecoveryLock | None = None, *, ways: Sequence[Part] = (), in_full: bool = False
+    assessment: Assessment,
+    lock: RecoveryLock | None = None,
+    *,
+    ways: Sequence[Part] = (),
+    in_full: bool = False,
+    paste: Paste | None = None,
 ) -> Page:
     """Yield how the quorum stands, then `ways`, then where each member stands."""
-    yield standing_lines(assessment, lock)
+    yield standing_lines(assessment, lock, paste=paste)
     if ways:
         yield ["", *ways]
     yield ["", members_page(assessment, in_full=in_full)]
@@ -109,7 +126,7 @@ def said_of_members(assessment: Assessment) -> frozenset[str]:
 
 def members_page(assessment: Assessment, *, in_full: bool = True) -> Page:
     """Yield where each member stands, and what else was seen; else than `in_full` only what is wrong with whom."""
-    yield _member_table(assessment.members)
+    yield _member_table(assessment.members, is_missing_data=assessment.setback is not None)
     if in_full:
         for member in assessment.members:
             yield ["", f"{member.name or member.node}:", *(f"  {sentence}" for sentence in member.evidence)]
@@ -145,12 +162,17 @@ def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
         yield f"{', '.join(name for name, _ in affected)}: {texts.pop() if len(texts) == 1 else shared}"
 
 
-def _member_table(members: Iterable[MemberAssessment]) -> Table:
+def _member_table(members: Iterable[MemberAssessment], *, is_missing_data: bool) -> Table:
+    def verdict(member: MemberAssessment) -> Cell:
+        if is_missing_data and member.verdict is MemberVerdict.HEALTHY:
+            return ", ".join(filter(None, ("running, data missing", member.cause))), "bad"
+        return _verdict(member), STYLE_OF[member.verdict]
+
     rows = (
         (
             member.name or (id_text(member.id) if member.id is not None else None),
             member.node or None,
-            (_verdict(member), STYLE_OF[member.verdict]),
+            verdict(member),
             member.revision,
             member.raft_term,
             None if member.database_bytes is None else size(member.database_bytes),
@@ -348,10 +370,25 @@ def plan_page(plan: Plan, *, known: Collection[str] = (), in_full: bool = False)
     if rows:
         yield facts(rows)
     yield _listed("what came later and is given up:", [*given_up.lines] if given_up is not None else [])
+    yield _listed("discarded writes:", _discarded_writes_lines(plan))
     yield _listed("what has changed since the snapshot:", [*difference_lines(plan.surroundings)])
     if in_full:
         yield ["", facts(_step_rows(plan.steps))]
     yield _listed("afterwards, by hand:", plan.afterwards)
+
+
+def _discarded_writes_lines(plan: Plan) -> list[str]:
+    """Return where the plan keeps the writes that it discards from a cluster that has quorum."""
+    if plan.way not in (Way.RESTORE, Way.REBUILD) or plan.facts.standing != QuorumStatus.HELD:
+        return []
+    lines = ["The cluster keeps accepting writes until etcd is stopped. Those writes are discarded too."]
+    if plan.safety_snapshot_step is None:
+        return [*lines, "This plan takes no safety snapshot. The discarded writes remain only in the old data."]
+    return [
+        *lines,
+        "A safety snapshot of the current data is stored first, unless you use --without-store.",
+        "The final report shows its ID. To download it, run: etcd-dr snapshot fetch ID --to discarded.db",
+    ]
 
 
 def _source_rows(plan: Plan) -> Iterator[tuple[str, str]]:
@@ -408,8 +445,13 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -
         yield "recovery time", _recovery_time(report)
     if outcome.state is RecoveryState.FINISHED:
         yield "loss, as planned", loss_words(report.planned_loss)
-        if lost := found_loss(report):
-            yield "loss, as found", lost
+        if outcome.plan.way in (Way.RESTORE, Way.REBUILD):
+            yield "loss, as found", found_loss(report) or "the exact number of revisions is unknown"
+        if safety := report.safety_snapshot:
+            yield (
+                "safety snapshot",
+                f"{safety['snapshot_id']}, with the discarded writes up to revision {safety.get('revision')}",
+            )
         if found.get("hash") is not None:
             told = f"{found['hash']} on {found.get('members')} members at revision {found.get('revision')}"
             yield "HashKV", f"{told}{', as predicted' if found.get('is_as_predicted') else ''}"

@@ -12,9 +12,11 @@ from contextlib import AbstractContextManager
 from dataclasses import replace
 from pathlib import Path
 
+from etcd_dr.adapters.local_copies import find_local_copies
 from etcd_dr.cli.output import Page, Screen
 from etcd_dr.cli.process import whoami
 from etcd_dr.cli.recovery.hold import agree_while_held
+from etcd_dr.cli.recovery.local_copies import copies_document, copies_page
 from etcd_dr.cli.recovery.pages import (
     RunPage,
     answer_lines,
@@ -95,7 +97,9 @@ def assess(run: Run, options: RecoverAssess) -> None:
         look = session.look(choice)
         known = said_of_members(look.assessment)
         ways = candidate_page(look.candidates, paste=run.paste, known=known, in_full=options.verbose)
-        page = assessment_page(_to_paste(run, look.assessment), look.lock, ways=[ways], in_full=options.verbose)
+        page = assessment_page(
+            _to_paste(run, look.assessment), look.lock, ways=[ways], in_full=options.verbose, paste=run.paste
+        )
         run.answer(assessment_document(look.assessment, look.candidates), page)
 
 
@@ -302,13 +306,17 @@ def status(run: Run, options: RecoverStatus) -> int:
 def _tell_past(run: Run, session: Session, outcome: RecoveryOutcome) -> int:
     """Tell of a recovery that was over before, and of what is there now; the status is not 0 where that is not well."""
     present, now = session.look_now(), session.context.clock.now()
-    run.answer(outcome_document(outcome, present), past_page(outcome, present, now=now))
+    copies = find_local_copies(recoveries_dir(session.state_dir, session.layout.cluster))
+    document = outcome_document(outcome, present) | copies_document(copies)
+    run.answer(document, [past_page(outcome, present, now=now), copies_page(copies)])
     return 0 if present is None or present.is_well else NoUsableMember.exit_status
 
 
 def _answer(run: Run, session: Session, outcome: RecoveryOutcome) -> None:
-    kept = recoveries_dir(session.state_dir, session.layout.cluster) / outcome.plan.recovery_id
-    run.answer(outcome_document(outcome), outcome_page(outcome, report_path=str(kept / "report.md"), paste=run.paste))
+    recoveries = recoveries_dir(session.state_dir, session.layout.cluster)
+    copies = find_local_copies(recoveries)
+    page = outcome_page(outcome, report_path=str(recoveries / outcome.plan.recovery_id / "report.md"), paste=run.paste)
+    run.answer(outcome_document(outcome) | copies_document(copies), [page, copies_page(copies)])
 
 
 def _shown(run: Run, page: RunPage) -> OnEntry:

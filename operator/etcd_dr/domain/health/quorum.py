@@ -221,6 +221,8 @@ def _held(ballot: Ballot) -> Quorum:
     tolerance = max(0, fault_tolerance(voters=ballot.voters, healthy=healthy))
     refusing = f", {ballot.refusing} {ballot.refuse}" if ballot.refusing else ""
     reason = f"{ballot.agreeing} of {ballot.voters} voters take part{refusing}, {needed} are needed"
+    if ballot.voters == 1:
+        reason = "the only voter takes part"
     if ballot.agreeing < needed:
         reason = f"a read went through quorum, but only {ballot.agreeing} of {ballot.voters} voters answered in time"
     verdict = QuorumVerdict.HELD if tolerance else QuorumVerdict.HELD_WITHOUT_TOLERANCE

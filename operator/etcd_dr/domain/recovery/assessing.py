@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -26,7 +26,7 @@ from etcd_dr.domain.health.membership import (
 from etcd_dr.domain.health.observation import NOT_ASKED, CertificateRole, EndpointObservation
 from etcd_dr.domain.health.quorum import judge_quorum
 from etcd_dr.domain.nodes.etcd import COPY_HELD_OPEN
-from etcd_dr.domain.raised_revisions import highest_logged, revision_of, written_by, written_in
+from etcd_dr.domain.raised_revisions import highest_logged, written_by, written_in
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     Gathered,
@@ -93,7 +93,7 @@ def assess(gathered: Gathered) -> Assessment:
         known_cluster_ids=cluster.known_ids,
         statements=dict(gathered.statements),
         blinded=blinded,
-        own_revision=_own_revision(gathered, members, cluster.known_ids),
+        own_revision=_own_revision(members),
         written=(
             *written_in(gathered.snapshots),
             *(written_by(m.revision, entries=m.applied_index) for m in members if m.revision is not None),
@@ -421,12 +421,10 @@ def _highest(gathered: Gathered, members: Sequence[MemberAssessment]) -> int | N
     return max([*live, *stored, *foreign, *([logged] if logged else [])], default=None)
 
 
-def _own_revision(gathered: Gathered, members: Sequence[MemberAssessment], known_ids: Collection[int]) -> int | None:
-    """Over this cluster's own history: its members, and its snapshots under any id that it has had."""
-    live = [m.revision for m in members if m.verdict is not MemberVerdict.FOREIGN and m.revision is not None]
-    known = {id_text(each) for each in known_ids}
-    stored = [revision_of(s) for s in gathered.snapshots if s.manifest.source.cluster_id in known]
-    return max([*live, *stored], default=None)
+def _own_revision(members: Sequence[MemberAssessment]) -> int | None:
+    """Return the highest revision of the members with this history. Snapshots may be from another history."""
+    own = (member for member in members if member.verdict is not MemberVerdict.FOREIGN)
+    return max((member.revision for member in own if member.revision is not None), default=None)
 
 
 def _urgent(members: Sequence[MemberAssessment]) -> Iterator[str]:

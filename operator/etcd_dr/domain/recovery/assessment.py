@@ -31,6 +31,7 @@ from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.raised_revisions import Written, revisions_between
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.text import count
 
 
 class Statement(StrEnum):
@@ -97,6 +98,7 @@ class MemberAssessment:
     answers, whatever its data is worth. `endpoint` is the client URL by which it is asked from here. `history` is the
     id of the cluster that its data is of, where that is known; `began_anew`: it answers for a cluster that it began
     without its data, under the old id; `is_outlived`: the others may have done so, and it has what was before. `refuses_us`: it runs, and may serve everybody else.
+    `predates_recovery` is true if a later recovery of this cluster superseded its data.
 
     It is judged by these: `member` is it as it is listed, None: only the node is known, which `look` tells of. `seen`
     answered as this member; `foreign` answered in its place as a member of another cluster; `tried` did not.
@@ -127,6 +129,7 @@ class MemberAssessment:
     history: int | None = None
     began_anew: bool = False
     is_outlived: bool = False
+    predates_recovery: bool = False
     refuses_us: bool = False
     member: Member | None = None
     look: NodeLook | None = None
@@ -209,12 +212,23 @@ class QuorumStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Setback:
-    """What the cluster that serves, or would serve again, has less than before. `reason` says how it is known and
-    what to do, `lost` what is given up by going on with it, and `revisions` how many of them at least."""
+    """Evidence that the cluster lacks data that it had before, for example after a bootstrap on empty disks.
 
-    reason: str
+    `lost` describes the data that stays lost if the cluster continues as it is. `new_revisions` is the most that the
+    cluster can have written since it lost the data. `command` plans a restore of the missing data, if the store has it.
+    """
+
+    finding: str
     lost: str
-    revisions: int
+    new_revisions: int
+    advice: str = ""
+    command: str = ""
+
+    @property
+    def reason(self) -> str:
+        """The finding, the advice and the command in one line."""
+        restore = f"To restore from the store, run: {self.command}" if self.command else ""
+        return ". ".join(filter(None, (self.finding, self.advice, restore)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,8 +242,8 @@ class Assessment:
     tells whose is right: then a person decides. `setback`: the cluster had more before, and may have begun anew
     without it, which is a dispute, too. `statements` are what a person said, by member. `alarms` are the kinds of
     alarm that are raised, also by members that are gone. `blinded` says why no live member could be asked for a
-    reason of our own: then nothing is done, because they may be alive. `own_revision` is the highest revision of this
-    history, over its members and its snapshots. `written`: which revisions the logs wrote that were seen, of members
+    reason of our own: then nothing is done, because they may be alive. `own_revision` is the highest revision of the
+    members that have this history. `written`: which revisions the logs wrote that were seen, of members
     and snapshots; the others were skipped by a recovery that raised them. `urgent` is what is to be done before
     anything else, since data is about to vanish: sentences with commands. `server`: the members are of a distribution
     that runs etcd itself, such as k3s.
@@ -336,10 +350,7 @@ class Assessment:
         return tuple(m for m in self.members if m.verdict is MemberVerdict.FOREIGN and not self._is_behind_us(m))
 
     def _is_behind_us(self, member: MemberAssessment) -> bool:
-        if member.revision is None:
-            return False
-        is_ours = member.history != self.cluster_id and member.history in self.known_cluster_ids
-        return member.revision <= 1 or (is_ours and member.revision <= (self.own_revision or 0))
+        return member.revision is not None and (member.revision <= 1 or member.predates_recovery)
 
     def absent_ids(self, serving: Iterable[MemberAssessment]) -> tuple[str, ...]:
         """Return the ids of the listed members that are not among these; no step waits for them.
@@ -470,7 +481,9 @@ def judge_voters(
     able = [m for m in voters if m.verdict.may_vote_again]
     lost = [m for m in voters if m.verdict.is_lost_for_good]
     unknown = [m for m in voters if m not in able and m not in lost]
-    counted = f"{len(voters)} voters, {needed} needed: {_count(able, 'with their data')}, {_count(lost, 'lost')}"
+    counted = (
+        f"{count(len(voters), 'voter')}, {needed} needed: {_count(able, 'with their data')}, {_count(lost, 'lost')}"
+    )
     if unknown:
         counted += f", {_count(unknown, 'unknown')}"
     if len(able) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in able):

@@ -1,9 +1,8 @@
 """Data that differs between members: of several histories, or of members that should be equal.
 
 - Several histories come about when a snapshot is restored on one node only, when a node that lost its data begins a
-  cluster of its own, or when members of two clusters are mixed. Revisions of two histories cannot be subtracted to
-  what was written: the distance is a lower bound where the one that is given up is ahead, and says nothing where it
-  is behind.
+  cluster of its own, or when members of two clusters are mixed. Revisions of two histories are never subtracted, so
+  the loss of giving up a history has no number.
 - A member that is known to differ may hold revisions that the others never had, as when two different snapshots were
   restored by hand. It is told by more revisions than entries of the log, since each takes an entry of its own. What
   only it has counts as another history, although it is in the same cluster.
@@ -36,9 +35,10 @@ from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
 from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.text import count
 
 SMALL_BYTES = 256 << 20
-_KEPT = "it is set aside, not deleted"
+_KEPT = "the old data is moved aside, not deleted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,33 +132,29 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
     """Return what is given up when a member's data makes way for that of the cluster that serves."""
     if own := revisions_of_its_own(assessment, member):
         others = _highest(_own(assessment))
-        text = f"what only {member.name} has: it is at revision {member.revision}, the others at {others}; {_KEPT}"
-        return Loss(revisions=own, text=text)
+        return Loss(
+            text=f"at least {count(own, 'revision')} that only {member.name} has: it is at revision {member.revision}, "
+            f"the others at {others}; {_KEPT}"
+        )
     if member not in assessment.rivals:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
         text = f"nothing that the majority has; the data of {member.name}, which differs, is kept"
         return Loss(seconds=0.0, revisions=0, text=text) if differs else NO_LOSS
-    at = assessment.own_revision
-    loss = f"what {member.name} holds and the cluster that serves has not"
-    if member.revision is None:
-        return Loss(text=f"{loss}; how much that is, is not known; {_KEPT}")
-    return Loss(
-        revisions=assessment.revisions_between(at, member.revision) or None,
-        text=f"{loss}: it is at revision {member.revision}, that cluster at {at or 'none'}; {_KEPT}",
-    )
+    revision = f" (revision {member.revision})" if member.revision is not None else ""
+    return Loss(text=f"all data that only {member.name} has{revision}, which is from a different history; {_KEPT}")
 
 
 def loss_of_going_back(assessment: Assessment, rival: MemberAssessment) -> Loss:
     """Return what is given up when this cluster's own data makes way for a rival's."""
     own = _own(assessment)
+    unapplied = f"any writes that {rival.name} had not applied"
     if not own:
-        return Loss(text=f"nothing that is seen; only {rival.name} and those of its history have data")
-    names = ", ".join(m.name for m in own)
-    at = assessment.own_revision if rival in assessment.rivals else _highest(own)
-    if at == UNWRITTEN:
-        return Loss(text=f"nothing: no key was written to this cluster, which {names} began")
-    ahead = assessment.revisions_between(rival.revision, at) or None
-    return Loss(revisions=ahead, text=f"what this cluster has on {names}, up to revision {at}; {_KEPT}")
+        return Loss(text=f"{unapplied}; only members with its history have data")
+    names, revision = ", ".join(m.name for m in own), _highest(own)
+    if revision == UNWRITTEN:
+        return Loss(text=f"{unapplied}; no key was written to the cluster on {names}")
+    at = f" (revision {revision})" if revision is not None else ""
+    return Loss(text=f"all data that only the cluster on {names} has{at}, and {unapplied}; {_KEPT}")
 
 
 def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
@@ -167,7 +163,7 @@ def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
     if not others:
         return loss
     text = f"{loss.text}; and what another history holds: {'; '.join(map(str, others))}, which is set aside"
-    return Loss(seconds=loss.seconds, revisions=loss.revisions or None, text=text)
+    return Loss(seconds=loss.seconds, text=text)
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,11 +16,12 @@ from typing import TYPE_CHECKING
 
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
-from etcd_dr.domain.cluster import id_text, quorum_size
+from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.objects.keys import ANY_PREFIX
 from etcd_dr.domain.protobuf import varint
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Setback
 from etcd_dr.domain.recovery.estimates import duration_text
+from etcd_dr.domain.recovery.later_writes import LaterWrites
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.text import ahead_words, count, is_ahead, moment
 
@@ -43,8 +44,11 @@ class KeptRecord(BaseModel):
 
 
 class Loss(KeptRecord):
-    """What is lost. None: not known; zero is a promise. `text` follows "it loses": the loss first, then what it
-    rests on and what stays."""
+    """The data that a recovery method loses.
+
+    A number is never lower than the true loss when the plan is made, and is None if that cannot be guaranteed. A lower
+    bound appears only in `text`, which completes the sentence "It loses ...".
+    """
 
     seconds: float | None = None
     revisions: int | None = None
@@ -55,41 +59,45 @@ class Loss(KeptRecord):
 NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="nothing")
 
 
-def restore_loss(assessment: Assessment, snapshot: Snapshot, *, pace: float | None) -> Loss:
-    """Return what is lost with everything after the snapshot. `pace` is in revisions per second, for the sentence."""
-    revision = snapshot.manifest.database.revision
-    highest = assessment.highest_revision_seen or revision
-    ahead = assessment.revisions_between(revision, highest)
-    ended = writes_ended_at(assessment)
-    until = ended or assessment.assessed_at
+def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites, *, pace: float | None) -> Loss:
+    """Return the loss of restoring a snapshot. `pace` is in revisions per second, and is used only for an estimate."""
     if is_ahead(snapshot.taken_at, now=assessment.assessed_at):
-        told = (
+        text = (
             "everything written after it was taken, and how long ago that was is not known: it is of "
             f"{ahead_words(snapshot.taken_at, now=assessment.assessed_at)}, so one of the two clocks is wrong"
         )
-        return Loss(revisions=ahead or None, text=f"{told}; at least {count(ahead, 'revision')}" if ahead else told)
-    seconds = max(0.0, (until - snapshot.taken_at).total_seconds())
-    clock = " by the store's clock" if snapshot.clock_lead else ""
-    bound = "its members last wrote then" if ended else "it is not known when the cluster stopped, so until now"
-    text = f"at most {duration_text(seconds)}: everything written after {moment(snapshot.taken_at)}{clock} ({bound})"
-    now = assessment.cluster_id
-    is_another = now is not None and snapshot.manifest.source.cluster_id not in ("", id_text(now))
-    if ahead is None or (ahead and is_another):
-        return Loss(
-            seconds=seconds,
-            text=f"{text}; a recovery since then raised the revisions, so how many of them were written is not known",
-        )
-    if ahead:
-        return Loss(
-            seconds=seconds, revisions=ahead, text=f"{text}; at least {count(ahead, 'revision')}, up to {highest}"
-        )
-    if ended is not None and seconds == 0:
+        return Loss(revisions=later.revisions, text=text + later.clause)
+    last_write = None if assessment.is_held else writes_ended_at(assessment)
+    seconds = max(0.0, ((last_write or assessment.assessed_at) - snapshot.taken_at).total_seconds())
+    if last_write is not None and seconds == 0 and not later.clause:
         return NO_LOSS
-    about = f", about {pace * seconds:,.0f} revisions at the fastest pace seen" if pace else ""
-    return Loss(seconds=seconds, text=text + about)
+    clock = " by the store's clock" if snapshot.clock_lead else ""
+    text = f"at most {duration_text(seconds)}: everything written after {moment(snapshot.taken_at)}{clock}"
+    if last_write is not None:
+        text += f", until the members' last write at {moment(last_write)}"
+    elif not assessment.is_held:
+        text += " (counted until now, because the time of the last write is unknown)"
+    estimate = f", about {pace * seconds:,.0f} revisions at the fastest pace seen" if pace else ""
+    return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.clause or estimate))
 
 
-def rebuild_loss(assessment: Assessment, survivor: MemberAssessment) -> Loss:
+def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at: datetime) -> Loss:
+    """Return the loss of restoring the state at time `at` over a cluster that is running without its earlier data."""
+    seconds = max(0.0, (assessment.assessed_at - at).total_seconds())
+    so_far = f" (up to {count(setback.new_revisions, 'revision')} so far)" if setback.new_revisions else ""
+    return Loss(
+        seconds=seconds,
+        text=f"at most {duration_text(seconds)}: all writes since the cluster lost its data{so_far}, and an unknown "
+        f"number of writes between {moment(at)} and that loss",
+    )
+
+
+def with_missing_data(loss: Loss, setback: Setback) -> Loss:
+    """Return the loss of a method that does not bring back the data that the cluster has already lost."""
+    return Loss(text=setback.lost if loss.revisions == 0 else f"{setback.lost}; also {loss.text}")
+
+
+def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: LaterWrites) -> Loss:
     """Return what is lost when the survivor's applied data counts.
 
     That nothing is lost is never certain: a write is confirmed as soon as the leader has applied it, and reaches the
@@ -100,20 +108,15 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment) -> Loss:
         return Loss(
             text="nothing that can be seen; its revision is known once its data is here, before any node is changed"
         )
-    ahead = assessment.revisions_between(survivor.revision, assessment.highest_revision_seen)
-    if ahead is None:
-        return Loss(
-            text=f"what was written since a recovery that raised the revisions: its data is not on {survivor.name}, which is from "
-            "before, and how much it is, is not known"
-        )
-    if ahead:
+    if later.unknown_because:
+        return Loss(text=f"all data that {survivor.name} lacks{later.clause}")
+    if later.at_least:
         written = survivor.written_at
         last = assessment.last_alive_at
         seconds = max(0.0, (last - written).total_seconds()) if written and last else None
         return Loss(
             seconds=seconds,
-            revisions=ahead,
-            text=f"at least {count(ahead, 'revision')}, seen elsewhere and never applied on {survivor.name}",
+            text=f"at least {count(later.at_least, 'revision')}, seen elsewhere and never applied on {survivor.name}",
         )
     missing = []
     if len(assessment.voters) > 1:
@@ -123,34 +126,32 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment) -> Loss:
     return Loss(text=f"nothing that can be seen; at most {', and '.join(missing)}") if missing else NO_LOSS
 
 
-def loss_behind_log(assessment: Assessment, *, at: datetime, revision: int, pause: timedelta | None) -> Loss:
+def loss_behind_log(assessment: Assessment, later: LaterWrites, *, at: datetime, pause: timedelta | None) -> Loss:
     """Return what is lost where the end of the log is restored: what came between that and the disaster. `pause` as in `LogReading`."""
     there = f"everything until {moment(at)} stays"
-    ahead = assessment.revisions_between(revision, assessment.highest_revision_seen) or None
-    more = f", at least {count(ahead, 'revision')}" if ahead else ""
     ended = writes_ended_at(assessment)
-    if ended is not None and ended <= at and not ahead:
+    if ended is not None and ended <= at and not later.at_least and not later.unknown_because:
         return Loss(seconds=0.0, revisions=0, text=f"nothing: {there}, and the members wrote nothing later")
     if ended is not None:
         seconds = max(0.0, (ended - at).total_seconds())
         return Loss(
             seconds=seconds,
-            revisions=ahead,
-            text=f"what was written in the last {duration_text(seconds)} before the disaster{more}; {there}",
+            revisions=later.revisions,
+            text=f"what was written in the last {duration_text(seconds)} before the disaster{later.clause}; {there}",
         )
     usual = f", {duration_text(pause.total_seconds())} at most if the log was written until the end" if pause else ""
-    return Loss(revisions=ahead, text=f"what was written between {moment(at)} and the disaster{usual}{more}; {there}")
+    return Loss(
+        revisions=later.revisions,
+        text=f"what was written between {moment(at)} and the disaster{usual}{later.clause}; {there}",
+    )
 
 
-def loss_of_going_to(assessment: Assessment, *, at: datetime, revision: int) -> Loss:
+def loss_of_going_to(assessment: Assessment, later: LaterWrites, *, at: datetime, revision: int) -> Loss:
     """Return what is lost where a person names the moment."""
     ended = writes_ended_at(assessment) or assessment.assessed_at
     seconds = max(0.0, (ended - at).total_seconds())
-    ahead = assessment.revisions_between(revision, assessment.highest_revision_seen)
     text = f"{duration_text(seconds)}: everything that was written after {moment(at)}, revision {revision}"
-    if ahead is None:
-        text += "; a recovery since then raised the revisions, so how many of them were written is not known"
-    return Loss(seconds=seconds, revisions=ahead or None, text=text)
+    return Loss(seconds=seconds, revisions=later.revisions, text=text + later.clause)
 
 
 def writes_ended_at(assessment: Assessment) -> datetime | None:
@@ -160,7 +161,7 @@ def writes_ended_at(assessment: Assessment) -> datetime | None:
     was confirmed after the last of them wrote, at the latest at the end of the second of its file.
     """
     voters = assessment.voters
-    written = [m.written_at for m in voters if m.written_at is not None]
+    written = [m.written_at for m in voters if m.is_witness and m.written_at is not None]
     if not voters or len(written) < len(voters) - quorum_size(len(voters)) + 1:
         return None
     return min(max(written) + _FILE_TIMES, assessment.assessed_at)
@@ -204,7 +205,7 @@ class GivenUp(KeptRecord):
             yield f"and {count(self.more_kinds, 'more kind')} (with -o json: up to {_MOST_ROWS})"
         if self.summed_up:
             yield f"{count(self.summed_up, 'change')} of Events and Leases"
-        if not (self.kinds or self.summed_up):
+        if not (self.kinds or self.summed_up or self.notes):
             yield "nothing that is known of"
         yield from self.notes
 

@@ -40,6 +40,7 @@ from etcd_dr.domain.health.observation import EndpointObservation, by_clock
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.domain.raised_revisions import Written, written_by, written_in
 from etcd_dr.domain.recovery.assessment import Gathered, MemberAssessment, MemberVerdict, Statement
 from etcd_dr.domain.recovery.histories import Divergence
 from etcd_dr.domain.recovery.new_cluster import member_id
@@ -131,11 +132,35 @@ class ClusterEvidence:
             return False
         return "CORRUPT" in self.alarms.get(member_id, ())
 
-    def of_another(self, cluster_id: int, subject: str) -> str:
+    def predates_recovery(self, cluster_id: int, revision: int | None) -> bool:
+        """Return whether data with another cluster ID is from before a recovery that created the current cluster.
+
+        A known ID is not enough. Members that start on empty disks return to the cluster's original ID, so the data
+        with the other ID can be the newer data.
+        """
+        stored_ids = self.gathered.marker_cluster_ids
+        current = max(self._current_logs(), key=lambda log: log.up_to, default=None)
+        if cluster_id not in stored_ids or revision is None or current is None or current.up_to < revision:
+            return False
+        was_bumped_above = current.after >= revision
+        return was_bumped_above or self.cluster_id in stored_ids[stored_ids.index(cluster_id) + 1 :]
+
+    def _current_logs(self) -> list[Written]:
+        """Return the revisions written under the current ID, from the members or, if none has data, from snapshots."""
+        logs = [written_by(status.revision, entries=status.raft_applied_index) for _, status in self.view.statuses]
+        directories = [look.data for look in self.gathered.looks if look.data is not None]
+        peeks = [data.peek for data in directories if data.cluster_id == self.cluster_id and data.peek is not None]
+        logs += [written_by(peek.revision, entries=peek.consistent_index) for peek in peeks]
+        return logs or list(written_in(own_snapshots(self.gathered.snapshots, [self.cluster_id or 0])))
+
+    def of_another(self, cluster_id: int, revision: int | None, subject: str) -> str:
         """Return the sentence that says whose cluster something is of, which is not this one."""
-        ours = id_text(self.cluster_id or 0)
-        before = " (this cluster before an earlier recovery)" if cluster_id in self.known_ids else ""
-        return f"{subject} etcd cluster {id_text(cluster_id)}{before}, this one is {ours}"
+        note = ""
+        if self.predates_recovery(cluster_id, revision):
+            note = " (this cluster before an earlier recovery)"
+        elif cluster_id in self.known_ids:
+            note = " (the store lists that ID for this cluster, so this data may be the newest)"
+        return f"{subject} etcd cluster {id_text(cluster_id)}{note}, this one is {id_text(self.cluster_id or 0)}"
 
 
 def judge_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAssessment:
@@ -259,12 +284,18 @@ class _Case:
         self._read_status(status)
         began_anew = status.cluster_id == self._cluster.cluster_id
         self._found |= {"is_live": True, "began_anew": began_anew}
-        self._foreign(
-            f"it serves a cluster of its own under the same id, at revision {status.revision}, and knows none of the "
-            "others: it began anew without its data, or was made to with --force-new-cluster"
-            if began_anew
-            else self._cluster.of_another(status.cluster_id, "it answers as a member of")
-        )
+        if began_anew:
+            self._foreign(
+                f"it serves a cluster of its own under the same id, at revision {status.revision}, and knows none of the "
+                "others: it began anew without its data, or was made to with --force-new-cluster"
+            )
+        else:
+            self._of_another_cluster(status.cluster_id, "it answers as a member of")
+
+    def _of_another_cluster(self, cluster_id: int, subject: str) -> None:
+        revision = self._found.get("revision")
+        self._found["predates_recovery"] = self._cluster.predates_recovery(cluster_id, revision)
+        self._foreign(self._cluster.of_another(cluster_id, revision, subject))
 
     # 3.
     def judge_seen(self, state: NodeReport) -> None:
@@ -324,7 +355,7 @@ class _Case:
         self._found["history"] = data.cluster_id
         cluster, place, damage = self._cluster, f"{state.name}: {data.directory}", find_damage(findings)
         if None not in (data.cluster_id, cluster.cluster_id) and data.cluster_id != cluster.cluster_id:
-            self._foreign(cluster.of_another(data.cluster_id or 0, f"{place} belongs to"))
+            self._of_another_cluster(data.cluster_id or 0, f"{place} belongs to")
         elif ahead := cluster.ahead_of_the_quorum(state, data):
             self._foreign(f"{place} {ahead}")
         elif older := cluster.older_than_the_quorum(data):

@@ -210,8 +210,8 @@ def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
         plan.add(steps.ByHand, instruction=instruction)
     if new.gives_up:
         plan.take_snapshot(
-            title="take a snapshot of the cluster as it is now, and prove it",
-            why="what came after the moment that is gone back to is given up, and stays in the store with this",
+            title="take a safety snapshot of the current data, and verify it",
+            why="the restore discards the writes after the restore point, and this snapshot keeps them in the store",
             cluster_id=new.gives_up,
         )
     # 2.

@@ -13,13 +13,29 @@ from dataclasses import dataclass, field
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.raised_revisions import revisions_per_second
+from etcd_dr.domain.raised_revisions import revision_of, revisions_per_second
 from etcd_dr.domain.recovery import talos
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, NO_TERMS, Candidate, NodeEffect, PlanOptions, Terms, Way
 from etcd_dr.domain.recovery.estimates import Rates, built_bytes, short_of_room
 from etcd_dr.domain.recovery.histories import history_text, loss_of_going_back, rivals, with_rivals
-from etcd_dr.domain.recovery.losses import Loss, loss_behind_log, loss_of_going_to, rebuild_loss, restore_loss
+from etcd_dr.domain.recovery.later_writes import (
+    LaterWrites,
+    follows_recovery,
+    shares_history,
+    writes_after_restore_point,
+    writes_missing_on,
+)
+from etcd_dr.domain.recovery.losses import (
+    GivenUp,
+    Loss,
+    loss_behind_log,
+    loss_of_going_to,
+    rebuild_loss,
+    restore_loss,
+    restore_loss_after_data_loss,
+    with_missing_data,
+)
 from etcd_dr.domain.recovery.new_cluster import DatabaseUse, NewMembers, choose_new_members, raise_quota
 from etcd_dr.domain.recovery.source_choice import (
     LogReading,
@@ -75,6 +91,11 @@ class Situation:
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
         return self.catalogue.value.snapshots if self.catalogue.value else ()
+
+    def is_of_emptied_cluster(self, snapshot: Snapshot) -> bool:
+        """Return whether the snapshot was taken after the cluster was bootstrapped again without its data."""
+        beginning = self.catalogue.value.new_beginning if self.catalogue.value else None
+        return beginning is not None and beginning.lacks_data(snapshot)
 
     @property
     def rates(self) -> Rates:
@@ -166,6 +187,7 @@ def _rebuild(case: Situation, choice: SurvivorChoice, stored: SnapshotChoice) ->
             loss=_UNKNOWN_LOSS,
             manual_steps=tuple(stopping) if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else (),
         )
+    loss = rebuild_loss(assessment, survivor, writes_missing_on(assessment, case.snapshots, survivor))
     return _from_data_of(
         case,
         survivor,
@@ -177,7 +199,7 @@ def _rebuild(case: Situation, choice: SurvivorChoice, stored: SnapshotChoice) ->
             (case.fit.note, history_text(assessment)),
             case.planned.left_out,
         ),
-        loss=with_rivals(rebuild_loss(assessment, survivor), assessment),
+        loss=with_rivals(loss, assessment),
     )
 
 
@@ -251,6 +273,9 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
     fetching = case.rates.fetch_seconds(stored_bytes=snapshot.manifest.stored_size_bytes, plain_bytes=size_bytes)
     terms = old_cluster + choice.terms + case.terms(fit, source_bytes=size_bytes)
     named = flags_naming(options.selector, str(snapshot.id), behind)
+    later = writes_after_restore_point(
+        assessment, case.snapshots, snapshot, revision=choice.revision or revision_of(snapshot)
+    )
     by_hand = (
         "or restore it on the nodes yourself, with the commands that this prints: "
         f"etcd-dr snapshot fetch {named.removeprefix('--snapshot ')} --to etcd.db"
@@ -268,7 +293,7 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
         named=named,
         switches=options.switches,
         moment=behind,
-        given_up=choice.logged.given_up if choice.logged is not None else None,
+        given_up=_discarded_changes(choice, later),
         summary=summary,
         warnings=choice.warnings,
         reasons=_sentences(
@@ -280,7 +305,7 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
             (fit.note, history_text(assessment), _smaller_way(assessment, choice)),
             case.planned.left_out,
         ),
-        loss=with_rivals(_restore_loss(case, choice, snapshot), assessment),
+        loss=with_rivals(_restore_loss(case, choice, snapshot, later), assessment),
         expected_seconds=case.seconds(source_seconds=fetching, plain_bytes=size_bytes, keys=database.live_keys),
         effects=case.effects,
     )
@@ -296,15 +321,26 @@ def _smaller_way(assessment: Assessment, choice: SnapshotChoice) -> str:
     return f"if only single namespaces matter, {told}" if namespace is not None else ""
 
 
-def _restore_loss(case: Situation, choice: SnapshotChoice, snapshot: Snapshot) -> Loss:
-    assessment, options = case.assessment, case.options
-    is_snapshot = choice.moment is None or choice.moment.at == snapshot.taken_at
-    if choice.logged is None or choice.moment is None or is_snapshot:
-        return restore_loss(assessment, snapshot, pace=revisions_per_second(case.snapshots))
-    at, revision = choice.moment.at, choice.moment.revision
-    if options.selector is not None:
-        return loss_of_going_to(assessment, at=at, revision=revision)
-    return loss_behind_log(assessment, at=at, revision=revision, pause=choice.logged.pause)
+def _discarded_changes(choice: SnapshotChoice, later: LaterWrites) -> GivenUp | None:
+    """Return the list of discarded changes, with a note if it cannot be complete."""
+    given_up = choice.logged.given_up if choice.logged is not None else None
+    if given_up is None or not later.unknown_because:
+        return given_up
+    note = f"the restore may discard writes that are not listed here, because {later.unknown_because}"
+    return given_up.model_copy(update={"notes": (*given_up.notes, note)})
+
+
+def _restore_loss(case: Situation, choice: SnapshotChoice, snapshot: Snapshot, later: LaterWrites) -> Loss:
+    assessment, setback = case.assessment, case.assessment.setback
+    if setback is not None and not case.is_of_emptied_cluster(snapshot):
+        return restore_loss_after_data_loss(assessment, setback, at=choice.at or snapshot.taken_at)
+    if choice.logged is None or choice.moment is None or choice.moment.at == snapshot.taken_at:
+        loss = restore_loss(assessment, snapshot, later, pace=revisions_per_second(case.snapshots))
+    elif case.options.selector is not None:
+        loss = loss_of_going_to(assessment, later, at=choice.moment.at, revision=choice.moment.revision)
+    else:
+        loss = loss_behind_log(assessment, later, at=choice.moment.at, pause=choice.logged.pause)
+    return loss if setback is None else with_missing_data(loss, setback)
 
 
 def _other_readings(assessment: Assessment) -> Iterator[str]:
@@ -368,16 +404,22 @@ def _is_newer(survivor: MemberAssessment | None, stored: SnapshotChoice) -> bool
 def _against_stored(
     assessment: Assessment, survivor: MemberAssessment | None, choice: SnapshotChoice
 ) -> tuple[str, ...]:
-    stored = choice.revision
-    if survivor is None or survivor.revision is None or stored is None:
+    stored, snapshot = choice.revision, choice.snapshot
+    if survivor is None or survivor.revision is None or stored is None or snapshot is None:
         return ()
-    if survivor.revision == stored:
-        return (f"{survivor.name} and {choice.words} are at the same revision",)
+    if follows_recovery(assessment, survivor, snapshot):
+        return (f"{survivor.name} is from after a recovery that bumped the revision, and {choice.words} is not",)
     ahead = assessment.revisions_between(*sorted((survivor.revision, stored)))
     if ahead is None:
-        newer, older = survivor.name, choice.words
-        newer, older = (newer, older) if survivor.revision > stored else (older, newer)
-        return (f"{newer} is from after a recovery that raised the revisions, {older} from before",)
+        return (
+            f"{choice.words} is from after a recovery that bumped the revision, and {survivor.name} has a different history",
+        )
+    if assessment.setback is not None or not shares_history(assessment, survivor, snapshot):
+        return (
+            f"{survivor.name} and {choice.words} are from different histories, so their revisions are not comparable",
+        )
+    if survivor.revision == stored:
+        return (f"{survivor.name} and {choice.words} are at the same revision",)
     if survivor.revision > stored:
         return (f"{survivor.name} is {count(ahead, 'revision')} ahead of {choice.words}",)
     return (f"{choice.words} is {count(ahead, 'revision')} ahead of the best survivor, {survivor.name}",)

@@ -171,6 +171,11 @@ class Plan(KeptRecord):
         """The nodes that must be reached: what is done by hand needs none."""
         return tuple(dict.fromkeys(step.node for step in self.steps if step.node and step.kind != "by-hand"))
 
+    @property
+    def safety_snapshot_step(self) -> Step | None:
+        """The step that saves the cluster's current data before a restore discards it."""
+        return next((step for step in self.steps if isinstance(step, steps.TakeSnapshot) and step.cluster_id), None)
+
     def step(self, step_id: str) -> Step:
         """Return the step with this id. Raises KeyError."""
         for step in self.steps:

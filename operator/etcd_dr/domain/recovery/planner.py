@@ -1,7 +1,6 @@
 """The planner: lists the options of a recovery, recommends at most one, and makes the plan of the one that was chosen.
 
-- All options are listed: the recommended one, then what keeps all data, then what gives up some. Those that are not
-  possible come last, with their reason.
+- All options are listed, in the order of `method_order`. Options that are not possible have a reason.
 - Recommended is the least destructive one that ends in a quorum without harm. While it is disputed whose data is
   right, or not known whether the quorum is lost, none is: then a person decides, or finds out. So it is while there
   is data of two histories, unless one of them merely began anew without its data; and while the store, or a member,
@@ -27,6 +26,8 @@ from etcd_dr.domain.recovery import talos
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NOTHING_LOST, Candidate, LostFiles, PlanOptions, Way
 from etcd_dr.domain.recovery.histories import blocking_rivals, history_text
+from etcd_dr.domain.recovery.losses import with_missing_data
+from etcd_dr.domain.recovery.method_order import sort_methods
 from etcd_dr.domain.recovery.new_cluster import NewCluster, expected_cluster, plan_new_cluster
 from etcd_dr.domain.recovery.new_cluster_options import NewClusterOptions, Situation, new_cluster_options
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, StepList, facts_of
@@ -71,12 +72,14 @@ def propose(case: Situation) -> tuple[Candidate, ...]:
         found, best = [reserve, *found], reserve if reserve.is_ready else best
     marked = [c.model_copy(update={"is_recommended": True}) if c is best else c for c in found]
     marked = [by_own_commands(candidate, assessment) for candidate in marked]
-    return tuple(sorted(marked, key=_place))
+    return sort_methods((_with_setback(candidate, assessment) for candidate in marked), case)
 
 
-def _place(candidate: Candidate) -> tuple[bool, ...]:
-    is_first = candidate.way is Way.RESERVE
-    return not candidate.is_possible, not candidate.is_recommended, not is_first, not candidate.keeps_data
+def _with_setback(candidate: Candidate, assessment: Assessment) -> Candidate:
+    """Add the data that the cluster has already lost to the loss of a method that continues with its current data."""
+    if assessment.setback is None or candidate.way not in (Way.START, Way.REPAIR, Way.REPLACE):
+        return candidate
+    return candidate.model_copy(update={"loss": with_missing_data(candidate.loss, assessment.setback)})
 
 
 def _recommended(assessment: Assessment, candidates: Sequence[Candidate], new: NewClusterOptions) -> Candidate | None:
@@ -288,7 +291,12 @@ def make_plan(
             *_restarts(steps, origin.recovery_id),
             *_saving(is_watched=is_watched, is_by_hand=makes_new and new is None),
             *afterwards(
-                assessment, new, origin.recovery_id, knows_store=knows_store, emptied=_nodes_with(steps, SetDataAside)
+                assessment,
+                new,
+                origin.recovery_id,
+                knows_store=knows_store,
+                emptied=_nodes_with(steps, SetDataAside),
+                is_restore=candidate.way is Way.RESTORE,
             ),
         ),
         statements=dict(assessment.statements),
@@ -348,8 +356,7 @@ def _new_cluster(case: Situation, candidate: Candidate, *, token: str, lost_file
     highest = assessment.highest_revision_seen
     revision = source.revision or 0  # not known of a survivor on Talos: then the bump is the revision to reach
     bump = bump_for(revision, highest_seen=highest, snapshots=stored, until=assessment.assessed_at)
-    # Of a cluster that serves and goes back to what a person named, a snapshot is taken first. Where nobody named it, it has less
-    # than the store, and a snapshot of it would be the newest for the next plan.
+    # A restore of a cluster that has quorum takes a safety snapshot first.
     is_given_up = assessment.is_held and candidate.way is Way.RESTORE and candidate.named
     return NewCluster(
         source=source,

@@ -27,7 +27,7 @@ from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, Mem
 from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, LostFiles, NodeEffect, PlanOptions, Terms, Way
 from etcd_dr.domain.recovery.estimates import WAL_BYTES, Rates, megabytes, short_of_room
 from etcd_dr.domain.recovery.histories import loss_of_replacing, rivals
-from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.plan import KUBELET_LOGIN, RENEW_KUBELET, StepList, api_nodes
 from etcd_dr.domain.recovery.start_and_repair import await_members, joined_members
 
@@ -106,7 +106,7 @@ def _candidate(
         target=",".join(m.name for m in members),
         summary=f"{act}{gone}: {joins} empty, catches up as a learner, and votes then",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
-        loss=_loss(assessment, first),
+        loss=loss_of_replacing(assessment, first),
         expected_seconds=seconds * len(members),
         effects=tuple(NodeEffect(node=m.node or m.name, effect=_effect(m, size)) for m in members),
         manual_steps=(*_by_hand(assessment, first), *terms.hands),
@@ -146,15 +146,6 @@ def _by_hand(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...
     )
 
 
-def _loss(assessment: Assessment, member: MemberAssessment) -> Loss:
-    """Return what is given up with the member's data, and what the cluster that it joins is known to lack."""
-    loss, setback = loss_of_replacing(assessment, member), assessment.setback
-    if setback is None:
-        return loss
-    text = f"{loss.text}; and {setback.lost}" if loss.revisions != 0 else setback.lost
-    return Loss(revisions=max(loss.revisions or 0, setback.revisions), text=text)
-
-
 def _terms(assessment: Assessment, members: Sequence[MemberAssessment], *, is_asked_for: bool) -> Terms:
     if not assessment.is_held:
         return Terms("members can only be replaced through the quorum, which is not held")
@@ -162,7 +153,7 @@ def _terms(assessment: Assessment, members: Sequence[MemberAssessment], *, is_as
     if assessment.setback is not None and assessment.dispute == assessment.setback.reason:
         # It serves less than there was. A person may want just that, and the member's data is kept.
         if not is_asked_for:
-            undecided = Terms.flag(f"--way replace --member {members[0].name}", assessment.dispute)
+            undecided = Terms.flag(f"--way replace --member {members[0].name}", assessment.setback.finding)
     elif assessment.dispute:
         return Terms(assessment.dispute)
     for member in members:

@@ -13,7 +13,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Literal
 
@@ -24,11 +24,11 @@ from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.left_behind import delete_nodes
 from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, platform_named, wipe_etcd
 from etcd_dr.domain.nodes.surroundings import reset_passwords
-from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.losses import KeptRecord, Loss
 from etcd_dr.domain.recovery.new_cluster import NewCluster
-from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan, api_nodes, aside_name
+from etcd_dr.domain.recovery.plan import API_SERVER, ExpectedCluster, MemberFact, Plan, api_nodes, aside_name
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, VerifyCluster
 from etcd_dr.domain.recovery.talos import labels_anywhere
 from etcd_dr.domain.signatures import sign_it_elsewhere
@@ -86,6 +86,11 @@ _MAY_SERVE = (
     "etcd-dr recover run"
 )
 """Nobody has seen that machine, so no advice may cost it its data."""
+_OWN_RELEASE = (
+    "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets, including the store, "
+    "schedule and retention settings. Repeat any later upgrade before the older retention policy deletes snapshots. To "
+    "see the restored release, run: helm list --all-namespaces"
+)
 _OTHER_CLIENTS = ("Restart what watches this etcd: every old watch ends with 'required revision has been compacted'.",)
 
 
@@ -108,9 +113,9 @@ class TimelineEntry(KeptRecord):
 class RecoveryReport(KeptRecord):
     """`ended_at` is when it was finished or aborted, None before. `recovery_seconds` is None until the verification
     passed. `kubernetes_seconds` is None where no new pod was seen to run: no kubelet runs the control plane, or it
-    could not be asked. `real_loss_revisions` counts from the highest revision that was ever seen to the one that the
-    data was built from; None where either is not known. `still_out` are the members that a finished recovery did not
-    bring back."""
+    could not be asked. `real_loss_revisions` is the number of revisions that the recovery discarded, or None if that
+    is unknown. `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
+    `still_out` are the members that a finished recovery did not bring back."""
 
     version: Literal[1] = 1
     recovery_id: str
@@ -132,6 +137,7 @@ class RecoveryReport(KeptRecord):
     verification: Facts
     kubernetes: Facts = Field(default_factory=dict)
     snapshot: Facts
+    safety_snapshot: Facts = Field(default_factory=dict)
     set_aside: dict[str, str]
     safety_copies: dict[str, str]
     still_out: tuple[str, ...] = ()
@@ -143,7 +149,9 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     """Return the report of a recovery as far as it went."""
     progress = JournalProgress.of(entries)
     done = [(step, progress.facts.get(step.id, {})) for step in plan.steps if step.id in progress.done]
-    last = defaultdict[str, Facts](dict, {step.kind: facts for step, facts in done})
+    safety_step = plan.safety_snapshot_step
+    safety_snapshot = next((facts for step, facts in done if step is safety_step and "snapshot_id" in facts), {})
+    last = defaultdict[str, Facts](dict, {step.kind: facts for step, facts in done if step is not safety_step})
 
     def by_node(fact: str, *kinds: str) -> dict[str, str]:
         return {step.node: str(facts[fact]) for step, facts in done if step.kind in kinds and facts.get(fact)}
@@ -169,17 +177,19 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         recovery_seconds=_seconds_between(begun_at, verified_at),
         kubernetes_seconds=_seconds_between(begun_at, worked_at),
         planned_loss=plan.chosen.loss,
-        real_loss_revisions=_real_loss(plan, fetched.get("revision")),
+        real_loss_revisions=_real_loss(plan, fetched.get("revision"), by_node("final_revision", "copy-data")),
         phases=_phases(plan, entries),
         expected=plan.expected,
         verification=verification,
         kubernetes=kubernetes,
         snapshot=saved,
+        safety_snapshot=safety_snapshot,
         set_aside=by_node("aside", "set-data-aside"),
         safety_copies=by_node("copy", "copy-data", "talos-copy-data"),
         still_out=tuple(member.name or member.node for member in out),
         afterwards=(
             *what_is_left(plan, out, last["await-cluster"] | verification),
+            *_safety_snapshot_advice(safety_snapshot),
             *(f"{each.summary}. {each.after}." for each in plan.surroundings if each.hinders and each.after),
             *([reset_passwords(others)] if others else ()),
             *([sign_it_elsewhere(plan.cluster, str(saved["snapshot_id"]))] if saved.get("unsigned") else ()),
@@ -208,13 +218,30 @@ def _verified_at(plan: Plan, entries: Sequence[JournalEntry], progress: JournalP
     return None
 
 
-def _real_loss(plan: Plan, built_from: object) -> int | None:
-    seen = plan.highest_revision_seen
-    if not isinstance(built_from, int) or seen is None:
+def _real_loss(plan: Plan, built_from: object, final_revisions: Mapping[str, str]) -> int | None:
+    """Return the number of discarded revisions. `final_revisions` has each node's revision after etcd was stopped."""
+    planned = plan.chosen.loss.revisions
+    if planned is None or not isinstance(built_from, int):
         return None
-    if seen > built_from and plan.chosen.loss.revisions is None:
-        return None  # a recovery in between raised them (losses.restore_loss)
-    return max(0, seen - built_from)
+    if plan.facts.standing != QuorumStatus.HELD:
+        return planned
+    # The cluster kept accepting writes between the plan and the moment when it was stopped.
+    serving = {member.node for member in plan.facts.members if member.verdict == MemberVerdict.ANSWERS}
+    if not serving or not serving <= final_revisions.keys():
+        return None
+    return max(planned, max(int(final_revisions[node]) for node in serving) - built_from)
+
+
+def _safety_snapshot_advice(snapshot: Facts) -> Iterator[str]:
+    if not snapshot:
+        return
+    snapshot_id = snapshot["snapshot_id"]
+    trust = f" --trust-unsigned {snapshot_id}" if snapshot.get("unsigned") else ""
+    yield (
+        f"Safety snapshot {snapshot_id} contains the discarded writes up to revision {snapshot.get('revision')}. Any "
+        "later writes are only in the old data on the nodes. Retention applies to this snapshot unless you pin it."
+    )
+    yield f"To download the discarded data, run: etcd-dr snapshot fetch {snapshot_id}{trust} --to discarded.db"
 
 
 def _phases(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...]:
@@ -280,6 +307,7 @@ def report_markdown(report: RecoveryReport) -> str:
         + "\n".join(f"| {phase.title} | {phase.seconds:.1f} |" for phase in report.phases),
         _table("## Verification", report.verification),
         _table("## Kubernetes", report.kubernetes),
+        _table("## Safety snapshot of the discarded data", report.safety_snapshot),
         _table("## Fresh snapshot", report.snapshot),
         _table("## Old data, set aside and kept", dict(report.set_aside)),
         _table("## Safety copies", dict(report.safety_copies)),
@@ -316,15 +344,8 @@ def _summary(report: RecoveryReport) -> str:
 
 
 def found_loss(report: RecoveryReport) -> str:
-    """Return the loss that was measured, in words; empty where it is not known.
-
-    A member that is gone may have had writes that neither another one nor a snapshot shows.
-    """
-    lost = report.real_loss_revisions
-    if lost is None:
-        return ""
-    unseen = ", and what only the lost members had" if report.planned_loss.revisions is None else ""
-    return count(lost, "revision") + unseen
+    """Return the measured loss as text, or an empty string if it is unknown."""
+    return "" if report.real_loss_revisions is None else count(report.real_loss_revisions, "revision")
 
 
 def _table(title: str, facts: Facts | dict[str, str]) -> str:
@@ -347,6 +368,7 @@ def afterwards(
     *,
     knows_store: bool,
     emptied: Collection[str] = (),
+    is_restore: bool = False,
 ) -> tuple[str, ...]:
     """Return full sentences. `new` is None where the cluster was kept; on the nodes `emptied` old data is set aside, if there is any."""
     cluster, is_talos = assessment.cluster, assessment.is_talos
@@ -357,6 +379,8 @@ def afterwards(
             "The store could not be asked when this was planned. If it does not know the new cluster id afterwards, "
             f"say so once: etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"
         )
+    if is_restore and _stores_kubernetes(assessment):
+        found.append(_OWN_RELEASE)
     if leaves_data:
         found.append(
             f"The old data lies beside the new as …{aside_name(recovery_id)}. Remove it when all has gone well for some days."
@@ -367,6 +391,13 @@ def afterwards(
         )
     found.append(f"See that everything is well: etcd-dr {'doctor' if is_talos else 'health'} --cluster {cluster}")
     return tuple(found)
+
+
+def _stores_kubernetes(assessment: Assessment) -> bool:
+    if assessment.is_talos or assessment.server is not None or platform_named(assessment.platform).has_kubelet:
+        return True
+    nodes = (member.node_state.value for member in assessment.members)
+    return any(node is not None and API_SERVER in node.writers for node in nodes)
 
 
 def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:

@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import UTC, datetime
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Moment
@@ -37,7 +37,7 @@ from etcd_dr.domain.health.faults import has_only_its_log
 from etcd_dr.domain.health.quorum import judge_quorum
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.raised_revisions import highest_logged, revision_of
+from etcd_dr.domain.raised_revisions import highest_logged, revision_of, written_by
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     Gathered,
@@ -69,23 +69,22 @@ def find_setback(gathered: Gathered, found: Assessment) -> Setback | None:
     at, ours = max(revisions.values()), own_snapshots(gathered.snapshots, found.known_cluster_ids)
     same = own_snapshots(ours, [found.cluster_id])
     ahead = [s for s in same if revision_of(s) > at]
-    before = _last_before(gathered, next(m for m in able if m.revision == at), found.cluster_id)
+    leading = next(m for m in able if m.revision == at)
+    before = _last_before(gathered, leading, found.cluster_id)
     if before or ahead:
         most, best = (before, before) if before else (max(ahead, key=revision_of), max(ours, key=revision_of))
         logged = highest_moment(gathered.log.value, snapshots=gathered.snapshots, bases=(best,), now=gathered.at)
         named = f"--at {time_document(logged.at)}" if logged is not None else f"--snapshot {best.id}"
-        lost = found.revisions_between(at, revision_of(most)) or 1
-        return _behind_the_store(at, f"snapshot {most.id}", revision_of(most), named, lost=lost, found=found)
+        return _behind_the_store(leading, f"snapshot {most.id}", revision_of(most), named, found=found)
     logged = highest_moment(gathered.log.value, snapshots=gathered.snapshots, bases=same, now=gathered.at)
     # What is stopped may have its last changes in its own log only, and brings them back when it is started.
     if is_held and logged is not None and (revision := logged.revision or 0) > at:
         stored, named = f"the log of changes until {time_document(logged.at)}", f"--at {time_document(logged.at)}"
-        return _behind_the_store(at, stored, revision, named, lost=revision - at, found=found)
-    behind = [name for name, revision in revisions.items() if 2 * revision < at]
+        return _behind_the_store(leading, stored, revision, named, found=found)
+    behind = [m for m in able if m.revision is not None and 2 * m.revision < at]
     # No lag is half of all that was ever written. What one applied, a majority has logged.
     if not is_held and len(behind) > len(found.voters) - needed:
-        lost = found.revisions_between(max(revisions[name] for name in behind), at) or 1
-        return _behind_a_member(at, behind, revisions, lost=lost)
+        return _behind_a_member(leading, behind)
     return None
 
 
@@ -99,31 +98,42 @@ def _last_before(gathered: Gathered, leading: MemberAssessment, cluster_id: int)
     return good if lacks_its_data(good, begun, cluster_id=cluster_id, revision=revision, entries=entries) else None
 
 
-def _behind_the_store(at: int, stored: str, revision: int, named: str, *, lost: int, found: Assessment) -> Setback:
-    """`stored` has `revision`. `named` are the options of a plan that name the last moment which the store has of before."""
-    serving = "the cluster that serves" if found.is_held else "the cluster that would serve again"
-    kept = "Where a member has kept its data, stop etcd on the others, move their data aside, and plan again"
+def _behind_the_store(
+    leading: MemberAssessment, stored: str, revision: int, flags: str, *, found: Assessment
+) -> Setback:
+    """Return the setback of a cluster that lacks the data in `stored`. `flags` select the newest restore point."""
+    advice = (
+        "If a member still has the earlier data, stop etcd on the other members, move their data aside, and plan again"
+    )
     if platform_named(found.platform).makes_members_anew:
-        kept = "Where a member or a Released volume has the data, take the option that goes back to it"
+        advice = "If a member or a Released volume still has the earlier data, choose the method that uses it"
     return Setback(
-        f"{serving} is at revision {at} and lacks what {stored} has, which was at {revision}: it was made anew (as wiped "
-        f"members do when they are started), or restored by other means. {kept}; or go back to what the store has: "
-        f"etcd-dr recover plan --roll-back {named}",
-        lost=f"what {stored} has, at revision {revision}, and the members have not, at {at}",
-        revisions=lost,
+        f"the cluster is at revision {leading.revision} and lacks the data in {stored} (revision {revision}). It was "
+        "bootstrapped again on empty disks, or restored by other means",
+        lost=f"all earlier data that the cluster now lacks, including the data in {stored} (revision {revision})",
+        new_revisions=_written_since_start(leading),
+        advice=advice,
+        command=f"etcd-dr recover plan --roll-back {flags}",
     )
 
 
-def _behind_a_member(at: int, behind: Sequence[str], revisions: Mapping[str, int], *, lost: int) -> Setback:
-    best = next(name for name, revision in revisions.items() if revision == at)
-    reached = ", ".join(f"{name}: {revisions[name]}" for name in behind)
+def _behind_a_member(leading: MemberAssessment, behind: Sequence[MemberAssessment]) -> Setback:
+    revisions = ", ".join(f"{member.name}: {member.revision}" for member in behind)
     return Setback(
-        f"{best} is at revision {at}, and a majority is far behind it ({reached}): those were made anew (as wiped members do "
-        f"when they are started), or restored by other means. Started together, they would go on without what {best} has. To "
-        f"keep that, stop etcd on {', '.join(behind)}, move their data aside, and plan again",
-        lost=f"what {best} has, at revision {at}, and the majority has not",
-        revisions=lost,
+        f"{leading.name} is at revision {leading.revision}, and a majority is far behind it ({revisions}). Those members "
+        "were bootstrapped again on empty disks, or restored by other means. If they are started, they continue without "
+        f"the data on {leading.name}",
+        lost=f"all data that only {leading.name} has (revision {leading.revision})",
+        new_revisions=max(map(_written_since_start, behind)),
+        advice=f"To keep that data, stop etcd on {', '.join(member.name for member in behind)}, move their data aside, "
+        "and plan again",
     )
+
+
+def _written_since_start(member: MemberAssessment) -> int:
+    """Return the most revisions that the member's cluster can have written since its bootstrap or restore."""
+    written = written_by(member.revision or UNWRITTEN, entries=member.applied_index)
+    return written.up_to - max(UNWRITTEN, written.after)
 
 
 def find_other_history(gathered: Gathered, found: Assessment) -> str:
@@ -189,9 +199,10 @@ def find_cluster_beside_its_data(found: Assessment) -> Setback | None:
     back = "; ".join(f"on {member.node}: {_put_back(data)}" for member, data in moved)
     return Setback(
         "nothing was ever written to this cluster, and data of members was moved away from where etcd looks for it: it may "
-        f"have begun anew without that. To have it back, stop etcd on all nodes, put it back, and look again ({back})",
+        "have begun anew without that",
+        advice=f"To have it back, stop etcd on all nodes, put it back, and look again ({back})",
         lost=f"what lies in {', '.join(path for _, data in moved for path in data.moved_by_people)}",
-        revisions=1,
+        new_revisions=0,
     )
 
 

@@ -90,7 +90,7 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
         target=",".join(m.name for m in members),
         summary=summary,
         reasons=(*(m.evidence[-1] for m in members if m.evidence), *([history] if history else [])),
-        loss=_loss_of_going_on(assessment, members),
+        loss=_ONLY_HISTORY if _is_full(assessment, members) else NO_LOSS,
         expected_seconds=rates.serve_seconds(keys=None),
         effects=(
             *(NodeEffect(node=m.node, effect=f"etcd is stopped: {_WHY_NO_VOTE}") for m in _forgetful(assessment)),
@@ -121,14 +121,6 @@ def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_on
         f"(--initial-cluster-state=existing, and these peer URLs){turn}. If no machine has that URL because it was mistyped, "
         f"{if_mistyped}"
     )
-
-
-def _loss_of_going_on(assessment: Assessment, started: Sequence[MemberAssessment]) -> Loss:
-    """What is started touches no data. It may be less than there was, and then it is what clients go on with."""
-    setback = assessment.setback
-    if setback is None or assessment.is_held:
-        return _ONLY_HISTORY if _is_full(assessment, started) else NO_LOSS
-    return Loss(revisions=setback.revisions, text=setback.lost)
 
 
 def _forgetful(assessment: Assessment) -> list[MemberAssessment]:

@@ -14,12 +14,13 @@ from etcd_dr.domain.health.log_causes import log_end
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
+from etcd_dr.domain.recovery.assessment import QuorumStatus
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.plan import aside_name
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.companions import find_companion
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault, RecoveryError, SnapshotNotFound
-from etcd_dr.ports.control_plane import FetchingNode
+from etcd_dr.ports.control_plane import FetchingNode, Node
 from etcd_dr.workflows.recovery.source_data import built_directory, find_tool, place_from_store
 from etcd_dr.workflows.recovery.work import Work
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
@@ -94,7 +95,18 @@ def copy_data(step: steps.CopyData, work: Work) -> Facts:
         return before
     deadline = work.limits.copy_deadline()
     digest, size_bytes = work.save(path, lambda take: node.export_data(take, deadline=deadline))
-    return {"digest": str(digest), "size_bytes": size_bytes, "copy": str(path)}
+    return {"digest": str(digest), "size_bytes": size_bytes, "copy": str(path), **_final_revision(node, work)}
+
+
+def _final_revision(node: Node, work: Work) -> Facts:
+    """Return the revision of a stopped member, if the report needs it to count the writes since the plan was made."""
+    if work.plan.facts.standing != QuorumStatus.HELD or work.plan.chosen.loss.revisions is None:
+        return {}
+    try:
+        data = node.look(deadline=work.limits.node_deadline).data
+    except NodeError:
+        return {}  # the report shows the loss as unknown
+    return {"final_revision": data.peek.revision} if data is not None and data.peek is not None else {}
 
 
 def fence_writers(step: steps.FenceWriters | steps.LiftFence | steps.StartAhead, work: Work) -> Facts:

@@ -273,6 +273,8 @@ def read_log(survey: Survey, reader: LogReader, *, options: PlanOptions = DEFAUL
     if selection is None:
         return None
     endpoints = [m.endpoint for m in survey.assessment.answering if m.verdict is not MemberVerdict.LEARNER]
+    if survey.assessment.setback is not None:
+        endpoints = []  # the members' revisions do not continue the revisions in the store
     return reader.read(selection, log, is_named=options.selector is not None, endpoints=endpoints)
 
 

@@ -7,13 +7,14 @@ from datetime import UTC, datetime, timedelta
 from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry
 from etcd_dr.domain.recovery.losses import Loss
-from etcd_dr.domain.recovery.plan import MemberFact, PlanFacts
+from etcd_dr.domain.recovery.plan import MemberFact, Plan, PlanFacts
 from etcd_dr.domain.recovery.report import compose_report, found_loss, report_markdown
 from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
     CopyData,
     FetchSnapshot,
     SetDataAside,
+    TakeSnapshot,
     TalosCopyData,
     VerifyCluster,
 )
@@ -64,8 +65,6 @@ def test_report_has_times_and_the_real_loss_and_its_page_all_that_is_needed_the_
     assert (report.state, report.recovery_seconds) == ("finished", 30)
     assert [(phase.phase, phase.seconds) for phase in report.phases] == [(0, 10), (1, 9), (2, 10)]
     assert (report.real_loss_revisions, found_loss(report)) == (40, "40 revisions")
-    unknown = report.model_copy(update={"real_loss_revisions": 0, "planned_loss": Loss(text="nobody saw it")})
-    assert found_loss(unknown) == "0 revisions, and what only the lost members had"
     places = "/var/lib/etcd.etcd-dr-r1", "/state/copies/cp1.tar"
     for words in ("30.0 s", "40 revisions", *places, "restart the kubelets", str(PLAN.digest), "| hash | 7 |"):
         assert words in report_markdown(report)
@@ -107,3 +106,51 @@ def test_copies_of_talos_nodes_are_named_too() -> None:
     report = compose_report(PLAN.model_copy(update={"steps": steps}), entries())
 
     assert report.safety_copies == {"cp1": "/state/copies/cp1.tar"}
+
+
+def with_facts(step: str, facts: Facts) -> list[JournalEntry]:
+    return [entry.model_copy(update={"facts": facts}) if entry.step == step else entry for entry in entries()]
+
+
+def plan_of_serving_cluster() -> Plan:
+    member = MemberFact(name="cp1", node="cp1", verdict="answers", data="c1")
+    return PLAN.model_copy(update={"facts": PlanFacts(cluster_id="c1", standing="held", members=(member,))})
+
+
+def test_loss_that_the_plan_could_not_count_stays_unknown() -> None:
+    chosen = PLAN.chosen.model_copy(update={"loss": Loss(text="unknown")})
+    plan = PLAN.model_copy(update={"chosen": chosen, "highest_revision_seen": 100})
+
+    report = compose_report(plan, entries())
+
+    assert (report.real_loss_revisions, found_loss(report)) == (None, "")
+
+
+def test_loss_includes_writes_between_the_plan_and_the_stop() -> None:
+    report = compose_report(plan_of_serving_cluster(), with_facts("2", {"final_revision": 175}))
+
+    assert report.real_loss_revisions == 75
+
+
+def test_loss_of_a_serving_cluster_is_unknown_without_its_final_revision() -> None:
+    assert compose_report(plan_of_serving_cluster(), entries()).real_loss_revisions is None
+
+
+def test_safety_snapshot_is_reported_with_a_command_and_is_not_the_fresh_snapshot() -> None:
+    safety_step = TakeSnapshot(id="2", phase=1, cluster_id="c1", **_WORDS)
+    plan = PLAN.model_copy(update={"steps": (PLAN.steps[0], safety_step, *PLAN.steps[2:])})
+
+    report = compose_report(plan, with_facts("2", {"snapshot_id": "s2", "revision": 61}))
+
+    assert (report.safety_snapshot["snapshot_id"], report.snapshot) == ("s2", {})
+    assert "etcd-dr snapshot fetch s2 --to discarded.db" in report_markdown(report)
+
+
+def test_safety_snapshot_that_was_skipped_is_not_reported() -> None:
+    safety_step = TakeSnapshot(id="2", phase=1, cluster_id="c1", **_WORDS)
+    plan = PLAN.model_copy(update={"steps": (PLAN.steps[0], safety_step, *PLAN.steps[2:])})
+
+    report = compose_report(plan, with_facts("2", {"skipped": "this recovery does not write to the store"}))
+
+    assert report.safety_snapshot == {}
+    assert "snapshot fetch" not in report_markdown(report)

@@ -1,0 +1,45 @@
+"""Finds the unencrypted copies of etcd's data that recoveries have left on this machine.
+
+Recoveries keep such data only in `<recoveries>/<recovery ID>/work/`. The directory is read instead of the journal,
+because a resumed recovery may have made its copies on another machine, and earlier recoveries may have left some here.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+_LOCK_FILE = ".held"
+
+
+@dataclass(frozen=True, slots=True)
+class LocalCopy:
+    """A file or directory with unencrypted etcd data. `directory` is the work directory that contains it."""
+
+    path: Path
+    size_bytes: int
+    recovery_id: str
+    directory: Path
+
+
+def find_local_copies(recoveries: Path) -> list[LocalCopy]:
+    """Return the copies left by all recoveries of one cluster, oldest recovery first."""
+    copies = []
+    for work in sorted(recoveries.glob("*/work")):
+        for entry in sorted(work.glob("*")):
+            if entry.name == _LOCK_FILE:
+                continue
+            paths = sorted(entry.glob("*")) if entry.is_dir() else [entry]
+            copies += [LocalCopy(path, _size_bytes(path), work.parent.name, work) for path in paths]
+    return [copy for copy in copies if copy.size_bytes]
+
+
+def _size_bytes(path: Path) -> int:
+    files = [Path(parent, name) for parent, _, names in os.walk(path) for name in names] if path.is_dir() else [path]
+    total = 0
+    for file in files:
+        with suppress(OSError):  # deleted since it was listed
+            total += file.lstat().st_size
+    return total

@@ -1,0 +1,33 @@
+"""Reports the unencrypted copies of etcd's data that remain on this machine at the end of a recovery."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+from etcd_dr.adapters.local_copies import LocalCopy
+from etcd_dr.cli.output import Page
+from etcd_dr.domain.text import size
+
+
+def copies_document(copies: Sequence[LocalCopy]) -> dict[str, object]:
+    """Return the JSON key that lists the copies."""
+    return {
+        "unencrypted_copies": [
+            {"path": str(copy.path), "size_bytes": copy.size_bytes, "recovery_id": copy.recovery_id} for copy in copies
+        ]
+    }
+
+
+def copies_page(copies: Sequence[LocalCopy]) -> Page:
+    """Yield each copy with its size, and the commands that delete the copies."""
+    if not copies:
+        return
+    total = size(sum(copy.size_bytes for copy in copies))
+    yield ["", (f"Unencrypted copies of etcd's data remain on this machine ({total}):", "doubtful")]
+    for copy in copies:
+        yield f"  {size(copy.size_bytes):>8}  {copy.path}", "whole"
+    yield "They contain every key and value, including any Secrets, and may be the only copies of the old data."
+    yield "When you no longer need that data, delete them:"
+    for directory in dict.fromkeys(copy.directory for copy in copies):
+        yield f"  rm -r -- {shlex.quote(str(directory))}", "whole"

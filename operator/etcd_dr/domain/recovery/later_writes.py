@@ -1,0 +1,167 @@
+"""Counts the writes that the source of a recovery lacks.
+
+A history is a sequence of writes in one raft log. A restore starts a new history, and so does a bootstrap on empty
+disks. The difference between two revisions is a number of writes only if both belong to the same history.
+
+The difference is the full count only while the cluster has quorum. Otherwise, a lost or stopped member may have
+acknowledged writes that appear nowhere else, and the difference is a lower bound.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from etcd_dr.domain.cluster import parse_id_text
+from etcd_dr.domain.health.observation import by_clock
+from etcd_dr.domain.raised_revisions import revision_of
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
+from etcd_dr.domain.snapshots.catalogue import Snapshot
+from etcd_dr.domain.text import count
+
+_IN_FLIGHT_ENTRIES = 10
+"""A member does not read its revision and its applied index atomically."""
+
+
+@dataclass(frozen=True, slots=True)
+class LaterWrites:
+    """The writes after a restore point. `unknown_because` is set if not even a lower bound is known."""
+
+    at_least: int = 0
+    is_exact: bool = False
+    unknown_because: str = ""
+
+    @property
+    def revisions(self) -> int | None:
+        """The exact count, or None if it is unknown."""
+        return self.at_least if self.is_exact else None
+
+    @property
+    def clause(self) -> str:
+        """The count as a clause to append to a sentence. Empty if there is nothing to report."""
+        if self.unknown_because:
+            return f"; the number of revisions is unknown, because {self.unknown_because}"
+        if self.is_exact:
+            return f"; {count(self.at_least, 'revision')} so far"
+        return f"; at least {count(self.at_least, 'revision')}" if self.at_least else ""
+
+
+@dataclass(frozen=True, slots=True)
+class _Position:
+    """A point in a history. A field is None if it is unknown."""
+
+    cluster_id: int | None
+    revision: int
+    applied_index: int | None
+
+    @classmethod
+    def of_snapshot(cls, snapshot: Snapshot) -> _Position:
+        manifest = snapshot.manifest
+        return cls(parse_id_text(manifest.source.cluster_id), revision_of(snapshot), manifest.database.consistent_index)
+
+
+def writes_after_restore_point(
+    assessment: Assessment, snapshots: Sequence[Snapshot], base: Snapshot, *, revision: int
+) -> LaterWrites:
+    """Return the writes after `revision`, which is the revision of `base` or of a later point in its change log."""
+    members = [member for member in assessment.members if member.is_witness and member.revision is not None]
+    later = [each for each in _cluster_snapshots(assessment, snapshots) if each.order > base.order]
+    if base.manifest.is_by_hand:
+        return LaterWrites(unknown_because="the snapshot was imported from a file")
+    if not all(_continues(assessment, base, each) for each in later):
+        return LaterWrites(unknown_because="the cluster was restored or bootstrapped again after this snapshot")
+    if assessment.setback is not None or not all(shares_history(assessment, member, base) for member in members):
+        return LaterWrites(unknown_because="the members' data and the snapshot are from different histories")
+    if members and all(_was_created_after(member, base) for member in members):
+        # A cluster that was bootstrapped again keeps its IDs, and can catch up with the snapshot's revision.
+        return LaterWrites(unknown_because="every member's data directory was created after the snapshot")
+    highest = _highest_revision(assessment, snapshots, members, [base, *later])
+    lower_bound = assessment.revisions_between(revision, highest)
+    if lower_bound is None:
+        return LaterWrites(unknown_because="a later recovery bumped the revision")
+    is_serving = assessment.is_held and any(member.is_live for member in members)
+    return LaterWrites(lower_bound, is_exact=is_serving and not assessment.dispute)
+
+
+def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], survivor: MemberAssessment) -> LaterWrites:
+    """Return the writes that the store or another member has and `survivor` lacks."""
+    newest = _cluster_snapshots(assessment, snapshots)[-1:]
+    for snapshot in newest:
+        if not shares_history(assessment, survivor, snapshot) and not follows_recovery(assessment, survivor, snapshot):
+            return LaterWrites(
+                unknown_because=f"{survivor.name} and snapshot {snapshot.id} are from different histories"
+            )
+    members = [member for member in assessment.members if member.is_witness]
+    lower_bound = assessment.revisions_between(
+        survivor.revision, _highest_revision(assessment, snapshots, members, newest)
+    )
+    if lower_bound is None:
+        return LaterWrites(unknown_because=f"{survivor.name} has no data from the last recovery")
+    return LaterWrites(lower_bound)
+
+
+def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: Snapshot) -> bool:
+    """Return False if anything shows that the member's data and the snapshot are from different histories."""
+    if member.revision is None:
+        return True
+    if member.revision < revision_of(snapshot) and _was_created_after(member, snapshot):
+        return False
+    cluster_id = None if assessment.is_talos else member.history  # Talos does not report etcd's cluster ID
+    position = _Position(cluster_id, member.revision, member.applied_index)
+    return _fit_one_history(assessment, position, _Position.of_snapshot(snapshot))
+
+
+def follows_recovery(assessment: Assessment, member: MemberAssessment, snapshot: Snapshot) -> bool:
+    """Return whether a recovery bumped the member's revision above the snapshot's revision."""
+    return assessment.revisions_between(revision_of(snapshot), member.revision) is None
+
+
+def _cluster_snapshots(assessment: Assessment, snapshots: Sequence[Snapshot]) -> list[Snapshot]:
+    """Return the snapshots of this cluster under any of its IDs, oldest first."""
+    cluster_ids = (None, *assessment.known_cluster_ids)
+    return [
+        snapshot
+        for snapshot in snapshots
+        if not snapshot.manifest.is_by_hand and parse_id_text(snapshot.manifest.source.cluster_id) in cluster_ids
+    ]
+
+
+def _continues(assessment: Assessment, older: Snapshot, newer: Snapshot) -> bool:
+    before, after = _Position.of_snapshot(older), _Position.of_snapshot(newer)
+    return before.revision <= after.revision and _fit_one_history(assessment, before, after)
+
+
+def _fit_one_history(assessment: Assessment, *positions: _Position) -> bool:
+    lower, higher = sorted(positions, key=lambda position: (position.revision, position.applied_index or 0))
+    if len({lower.cluster_id, higher.cluster_id} - {None}) > 1:
+        return False
+    revisions = assessment.revisions_between(lower.revision, higher.revision)
+    if revisions is None:
+        return False
+    if lower.applied_index is None or higher.applied_index is None:
+        return True
+    # Every revision takes one raft entry.
+    return revisions <= higher.applied_index - lower.applied_index + _IN_FLIGHT_ENTRIES
+
+
+def _was_created_after(member: MemberAssessment, snapshot: Snapshot) -> bool:
+    node = member.node_state.value
+    if node is None or node.data is None or node.data.begun_at is None:
+        return False
+    return node.data.begun_at >= by_clock(node.clock, snapshot.taken_at).replace(microsecond=0)
+
+
+def _highest_revision(
+    assessment: Assessment,
+    snapshots: Sequence[Snapshot],
+    own_members: Sequence[MemberAssessment],
+    own_snapshots: Sequence[Snapshot],
+) -> int:
+    """Return the highest revision in one history."""
+    revisions = [member.revision or 0 for member in own_members] + [revision_of(each) for each in own_snapshots]
+    unrelated = {revision_of(each) for each in snapshots}
+    unrelated |= {member.revision or 0 for member in assessment.members if member.verdict is MemberVerdict.FOREIGN}
+    overall = assessment.highest_revision_seen
+    if overall is not None and overall not in unrelated:
+        revisions.append(overall)  # the end of the change log
+    return max(revisions, default=0)

@@ -1,0 +1,48 @@
+"""The end of a recovery lists the unencrypted copies of etcd's data on this machine."""
+
+from __future__ import annotations
+
+import io
+import shlex
+import subprocess
+from pathlib import Path
+
+from etcd_dr.adapters.local_copies import find_local_copies
+from etcd_dr.cli.output import Screen, draw
+from etcd_dr.cli.recovery.local_copies import copies_page
+from scenarios.recovery_world import RecoveryWorld
+
+
+def test_safety_copy_is_listed_with_its_size(tmp_path: Path) -> None:
+    world = RecoveryWorld(tmp_path)
+    outcome = world.run(world.rebuild_plan())
+
+    [copy] = find_local_copies(tmp_path / "state" / "recoveries")
+
+    assert str(copy.path) == outcome.report.safety_copies["cp1"]
+    assert copy.size_bytes == copy.path.stat().st_size
+
+
+def test_recovery_that_leaves_no_copy_lists_nothing(tmp_path: Path) -> None:
+    RecoveryWorld(tmp_path).run()
+
+    copies = find_local_copies(tmp_path / "state" / "recoveries")
+
+    assert list(copies_page(copies)) == []
+
+
+def test_printed_commands_delete_the_copies_of_all_recoveries_and_keep_the_reports(tmp_path: Path) -> None:
+    recoveries = tmp_path / "state with spaces"
+    files = {"r1/work/copies/cp1/snap/db": 30, "r1/work/copies/cp1/wal/0.wal": 12, "r2/work/source/snapshot.db": 7}
+    for name, size_bytes in {**files, "r1/report.md": 5}.items():
+        (recoveries / name).parent.mkdir(parents=True, exist_ok=True)
+        (recoveries / name).write_bytes(bytes(size_bytes))
+    copies = find_local_copies(recoveries)
+    draw(Screen(output := io.StringIO(), columns=40), copies_page(copies))
+
+    for line in output.getvalue().splitlines():
+        if line.startswith("  rm "):
+            subprocess.run(shlex.split(line), check=True)
+
+    assert [(copy.recovery_id, copy.size_bytes) for copy in copies] == [("r1", 42), ("r2", 7)]
+    assert [path.name for path in recoveries.rglob("*") if path.is_file()] == ["report.md"]

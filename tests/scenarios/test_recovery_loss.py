@@ -1,0 +1,158 @@
+"""The order of recovery methods and the reported loss, for a cluster that was bootstrapped again empty."""
+
+from __future__ import annotations
+
+import io
+from datetime import timedelta
+
+import pytest
+
+from etcd_dr.cli.output import Part, Screen, draw
+from etcd_dr.cli.recovery.pages import assessment_page, candidate_page, plan_page, said_of_members
+from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.paste import Paste
+from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
+
+RESTORED_ID = 0xDD
+RESTORED_REVISION = 1_069_886
+
+
+def render(page: Part) -> str:
+    draw(Screen(output := io.StringIO(), columns=100), page)
+    return output.getvalue()
+
+
+def possible_methods(world: AssessmentWorld) -> list[Candidate]:
+    return [method for method in world.propose(world.assess()) if method.is_possible]
+
+
+def emptied_after_a_restore(*, revision: int = 23) -> AssessmentWorld:
+    """Return a cluster that was restored under a new ID, and then started on empty disks under its original ID."""
+    world = AssessmentWorld()
+    world.marker_knows(CLUSTER_ID, RESTORED_ID)
+    world.save(cluster_id=RESTORED_ID, revision=RESTORED_REVISION, entries=90, keys=500)
+    world.member("all", revision=revision, raft_index=revision + 8, raft_applied_index=revision + 8)
+    world.data("all", revision=revision, entries=revision + 8)
+    return world
+
+
+@pytest.mark.parametrize("writes_after_snapshot", [0, 50])
+def test_member_with_the_restored_data_is_listed_first(writes_after_snapshot: int) -> None:
+    world = emptied_after_a_restore()
+    world.stop("cp3")
+    revision, entries = RESTORED_REVISION + writes_after_snapshot, 90 + writes_after_snapshot
+    world.data("cp3", cluster_id=RESTORED_ID, revision=revision, entries=entries)
+
+    methods = possible_methods(world)
+
+    assert [method.way for method in methods] == [Way.REBUILD, Way.RESTORE, Way.REPLACE]
+    assert [method.loss.revisions for method in methods] == [None, None, None]
+    assert "cp1, cp2 has (revision 23)" in methods[0].loss.text
+    assert "before an earlier recovery" not in " ".join(world.assess().assessment.member("cp3").evidence)
+
+
+def test_member_from_before_a_recovery_is_still_recognized() -> None:
+    world = AssessmentWorld()
+    world.marker_knows(RESTORED_ID, CLUSTER_ID)
+    world.member("all", revision=RESTORED_REVISION, raft_index=90, raft_applied_index=90)
+    world.stop("cp3")
+    world.data("cp3", cluster_id=RESTORED_ID, revision=900)
+
+    assessment = world.assess().assessment
+
+    assert "before an earlier recovery" in assessment.member("cp3").evidence[-1]
+    assert assessment.rivals == ()
+
+
+@pytest.mark.parametrize("revision", [23, 2 * RESTORED_REVISION])
+def test_starting_an_emptied_cluster_is_listed_last_with_an_unknown_loss(revision: int) -> None:
+    world = emptied_after_a_restore(revision=revision)
+    world.stop("all")
+
+    restore, start = possible_methods(world)
+
+    assert (restore.way, start.way) == (Way.RESTORE, Way.START)
+    assert start.loss.revisions is None
+    assert not any("from before" in reason for reason in restore.reasons)
+
+
+def test_repair_of_an_emptied_cluster_does_not_claim_to_lose_nothing() -> None:
+    world = emptied_after_a_restore()
+    world.alarm("cp1", "NOSPACE")
+
+    restore, repair = possible_methods(world)
+
+    assert (restore.way, repair.way, repair.loss.revisions) == (Way.RESTORE, Way.REPAIR, None)
+
+
+def test_plan_states_the_discarded_writes_and_the_safety_snapshot() -> None:
+    world = emptied_after_a_restore(revision=61)
+    world.ask("restore", roll_back=True)
+
+    plan = world.plan()
+
+    assert plan.chosen.loss.revisions is None
+    assert "60 revisions so far" in plan.chosen.loss.text
+    assert plan.safety_snapshot_step is not None
+    assert "etcd-dr snapshot fetch" in render(plan_page(plan))
+
+
+def test_loss_names_the_time_of_the_last_write() -> None:
+    world = AssessmentWorld()
+    world.save(hours_ago=3, revision=2000)
+    world.stop("all")
+    world.data("all", damage="page 7")
+    last_write = world.clock.now() - timedelta(hours=1)
+    world.written_at(last_write - timedelta(seconds=1))
+
+    assert f"last write at {last_write:%Y-%m-%d %H:%M:%S}" in world.plan().chosen.loss.text
+
+
+def test_assessment_starts_with_the_missing_data_and_fits_the_terminal() -> None:
+    world = emptied_after_a_restore()
+    survey = world.assess()
+    methods = candidate_page(world.propose(survey), paste=None, known=said_of_members(survey.assessment), in_full=False)
+
+    page = render(assessment_page(survey.assessment, ways=[methods]))
+
+    assert "missing data" in page.splitlines()[0]
+    assert max(map(len, page.splitlines())) <= 100
+    assert "healthy" not in page
+    assert "etcd-dr recover plan" not in page
+
+
+def test_assess_prints_the_restore_command_on_its_own_line() -> None:
+    page = render(assessment_page(emptied_after_a_restore().assess().assessment, paste=Paste()))
+
+    assert any(line.startswith("  etcd-dr recover plan --roll-back --snapshot ") for line in page.splitlines())
+
+
+@pytest.mark.parametrize("is_running", [True, False])
+def test_single_voter_is_not_plural(is_running: bool) -> None:
+    world = AssessmentWorld()
+    world.size(1)
+    if not is_running:
+        world.stop("cp1")
+
+    assert "voters" not in world.assess().assessment.reason
+
+
+@pytest.mark.parametrize(
+    ("platform", "writers", "wiped", "is_mentioned"),
+    [
+        ("static-pod", {"kube-apiserver": True}, ("cp1", "cp2", "cp3"), True),
+        ("systemd", {"kube-apiserver": True}, ("cp1", "cp2", "cp3"), True),
+        ("systemd", {}, ("cp1", "cp2", "cp3"), False),
+        ("static-pod", {"kube-apiserver": True}, ("cp1", "cp2"), False),
+    ],
+)
+def test_restore_of_kubernetes_mentions_the_rollback_of_our_helm_release(
+    platform: str, writers: dict[str, bool], wiped: tuple[str, ...], is_mentioned: bool
+) -> None:
+    world = AssessmentWorld()
+    world.plane.platform = platform
+    world.node("all", writers=writers)
+    world.save()
+    world.wipe(*wiped)
+
+    assert any("Helm release" in line for line in world.plan().afterwards) is is_mentioned
