@@ -453,7 +453,8 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -
                 f"{safety['snapshot_id']}, with the discarded writes up to revision {safety.get('revision')}",
             )
         if found.get("hash") is not None:
-            told = f"{found['hash']} on {found.get('members')} members at revision {found.get('revision')}"
+            members = "1 member" if found.get("members") == 1 else f"{found.get('members')} members"
+            told = f"{found['hash']} on {members} at revision {found.get('revision')}"
             yield "HashKV", f"{told}{', as predicted' if found.get('is_as_predicted') else ''}"
         if found.get("written_at_revision") is not None:
             yield "write and read", f"through the quorum, at revision {found['written_at_revision']}"

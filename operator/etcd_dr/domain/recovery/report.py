@@ -241,7 +241,7 @@ def _safety_snapshot_advice(snapshot: Facts) -> Iterator[str]:
         f"Safety snapshot {snapshot_id} contains the discarded writes up to revision {snapshot.get('revision')}. Any "
         "later writes are only in the old data on the nodes. Retention applies to this snapshot unless you pin it."
     )
-    yield f"To download the discarded data, run: etcd-dr snapshot fetch {snapshot_id}{trust} --to discarded.db"
+    yield f"To download the discarded data as an unencrypted file, run: etcd-dr snapshot fetch {snapshot_id}{trust} --to discarded.db"
 
 
 def _phases(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...]:

@@ -1,0 +1,74 @@
+"""The loss that a restore reports on a real etcd, and where the discarded writes are kept."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from fakes.until import until
+from real.peers.local_cluster import LocalCluster
+from real.recovering_nodes import Nodes
+
+
+@pytest.fixture
+def nodes(fresh_cluster: Callable[..., LocalCluster], tmp_path: Path) -> Nodes:
+    """One member with 50 keys, and a snapshot of them."""
+    nodes = Nodes(fresh_cluster(size=1), tmp_path)
+    nodes.fill_and_save()
+    return nodes
+
+
+def write(nodes: Nodes, revisions: int) -> None:
+    with nodes.cluster.gateway() as gateway:
+        for number in range(revisions):
+            gateway.put_through(b"/registry/later/%d" % number, b"later")
+
+
+def bootstrap_again(nodes: Nodes) -> None:
+    nodes.wipe("m1")
+    nodes.cluster.member("m1").start()
+
+
+def test_restore_of_an_emptied_cluster_points_to_the_discarded_writes(nodes: Nodes, tmp_path: Path) -> None:
+    bootstrap_again(nodes)
+    write(nodes, 20)
+    plan = nodes.plan("--roll-back")
+
+    result = nodes.cli("recover", "run", "--plan", plan, "--yes")
+
+    assert result.status == 0, result.err
+    assert "20 revisions so far" in result.out
+    assert re.search(r"rm -r -- \S+/work$", result.out, re.MULTILINE)
+    [command] = re.findall(r"etcd-dr (snapshot fetch .*) --to discarded.db", result.out)
+    assert nodes.cli(*shlex.split(command), "--to", tmp_path / "discarded.db").status == 0
+    assert b"/registry/later/19" in (tmp_path / "discarded.db").read_bytes()
+
+
+def test_emptied_cluster_that_passed_the_snapshot_revision_has_an_unknown_loss(nodes: Nodes) -> None:
+    bootstrap_again(nodes)
+    write(nodes, 70)
+
+    plan, result = nodes.recover("--roll-back")
+
+    assert (plan["chosen"]["loss"]["revisions"], result["report"]["real_loss_revisions"]) == (None, None)
+
+
+def test_report_counts_the_writes_after_the_plan_was_made(nodes: Nodes) -> None:
+    # File times have a resolution of one second, and the data directory must be known to predate the snapshot.
+    created_at = int(time.time())
+    until(lambda: time.time() >= created_at + 1)
+    assert nodes.cli("snapshot", "save").status == 0
+    write(nodes, 5)
+    plan = nodes.plan("--roll-back")
+    write(nodes, 7)
+
+    result = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json").document
+
+    report = result["report"]
+    assert (report["planned_loss"]["revisions"], report["real_loss_revisions"]) == (5, 12)
+    assert [copy["path"] for copy in result["unencrypted_copies"]] == [report["safety_copies"]["m1"]]
