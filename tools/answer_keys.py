@@ -196,7 +196,7 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "standing": QuorumStatus,
         "would_tell": "what would decide it, where the standing is may-return or cannot-tell",
         "members.verdict": MemberVerdict,
-        "candidates": "the recommended one first, then what keeps all data before what gives some up",
+        "candidates": "the recommended method first, then the others by the data that they keep",
         "candidates.needs": "the flags that a person must say before it is taken",
         "candidates.because": "why they are needed",
         "candidates.command": "makes its plan",
@@ -231,6 +231,11 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "now.next_step": "empty while the cluster serves with all that it had; else the exit status is 69",
         "report": "what was kept beside the journal; history where it has `ended_at`",
         "report.still_out": "members that a finished recovery did not bring back",
+        "report.real_loss_revisions": "the number of discarded revisions, or null if it is unknown; never a lower bound",
+        "report.safety_snapshot": "the `snapshot_id` and `revision` of the snapshot that contains the discarded writes; "
+        "empty if none was taken",
+        "unencrypted_copies": "the `path`, `size_bytes` and `recovery_id` of each copy of etcd's data that this cluster's "
+        "recoveries have left on this machine",
     },
     "recover status": {
         "now": _SEEN_NOW,
