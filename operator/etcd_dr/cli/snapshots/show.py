@@ -226,12 +226,7 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
             yield f"{each.summary}. {each.next_step}"
         if catalogue.unsigned or catalogue.vanished:
             yield from _draw_signatures(run, catalogue)
-        for entry in catalogue.unreadable:
-            yield f"unreadable: {entry.name}: {entry.reason}"
-        for left in catalogue.uncommitted:
-            objects = f"{count(left.object_count, 'object')}, {size(left.size_bytes)}"
-            old = table_age(left.newest_object_at, now=now)
-            yield f"not committed: {left.name}: {objects}, {old} old"
+        yield from _draw_incomplete(catalogue, now=now)
 
     def document() -> Iterator[str]:
         from etcd_dr.domain.documents import as_document, catalogue_document
@@ -255,6 +250,15 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
     else:
         for piece in document():
             run.screen.write(piece)
+
+
+def _draw_incomplete(catalogue: Catalogue, *, now: datetime) -> Page:
+    for entry in catalogue.unreadable:
+        yield f"unreadable: {entry.name}: {entry.reason}"
+    for left in catalogue.uncommitted:
+        objects = f"{count(left.object_count, 'object')}, {size(left.size_bytes)}"
+        old = table_age(left.newest_object_at, now=now)
+        yield f"not committed: {left.name}: {objects}, {old} old"
 
 
 def _marks(snapshot: Snapshot, catalogue: Catalogue) -> Cell:
