@@ -27,13 +27,13 @@ from etcd_dr.config import Target
 from etcd_dr.config.cluster import WatchSection
 from etcd_dr.config.stores import is_directory, parse_store_url, read_store
 from etcd_dr.config.stores.directory import exists
-from etcd_dr.domain.documents import chosen_document
+from etcd_dr.domain.documents import as_document, chosen_document
 from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
 from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Snapshot
 from etcd_dr.domain.text import count, duration, plain, size, table_age
 from etcd_dr.domain.watched.files import OWN_SNAPSHOTS, BadFile, FoundFile, NameGroup
-from etcd_dr.domain.watched.judgement import WatchAnswer
+from etcd_dr.domain.watched.judgement import WatchAnswer, padding_of
 from etcd_dr.errors import EtcdDrError, UsageError
 from etcd_dr.wiring import layout_of, open_store, with_watched_files
 from etcd_dr.wiring.toolset import ConfiguredToolset, watch_order
@@ -301,11 +301,13 @@ def _file_document(each: Snapshot | BadFile) -> dict[str, Any]:
     if isinstance(each, BadFile):
         unknown = dict.fromkeys(("snapshot_id", "revision", "live_keys", "proven"))
         bad = {"is_good": False, "fault": each.code, "reason": each.reason}
-        return chosen_document(each, "name taken_at size_bytes") | bad | unknown
+        return chosen_document(each, "name taken_at size_bytes") | bad | unknown | {"warnings": []}
     keys = "name=manifest.watched.name taken_at size_bytes=manifest.stored_size_bytes is_good=is_proven"
     fault = {"fault": "snapshot.damaged" if each.is_damaged else None, "reason": each.damage or None}
     numbers = "snapshot_id=id revision=manifest.database.revision live_keys=manifest.database.live_keys proven=level"
-    return chosen_document(each, keys) | fault | chosen_document(each, numbers)
+    padding = padding_of(each)
+    warnings = {"warnings": [] if padding is None else [as_document(padding)]}
+    return chosen_document(each, keys) | fault | chosen_document(each, numbers) | warnings
 
 
 def _page(run: Run, found: _Watched, answer: WatchAnswer) -> Page:

@@ -53,7 +53,9 @@ def answer(run: Run, inspected: InspectedFile) -> None:
     """Print what was found."""
     from etcd_dr.domain.documents import as_document
 
-    run.answer(lambda: as_document(inspected), lambda: status_page(inspected))
+    run.answer(
+        lambda: as_document(inspected) | {"warnings": as_document(inspected.warnings)}, lambda: status_page(inspected)
+    )
 
 
 def _examine_plain(path: Path) -> InspectedFile | None:
@@ -98,10 +100,14 @@ def plain_database(path: Path) -> FileKind | None:
 
 def status_page(inspected: InspectedFile) -> Page:
     """Yield what a database file tells, for people."""
-    from etcd_dr.domain.text import count
+    from etcd_dr.domain.text import count, plain
 
     examination = inspected.examination
     yield facts(_facts(inspected))
+    for warning in inspected.warnings:
+        yield ""
+        yield f"warning: {warning.summary}", "doubtful"
+        yield f"next: {plain(warning.next_step)}"
     usage = examination.status.usage if examination.status is not None else None
     if usage is not None and usage.table is not None:
         yield ["", *usage_page(usage.table)]

@@ -14,9 +14,13 @@ import struct
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from etcd_dr.domain.database import Examination
 from etcd_dr.domain.snapshots.stream import META_MAGIC, PAGE_SIZES, TRAILER_BYTES
+
+if TYPE_CHECKING:
+    from etcd_dr.domain.watched.padding import PaddingWarning
 
 HEAD_BYTES = 128 << 10
 """Enough for both meta pages at the largest page size that bbolt files have in practice (64 KiB)."""
@@ -378,8 +382,9 @@ class InspectedFile:
     layers: tuple[str, ...]
     plain_bytes: int
     examination: Examination
+    warnings: tuple[PaddingWarning, ...] = ()
 
     @property
     def is_restorable(self) -> bool:
-        """Whether `etcdutl snapshot restore` takes the plain file as it is: intact, with a right trailer."""
-        return self.examination.is_intact and self.examination.trailer.present
+        """Whether `etcdutl snapshot restore` takes the plain file as it is: intact, with a right trailer and no padding."""
+        return self.examination.is_intact and self.examination.trailer.present and not self.warnings

@@ -11,13 +11,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
+from pathlib import PurePosixPath
 
 from etcd_dr.domain.health.report import EvidenceValue, Finding, Severity, Thresholds, worst_severity
-from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
+from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, misdated
 from etcd_dr.domain.snapshots.judgement import judge_age
 from etcd_dr.domain.snapshots.proof import Proof
 from etcd_dr.domain.text import count, hours, plain
 from etcd_dr.domain.watched.files import BadFile, WatchLedger
+from etcd_dr.domain.watched.padding import PaddingWarning, check_padding
 
 _KINDS = {
     "EMPTY": ("has 0 bytes", "files of 0 bytes"),
@@ -64,6 +66,73 @@ def judge_files(ledger: WatchLedger, *, good_at: datetime | None) -> Iterator[Fi
             evidence={"clusters": len(ledger.clusters)},
         )
     yield from _judge_token(ledger)
+
+
+def padding_of(snapshot: Snapshot) -> PaddingWarning | None:
+    """Return the padding warning for an intact external backup, if it has one."""
+    file = snapshot.manifest.watched
+    if file is None or not snapshot.is_proven:
+        return None
+    if file.store.startswith("file://"):
+        return check_padding(snapshot.manifest.stages, file.store.removeprefix("file://") + file.name)
+    warning = check_padding(snapshot.manifest.stages, PurePosixPath(file.name).name)
+    if warning is None:
+        return None
+    return replace(warning, next_step=f"Download {file.store}{file.name}. {warning.next_step}")
+
+
+def judge_padding(catalogue: Catalogue) -> Iterator[Finding]:
+    """Yield a finding if etcdutl rejects intact backups. It is a warning if the newest good backup is one of them."""
+    padded = [(snapshot, warning) for snapshot in catalogue.snapshots if (warning := padding_of(snapshot)) is not None]
+    if not padded:
+        return
+    good = catalogue.newest_proven
+    snapshot, warning = next((pair for pair in padded if pair[0] is good), padded[-1])
+    summary = f"{_file_name(snapshot)} is intact, but {warning.summary}"
+    if len(padded) > 1:
+        summary += f" ({len(padded)} backups are affected)"
+    yield Finding(
+        "watch.padded",
+        Severity.WARNING if snapshot is good else Severity.INFO,
+        summary,
+        plain(warning.next_step),
+        evidence={"files": len(padded), "newest": _file_name(snapshot)},
+    )
+
+
+def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime) -> Iterator[Finding]:
+    """Yield a finding if an intact file has a later date than the newest good backup."""
+    newer = [snapshot for snapshot in catalogue.snapshots if snapshot.is_proven and snapshot.taken_at > good.taken_at]
+    if not newer:
+        return
+    newest = max(newer, key=lambda snapshot: snapshot.taken_at)
+    if (earlier := misdated(catalogue.snapshots, now=now).get(newest.manifest.id)) is not None:
+        reason = (
+            f"its revision ({newest.manifest.database.revision}) is lower than the revision of the older file "
+            f"{_file_name(earlier)} ({earlier.manifest.database.revision}). It may be a copy of an old backup, or the "
+            "cluster was restored in between"
+        )
+        next_step = "If the date is correct, add it to the file name, for example etcd-2026-08-20T03:00:00Z.db"
+    elif not catalogue.counts(newest):
+        reason = (
+            f"it has {count(newest.manifest.database.live_keys, 'key')} and {_file_name(good)} has "
+            f"{good.manifest.database.live_keys}. The cluster appears to have been bootstrapped again without its data"
+        )
+        next_step = "Check whether the cluster lost its data, and keep the older backup until you know"
+    else:
+        return
+    yield Finding(
+        "watch.newer_file_not_used",
+        Severity.INFO,
+        f"{_file_name(newest)} is intact and has a later date, but it is not the newest good backup: {reason}",
+        next_step,
+        evidence={"files": len(newer), "newest": _file_name(newest)},
+    )
+
+
+def _file_name(snapshot: Snapshot) -> str:
+    file = snapshot.manifest.watched
+    return plain(file.name) if file is not None else str(snapshot.id)
 
 
 def _judge_token(ledger: WatchLedger) -> Iterator[Finding]:
@@ -150,6 +219,8 @@ class WatchAnswer:
             return cls(first.summary, (first, *others))
         findings = [*_judge_age(good, now=now, interval=interval, thresholds=thresholds)]
         findings += map(_beside_the_files, judge_files(ledger, good_at=good.taken_at))
+        findings += judge_padding(catalogue)
+        findings += _explain_newer_files(good, catalogue, now=now)
         if failed_drill is not None:
             summary = f"a recovery from the newest good one failed: {failed_drill.detail}"
             findings.append(Finding("drill.failed", Severity.CRITICAL, summary, ""))

@@ -429,7 +429,7 @@ def _record_file(
     with unwrap_file(
         path, name=watched.files.url_of(watched.found), ports=ports, limit_bytes=order.limit_bytes
     ) as plain:
-        if plain.stages is None:
+        if not plain.is_streamable:
             raise UnsupportedFormat(
                 "is packed in a way that only its own program undoes, so a recovery could not read it where it lies",
                 subject=name,
@@ -459,7 +459,7 @@ class _Recording(FileImport):
 
     @property
     def stages(self) -> tuple[StageFacts, ...]:
-        return self.plain.stages or ()
+        return self.plain.stages
 
     def store(self, _snapshot_id: SnapshotId) -> StoredCopy:
         size_bytes, digest = self.watched.found.size_bytes, self.watched.digest

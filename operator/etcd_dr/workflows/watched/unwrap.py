@@ -29,6 +29,7 @@ from etcd_dr.domain.database import Damage
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
 from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, InspectedFile, recognise
 from etcd_dr.domain.watched.names import EARLIEST, NameFacts, read_file_name
+from etcd_dr.domain.watched.padding import check_padding
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import ScratchFile
@@ -48,8 +49,7 @@ class UnwrappedFile:
     """The innermost file. `layers` are named from the outside in; `path` is the file itself where there are none.
 
     `changed_at` is when it was written last, by the earliest date that the file and its layers have (aware UTC).
-    `stages` are the layers as a manifest has them, so that a decoder undoes them in one pass; None: only `unwrap_file`
-    can.
+    `stages` are the layers as a manifest records them. A decoder can undo them in one pass if `is_streamable` is set.
     """
 
     path: Path
@@ -58,7 +58,8 @@ class UnwrappedFile:
     kind: FileKind
     layers: tuple[str, ...]
     name: NameFacts
-    stages: tuple[StageFacts, ...] | None = ()
+    stages: tuple[StageFacts, ...] = ()
+    is_streamable: bool = True
 
 
 @contextmanager
@@ -72,7 +73,8 @@ def unwrap_file(
     """
     facts = read_file_name(name if "://" in name else os.path.abspath(name))  # noqa: PTH100 - a name, not a path
     unwrapping, layers = _Unwrapping(name, ports, limit_bytes), list[str]()
-    stages: list[StageFacts | None] = []
+    stages: list[StageFacts] = []
+    is_streamable = True
     with ExitStack() as held:
         kind, size_bytes, changed_at = unwrapping.look_at(path)
         while kind.is_layer:
@@ -88,7 +90,8 @@ def unwrap_file(
                 packed = unwrapping.undo(path, kind, scratch)
             if packed.changed_at is not None and packed.changed_at >= EARLIEST:  # 1970 and 1980 stand for no date
                 changed_at = min(changed_at, packed.changed_at)
-            stages.append(packed.stage)
+            stages.append(packed.stage or StageFacts(name=kind.format.value))
+            is_streamable = is_streamable and packed.stage is not None
             facts = _better_told(facts, read_file_name(packed.name))
             path = scratch.path
             kind, size_bytes, _ = unwrapping.look_at(path)
@@ -96,9 +99,9 @@ def unwrap_file(
             raise unwrapping.not_a_database(facts, kind, layers)
         if kind.format is FileFormat.DATABASE:
             stages.append(StageFacts(name=NO_TRAILER))
-        known = tuple(stage for stage in reversed(stages) if stage is not None)
-        streamed = known if len(known) == len(stages) else None
-        yield UnwrappedFile(path, changed_at, size_bytes, kind, tuple(layers), facts, streamed)
+        yield UnwrappedFile(
+            path, changed_at, size_bytes, kind, tuple(layers), facts, tuple(reversed(stages)), is_streamable
+        )
 
 
 def _better_told(outside: NameFacts, inside: NameFacts) -> NameFacts:
@@ -369,6 +372,12 @@ def inspect_file(
             # Every page may be there and only the trailer cut into: whole it is not.
             cut = Damage("file.cut", "end of file", f"this is {plain.kind.description}")
             examination = replace(examination, findings=(*examination.findings, cut))
+        padding = check_padding(plain.stages, str(path)) if examination.is_intact else None
         return InspectedFile(
-            path=path, kind=plain.kind, layers=plain.layers, plain_bytes=plain.size_bytes, examination=examination
+            path=path,
+            kind=plain.kind,
+            layers=plain.layers,
+            plain_bytes=plain.size_bytes,
+            examination=examination,
+            warnings=() if padding is None else (padding,),
         )
