@@ -371,6 +371,6 @@ def _unread(found: _Watched) -> Iterator[str]:
         if what == OWN_SNAPSHOTS and found.said:
             yield f"{count(number, 'file')} here {'belongs' if number == 1 else 'belong'} to snapshots of etcd-dr, which tells more of them: etcd-dr snapshot list --store{found.said}"
         else:
-            names = [plain(file.name) for file in ledger.skipped if file.skip_reason == what][:_MAX_SKIPPED_NAMES]
-            examples = f" ({', '.join(names)}{', …' if number > len(names) else ''})" if names else ""
+            shown = [plain(file.name) for file in ledger.skipped if file.skip_reason == what][:_MAX_SKIPPED_NAMES]
+            examples = f" ({', '.join(shown)}{', …' if number > len(shown) else ''})" if shown else ""
             yield f"skipped {count(number, 'file')}: {what}{examples}"

@@ -65,6 +65,7 @@ def _identify(chunks: Iterator[bytes], ports: Toolset, *, depth: int) -> Content
     kind = _recognize(head)
     if kind.content is Content.DATABASE:
         return Content.DATABASE
+    content: Content
     if not kind.is_layer:
         content = kind.content
     elif depth == MAX_LAYERS:
@@ -102,7 +103,7 @@ def _identify_layer(kind: FileKind, chunks: Iterator[bytes], ports: Toolset, *, 
 
 def _identify_archive(members: Iterator[tuple[str, Content]]) -> Content:
     """Return the content of an archive from the names and contents of its members."""
-    content = None
+    content: Content | None = None
     try:
         for name, member_content in members:
             if member_content is Content.DATABASE:
