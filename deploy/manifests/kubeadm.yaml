@@ -362,6 +362,9 @@ spec:
     - jsonPath: .status.takenAt
       name: Taken
       type: date
+    - jsonPath: .status.caution
+      name: Caution
+      type: string
     - jsonPath: .status.snapshotID
       name: Snapshot
       priority: 1
@@ -421,6 +424,12 @@ spec:
           status:
             description: Written by the operator only.
             properties:
+              caution:
+                description: '`none`, or the reason why the snapshot is probably not
+                  the one to restore. `emptied-cluster` means that it was taken after
+                  the cluster had lost its data. `before-recovery` marks the safety
+                  snapshot of a recovery.'
+                type: string
               claimedBy:
                 description: The operator process that carries it out.
                 type: string
@@ -834,6 +843,9 @@ spec:
               allows.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
             > 0) > on (cluster, store) 1.5 * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
+            or (time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
+            > 0) and on (cluster) max by (cluster) (etcd_dr_finding{code="snapshot.stale", severity="warning"})
+            > 0 unless on (cluster, store) max by (cluster, store) (etcd_dr_schedule_interval_seconds))
           for: 5m
           labels:
             severity: warning

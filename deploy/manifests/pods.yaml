@@ -764,6 +764,9 @@ spec:
     - jsonPath: .status.takenAt
       name: Taken
       type: date
+    - jsonPath: .status.caution
+      name: Caution
+      type: string
     - jsonPath: .status.snapshotID
       name: Snapshot
       priority: 1
@@ -823,6 +826,12 @@ spec:
           status:
             description: Written by the operator only.
             properties:
+              caution:
+                description: '`none`, or the reason why the snapshot is probably not
+                  the one to restore. `emptied-cluster` means that it was taken after
+                  the cluster had lost its data. `before-recovery` marks the safety
+                  snapshot of a recovery.'
+                type: string
               claimedBy:
                 description: The operator process that carries it out.
                 type: string
