@@ -251,6 +251,7 @@ def as_ours(error: Exception) -> EtcdDrError:
 def library_logs_as_events(events: EventSink) -> Iterator[None]:
     """Send what libraries log to `events` alone, as `library.log`, until the end of the context; then all is as it was.
 
+    This includes Python warnings, with the logger name `py.warnings`.
     So a log of JSON lines has nothing else in it. Warnings and worse only, whatever level is asked for: at lower levels libraries
     write requests with their headers, and those hold credentials.
     """
@@ -258,9 +259,11 @@ def library_logs_as_events(events: EventSink) -> Iterator[None]:
     before, level = root.handlers[:], root.level
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
+    logging.captureWarnings(capture=True)
     try:
         yield
     finally:
+        logging.captureWarnings(capture=False)
         root.handlers[:] = before
         root.setLevel(level)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import logging
+import warnings
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from threading import Event
@@ -179,3 +180,15 @@ def test_exception_is_told_in_one_line() -> None:
     assert told.level == "error"
     assert told.fields["error"] == "ValueError: no such thing"
     assert str(told.fields["place"]).startswith("test_exception_is_told_in_one_line:")
+
+
+def test_python_warnings_are_logged_as_events() -> None:
+    events = RecordingEvents()
+
+    with warnings.catch_warnings(), library_logs_as_events(events):
+        warnings.simplefilter("always")
+        warnings.warn("no time zone", UserWarning, stacklevel=1)
+
+    [event] = events.of("library.log")
+    assert (event.level, event.fields["logger"]) == ("warning", "py.warnings")
+    assert "UserWarning: no time zone" in event.fields["message"]
