@@ -56,6 +56,15 @@ def test_what_was_put_is_listed_with_a_new_version_and_nothing_else_changed(open
         assert stored.version not in ("", wanted.version)
 
 
+def test_leader_status_is_stored_next_to_a_handover_request(opener: Opener) -> None:
+    leases = opener()
+
+    leases.put(replace(MADE, status='{"failures": 2}', wanted_by="other"))
+
+    [stored] = leases.list()
+    assert (stored.status, stored.wanted_by) == ('{"failures": 2}', "other")
+
+
 def test_of_two_that_create_or_replace_one_loses(opener: Opener) -> None:
     one, other = opener(), opener()
     stored = one.put(MADE)

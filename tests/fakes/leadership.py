@@ -17,6 +17,7 @@ class FakeLeadership:
     silence: str = ""
     held: tuple[LeadershipStatus, ...] = ()
     term: Term | None = None
+    me: str = ""
 
     def statuses(self) -> tuple[LeadershipStatus, ...]:
         return self.held

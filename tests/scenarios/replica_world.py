@@ -24,6 +24,7 @@ from etcd_dr.errors import ApiDenied
 from etcd_dr.operator.controller import ClusterController
 from etcd_dr.operator.leadership import LeaseLeadership
 from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.slots import SlotArbiter
@@ -80,6 +81,12 @@ class Replica:
     @property
     def led(self) -> list[str]:
         return [status.cluster for status in self.leadership.statuses() if status.leads]
+
+    def share_status(self) -> None:
+        """Exchange the leader's status through the leases, as the operator process does."""
+        self.leadership.exchange = StatusExchange(
+            self.scope.board, clock=self.world.clock, refresh=lambda _: self.controller.refresh()
+        )
 
     def token(self) -> str:
         return f"{self.name}{next(self._numbers):011x}"

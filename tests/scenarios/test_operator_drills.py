@@ -7,9 +7,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.snapshots.proof import ProofOrigin, ProofResult
-from etcd_dr.errors import StoreFull, ToolMissing
+from etcd_dr.errors import IdentityMissing, StoreFull, ToolMissing
+from etcd_dr.operator.snapshots import Occasion
 from fakes.changes import RecordedLog
 from fakes.clock import MORNING
 from rows import bend, rows
@@ -73,3 +76,19 @@ def test_moment_between_snapshots_is_drilled_where_changes_are_recorded(tmp_path
 
     [(_, proof)] = world.catalogue.drills
     assert (proof.passed, proof.drill.moment.result) == (True, ProofResult.PASSED)
+
+
+@pytest.mark.parametrize("selector", ["latest-verified", "latest"])
+def test_requested_drill_of_an_encrypted_snapshot_gives_advice_that_works(tmp_path: Path, selector: str) -> None:
+    world = DrillingWorld(tmp_path)
+    world.lose_identity()
+    world.look_at_schedule()
+
+    with world.scope.term() as term:
+        with pytest.raises(IdentityMissing) as caught:
+            world.controller.drill_now(term, Occasion(), selector=selector)
+        outcome = world.controller.drill_now(term, Occasion(), selector="")
+
+    assert "without spec.snapshot" in caught.value.next_step
+    assert "--identity" not in caught.value.next_step
+    assert outcome.proof.passed

@@ -39,7 +39,8 @@ class LeaseRecord:
     """A lease as it is stored. `holder` empty: free. `version` is the API's, empty for one that is not stored yet.
 
     `wanted_by` is a replica with fewer leases that asks its holder to let go. The two moments are the holder's wall
-    clock, for people to read; here they only tell one beat from the next.
+    clock, for people to read; here they only tell one beat from the next. `status` is the holder's encoded
+    `LeaderStatus`.
     """
 
     cluster: str
@@ -50,6 +51,7 @@ class LeaseRecord:
     renewed_at: datetime | None = None
     wanted_by: str = ""
     version: str = ""
+    status: str = ""
 
     @property
     def beat(self) -> tuple[str, int, datetime | None]:

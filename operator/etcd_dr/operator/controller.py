@@ -34,6 +34,7 @@ from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import TAKEN_BY, Occasion, SnapshotRuns, need_recorded
 from etcd_dr.operator.status import ClusterState, StatusBoard
+from etcd_dr.operator.store_check import StoreCheck
 from etcd_dr.operator.tripwire import TripwireRuns
 from etcd_dr.operator.upkeep import UpkeepRuns
 from etcd_dr.ports.context import Context, raise_if_cancelled
@@ -84,6 +85,7 @@ class ClusterController:
         self._tripwire = TripwireRuns(scope, runs=self._runs)
         self._runs.before_retention = self._tripwire.look_before_retention
         self.look_at_schedule = self._runs.look_at_schedule
+        self.store_check = StoreCheck(scope)
         self.watch_keys = self._tripwire.look
         self.defragment = UpkeepRuns(scope).look if scope.upkeep_ports is not None else None
         self.watch_files = WatchRuns(scope, files, self._runs).look
@@ -108,6 +110,7 @@ class ClusterController:
         """Read the catalogue anew."""
         with self._scope.job("catalogue"):
             self._scope.read_catalogue()
+            self._runs.update_next_run()
 
     def save_now(self, term: Term, occasion: Occasion, *, pin_reason: str | None = None) -> Snapshot:
         """Take a snapshot on request, and pin it where a reason is given. Unlike the jobs, raises EtcdDrError."""

@@ -5,6 +5,8 @@
 - When no round has succeeded for the duration of a lease, survival mode begins: urgent work is let through for every
   cluster, and the store keeps replicas apart. The first round that succeeds ends it.
 - Leases are released at the end, once work has ended, and while no work is under way where another replica asks.
+- A replica whose store is not usable (store_check.py) asks for no lease, and takes only a lease that no other replica
+  wants. A misconfigured pod of a stalled rollout therefore takes no cluster away from a working pod.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ from etcd_dr.domain.leadership import (
 )
 from etcd_dr.errors import ApiUnreachable, KubernetesError, ResourceConflict
 from etcd_dr.operator.jobs import Loop, log_failure
+from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.operator import Leadership, LeadershipMode, LeadershipStatus, Leases, Term
 from etcd_dr.wiring import open_leases
@@ -56,6 +59,8 @@ class LeaseHolder:
     timings: LeaseTimings
     context: Context
     now: Callable[[], float]
+    exchange: StatusExchange | None = None
+    is_store_usable: Callable[[str], bool] = lambda _: True
 
     def __post_init__(self) -> None:
         self._candidacies = {cluster: Candidacy(cluster, self.me, self.timings) for cluster in self.clusters}
@@ -116,7 +121,8 @@ class LeaseHolder:
             self._give()
             self._acquire()
             for candidacy in leases_to_ask_for(self._candidacies.values(), self.spread, now=self.now()):
-                self._write(candidacy.hand_over_request())
+                if self.is_store_usable(candidacy.cluster):
+                    self._write(candidacy.hand_over_request())
         finally:
             self._end_lapsed()
         if self._refusal is not None:
@@ -156,6 +162,9 @@ class LeaseHolder:
             if before.renewed_at is not None and after.renewed_at is None:
                 taker = after.record.holder if after.record is not None else ""
                 self.ended(cluster, f"its lease is {taker}'s now" if taker else "its lease was taken away")
+            if self.exchange is not None and after.renewed_at is None:
+                has_other_leader = after.holder(at) != ""
+                self.exchange.follow(cluster, after.record.status if after.record and has_other_leader else "")
 
     def _end_lapsed(self) -> None:
         now = self.now()
@@ -203,7 +212,7 @@ class LeaseHolder:
         """Try for what is free, as long as the terms that there are need no renewal: the rest comes with the next round."""
         until = self.now() + self.timings.retry_seconds
         for candidacy in in_own_order(self._candidacies.values(), self.me):
-            is_reluctant = candidacy.cluster in self._reluctant
+            is_reluctant = candidacy.cluster in self._reluctant or not self.is_store_usable(candidacy.cluster)
             if self.now() < until and may_acquire(candidacy, self.spread, now=self.now(), is_reluctant=is_reluctant):
                 if not self._write(candidacy.acquisition(self.context.clock.now())):
                     continue  # another replica was faster; the next round shows which
@@ -216,6 +225,8 @@ class LeaseHolder:
 
         False: another replica was faster, or this lease is refused. Raises ApiUnreachable.
         """
+        if self.exchange is not None and record.holder == self.me:
+            record = replace(record, status=self.exchange.publish(record.cluster))
         begun_at = self.now()
         try:
             stored = self.leases.put(record)
@@ -389,6 +400,7 @@ class SoleLeadership:
 
     mode = LeadershipMode.SOLE
     silence = ""
+    me = ""
 
     def __init__(self, clusters: Iterable[str], cancellation: Cancellation) -> None:
         self._clusters = tuple(clusters)
@@ -417,7 +429,13 @@ class SoleLeadership:
 
 
 def make_leadership(
-    section: KubernetesSection | None, clusters: Iterable[str], context: Context, *, look: Callable[[str], object]
+    section: KubernetesSection | None,
+    clusters: Iterable[str],
+    context: Context,
+    *,
+    look: Callable[[str], object],
+    exchange: StatusExchange | None = None,
+    is_store_usable: Callable[[str], bool] = lambda _: True,
 ) -> SoleLeadership | LeaseLeadership:
     """Return leadership by leases where Kubernetes is configured, else that of a process alone. Raises ConfigError."""
     names = tuple(clusters)
@@ -437,6 +455,8 @@ def make_leadership(
         context=context,
         now=steady_seconds,
         look=look,
+        exchange=exchange,
+        is_store_usable=is_store_usable,
     )
 
 

@@ -8,15 +8,20 @@
 - Running work is cancelled between chunks: uploads are aborted, nothing half-made stays visible.
 - `/healthz` says whether this process works: its scheduler runs and its rounds come to an end. It does not depend on
   etcd or the store: restarting the operator mends neither.
-- `/readyz` says whether it protects: configuration loaded, scheduler started, every cluster looked at once.
-- `/metrics`, as the others, only reads, and has no secrets.
+- `/readyz` says whether it protects: configuration loaded, scheduler started, every cluster looked at once, and
+  every store usable (store_check.py).
+- `/storez` reports whether a snapshot can be stored now. It checks the stores, and `helm test` relies on it.
+- No response contains secrets.
 """
 
 from __future__ import annotations
 
+import asyncio
 import errno
+import os
 import socket
 from collections.abc import Callable
+from concurrent import futures
 from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -40,14 +45,16 @@ from etcd_dr.config import Config, resolve_all
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.model import PageSection
 from etcd_dr.domain.snapshots.schedule import CronSchedule
-from etcd_dr.errors import ConfigError
+from etcd_dr.errors import ConfigError, Failure
 from etcd_dr.operator.controller import ClusterController, first_state, make_controllers
 from etcd_dr.operator.jobs import CronSlotTrigger, JobScheduler, SteadyTrigger, library_logs_as_events
 from etcd_dr.operator.leadership import leadership_lines, make_leadership
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.notifications import make_notification_sender, may_notify
 from etcd_dr.operator.requests import RequestController, make_request_parts
+from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.operator.status import StatusBoard
+from etcd_dr.operator.store_check import CHECK_INTERVAL, describe_problem, find_snapshot_problem
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership
 from etcd_dr.wiring import make_signatures
@@ -65,6 +72,9 @@ _UPKEEP_EVERY = timedelta(minutes=1)  # and so between two members
 _MOST_ROUND_WORKERS = 16
 _MOST_WORKERS = {"catalogues": 4, "tripwires": 4, "nodes": 2, "reading": 1, "upkeep": 1}
 _STUCK_AFTER_SECONDS = 300.0
+_STORE_CHECK_WORKERS = 8
+_STORE_CHECK_WAIT_SECONDS = 20.0
+_CHECK_UNFINISHED = Failure("store.unreachable", "the store has not responded yet")
 _LOOKS_AT_ONCE = 10  # all but one end at once; were there one only, a look that asks for the next would lose it
 
 OpenPage = Callable[[PageSection, StatusBoard, Leadership, Context], "HttpServer"]
@@ -80,22 +90,33 @@ class HealthAnswer:
 
 
 def build_app(
-    *, registry: CollectorRegistry, healthz: Callable[[], HealthAnswer], readyz: Callable[[], HealthAnswer]
+    *,
+    registry: CollectorRegistry,
+    healthz: Callable[[], HealthAnswer],
+    readyz: Callable[[], HealthAnswer],
+    storez: Callable[[], HealthAnswer],
+    pod_template_digest: str = "",
 ) -> Any:
-    """Return the ASGI application."""
+    """Return the ASGI application. `helm test` recognizes the pods of its own revision by `pod_template_digest`."""
+    headers = {"Pod-Template-Digest": pod_template_digest} if pod_template_digest else {}
 
     def metrics(request: Request) -> Response:
         encode, content_type = choose_encoder(request.headers.get("accept", ""))
         return Response(encode(registry), media_type=content_type)
 
-    def answer(question: Callable[[], HealthAnswer]) -> Callable[[Request], Response]:
-        def endpoint(_: Request) -> Response:
-            said = question()
-            return PlainTextResponse("\n".join(said.lines) + "\n", status_code=200 if said.ok else 503)
+    def respond(answer: HealthAnswer) -> Response:
+        return PlainTextResponse("\n".join(answer.lines) + "\n", status_code=200 if answer.ok else 503, headers=headers)
 
-        return endpoint
+    async def check_stores(_: Request) -> Response:
+        # A store can hang. Wait outside Starlette's thread pool, which the liveness probe needs.
+        return respond(await asyncio.to_thread(storez))
 
-    routes = [Route("/metrics", metrics), Route("/healthz", answer(healthz)), Route("/readyz", answer(readyz))]
+    routes = [
+        Route("/metrics", metrics),
+        Route("/healthz", lambda _: respond(healthz())),
+        Route("/readyz", lambda _: respond(readyz())),
+        Route("/storez", check_stores),
+    ]
     return Starlette(routes=routes)
 
 
@@ -206,10 +227,23 @@ class OperatorProcess:
             first_state(target, now=context.clock.now(), reading_interval=config.operator.catalogue_interval)
             for target in self._targets.values()
         )
-        self.leadership = make_leadership(config.kubernetes, self._targets, context, look=self._look_now)
+        self.leadership = make_leadership(
+            config.kubernetes,
+            self._targets,
+            context,
+            look=self._look_now,
+            exchange=StatusExchange(self.board, clock=context.clock, refresh=self._refresh_now),
+            is_store_usable=lambda cluster: self.controllers[cluster].store_check.is_usable,
+        )
         self.metrics = OperatorMetrics(self.board, leadership=self.leadership, clock=context.clock)
         self._scheduler = _make_scheduler(config, context)
-        app = build_app(registry=self.metrics.registry, healthz=self.healthz, readyz=self.readyz)
+        app = build_app(
+            registry=self.metrics.registry,
+            healthz=self.healthz,
+            readyz=self.readyz,
+            storez=self.storez,
+            pod_template_digest=os.environ.get("POD_TEMPLATE_DIGEST", ""),
+        )
         self._http = HttpServer(app, config.operator.listen)
         self.url = self._http.url
         self.page = open_page(config.page, self.board, self.leadership, context) if config.page.enabled else None
@@ -225,6 +259,9 @@ class OperatorProcess:
             leadership=self.leadership,
             stack=self._stack,
         )
+        self._store_check_pool = futures.ThreadPoolExecutor(_STORE_CHECK_WORKERS, thread_name_prefix="store-check")
+        for name, controller in self.controllers.items():
+            controller.store_check.on_repaired = partial(self._resume_after_repair, name)
         self._recordings = [each.recording for each in self.controllers.values() if each.recording is not None]
         parts = make_request_parts(
             config,
@@ -248,6 +285,7 @@ class OperatorProcess:
         self._http.stop()
         if self.page is not None:
             self.page.stop()
+        self._store_check_pool.shutdown(wait=False, cancel_futures=True)
         self._stack.close()
 
     def start(self) -> None:
@@ -303,10 +341,10 @@ class OperatorProcess:
         return HealthAnswer(is_running and not stuck, tuple(lines))
 
     def readyz(self) -> HealthAnswer:
-        """Say whether every cluster was looked at once, and any of them could be.
+        """Report whether every cluster was checked once, at least one could be queried, and every store is usable.
 
-        A pod without its certificates never becomes ready, so that it replaces none that has them. One that was ready
-        stays so: what breaks later is for health to tell.
+        A pod without its certificates or with a misconfigured store never becomes ready, so it replaces no working
+        pod. A pod that was ready stays ready. Health findings and alerts report later failures.
         """
         found = {}
         for state in self.board.all():
@@ -314,9 +352,35 @@ class OperatorProcess:
             word = "cannot be asked from here" if is_barred else "looked at"
             found[state.cluster] = word if state.was_looked_at else "not looked at yet"
         said = found.values()
-        self._was_ready = self._was_ready or ("not looked at yet" not in said and "looked at" in said)
-        lines = tuple(f"{cluster}: {word}" for cluster, word in found.items())
+        checks = {cluster: controller.store_check for cluster, controller in self.controllers.items()}
+        unusable = {cluster: check for cluster, check in checks.items() if not check.is_usable}
+        if "not looked at yet" not in said and "looked at" in said and not unusable:
+            self._was_ready = True
+        lines = [f"{cluster}: {word}" for cluster, word in found.items()]
+        for cluster, check in unusable.items():
+            lines += describe_problem(cluster, check.failure or _CHECK_UNFINISHED)
         return HealthAnswer(self._scheduler.is_alive and self._was_ready, (*lines, *leadership_lines(self.leadership)))
+
+    def storez(self) -> HealthAnswer:
+        """Check every store, and report whether a snapshot of every cluster can be stored now."""
+        try:
+            checks = {name: each.store_check.start(self._store_check_pool) for name, each in self.controllers.items()}
+        except RuntimeError:  # the pool is shut down
+            return HealthAnswer(ok=False, lines=("the operator is stopping",))
+        futures.wait(checks.values(), timeout=_STORE_CHECK_WAIT_SECONDS)
+        is_ok, lines = True, []
+        for cluster, check in checks.items():
+            state = self.board.of(cluster)
+            if check.done() and not check.cancelled():
+                failure = check.result() or find_snapshot_problem(state, now=self._context.clock.now())
+            else:
+                failure = self.controllers[cluster].store_check.failure or _CHECK_UNFINISHED
+            if failure is None:
+                lines.append(f"{cluster}: snapshots can be stored in store {state.store}")
+            else:
+                is_ok = False
+                lines += describe_problem(cluster, failure)
+        return HealthAnswer(is_ok, tuple(lines))
 
     def _end_work(self, ended: Event) -> None:
         """End what runs; `ended` is set when all of it has. An error on the way leaves the scheduler no less stopped."""
@@ -327,6 +391,7 @@ class OperatorProcess:
             for recording in self._recordings:
                 recording.stop()
             self._scheduler.stop()
+            self._store_check_pool.shutdown(cancel_futures=True)
         ended.set()
 
     def _add_jobs(self, controller: ClusterController, cluster: ClusterSection) -> None:
@@ -338,6 +403,7 @@ class OperatorProcess:
 
         steadily("health", "rounds", cluster.health.interval, controller.check_health)
         steadily("catalogue", "catalogues", self._config.operator.catalogue_interval, controller.refresh)
+        steadily("store-check", "rounds", CHECK_INTERVAL / 2, partial(self._check_store_until_usable, name))
         steadily("sweep", "reading", _SWEEP_EVERY, controller.sweep)
         if tripwire_terms(self._targets[name]) is not None:
             steadily("tripwire", "tripwires", cluster.tripwire.interval, controller.watch_keys)
@@ -367,18 +433,32 @@ class OperatorProcess:
             unless_stopping, trigger, id=job, name=job, executor=pool, replace_existing=True, **more
         )
 
+    def _check_store_until_usable(self, cluster: str) -> None:
+        check = self.controllers[cluster].store_check
+        if not check.is_usable:
+            check.start(self._store_check_pool)
+
+    def _resume_after_repair(self, cluster: str) -> None:
+        """Read the store and retry a failed snapshot now, instead of after the retry delay."""
+        self._refresh_now(cluster)
+        self._look_now(cluster)
+
+    def _refresh_now(self, cluster: str) -> None:
+        work, job = self.controllers[cluster].refresh, f"{cluster}/catalogue-again"
+        self._add(work, DateTrigger(timezone=UTC), job=job, pool="catalogues", max_instances=_LOOKS_AT_ONCE)
+
     def _look_now(self, cluster: str) -> None:
         """Look at what may be due: this process has come to lead the cluster, or no replica can tell which one does."""
         self._look_again(cluster, self._context.clock.now())
         if drill_schedule(self._targets[cluster], cluster=cluster) is not None:
             work, job = self.controllers[cluster].drill, f"{cluster}/drill-again"
-            self._add(work, DateTrigger(), job=job, pool="reading", max_instances=_LOOKS_AT_ONCE)
+            self._add(work, DateTrigger(timezone=UTC), job=job, pool="reading", max_instances=_LOOKS_AT_ONCE)
 
     def _look_again(self, cluster: str, at: datetime) -> None:
         if not self._context.cancellation.is_cancelled:
             work = partial(self._look_in_turn, cluster)
             # The scheduler goes by the machine's clock, which may be wrong for seconds.
-            trigger = DateTrigger(SystemClock().now() + (at - self._context.clock.now()))
+            trigger = DateTrigger(SystemClock().now() + (at - self._context.clock.now()), timezone=UTC)
             self._add(work, trigger, job=f"{cluster}/again", pool="snapshots", max_instances=_LOOKS_AT_ONCE)
 
     def _look_in_turn(self, cluster: str) -> None:
@@ -388,7 +468,7 @@ class OperatorProcess:
             self._look(cluster)
             return
         work = partial(self._look, cluster)
-        self._add(work, DateTrigger(), job=f"{cluster}/silent", pool="silent", max_instances=_LOOKS_AT_ONCE)
+        self._add(work, DateTrigger(timezone=UTC), job=f"{cluster}/silent", pool="silent", max_instances=_LOOKS_AT_ONCE)
 
     def _look(self, cluster: str) -> None:
         again_at = self.controllers[cluster].look_at_schedule()

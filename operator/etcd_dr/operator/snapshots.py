@@ -42,6 +42,7 @@ from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
     Failure,
+    IdentityMissing,
     LocalStorageFull,
     SnapshotDamaged,
     StoreDenied,
@@ -103,6 +104,7 @@ class SnapshotRuns:
         self._saving = scope.saving
         self._drills = DrillRuns(scope)
         self._owes_retention = False
+        self._own_failures = 0  # the count on the board includes the failures of the previous leader
         self._drills_next_save = False
         self.before_retention: Callable[[Term], SnapshotId | None] = lambda _: None
         self._makes_room_from = -inf
@@ -123,6 +125,12 @@ class SnapshotRuns:
                 with self._scope.job("snapshot") as job:
                     return self._save_if_due(schedule, term)
                 return self._run_failed(job.error, schedule)
+
+    def update_next_run(self) -> None:
+        """On a standby replica, update the time of the next snapshot after the store was read."""
+        with self._scope.term(is_urgent=True) as term:
+            if term is None and self._scope.schedule is not None:
+                self._show_next_run(self._scope.schedule)
 
     def take_now(self, term: Term, occasion: Occasion) -> bool:
         """Take a snapshot beside the schedule; False: one is under way already. Raises what a snapshot raises."""
@@ -173,9 +181,16 @@ class SnapshotRuns:
             chosen = catalogue.newest_proven
             if selector:
                 chosen = select(catalogue, parse_selector(selector), has_options=False).snapshot
-            if chosen is not None and (selector or opens(ports, chosen)):
+            if chosen is not None and opens(ports, chosen):
                 with self._scope.deleting:
                     return self._drills.run(chosen, ports)
+            if chosen is not None and selector:
+                raise IdentityMissing(
+                    f"cannot drill snapshot {chosen.id}: it is encrypted, and the operator has no private key",
+                    next_step="Create the EtcdDrill again without spec.snapshot (or run the request without "
+                    "--snapshot). The operator then takes a new snapshot and drills it before it is encrypted. "
+                    "Stored snapshots can be drilled on a machine that has the private key.",
+                )
         with self._alone(term), self._drills.keeping_copy(ports) as (keep, copies):
             snapshot = self._take_on_demand(term, occasion, SnapshotHooks(keep_copy=keep))
             return self._drills.run(snapshot, ports, copy=copies[-1])
@@ -342,7 +357,7 @@ class SnapshotRuns:
     def _show_next_run(self, schedule: CronSchedule) -> None:
         """Show when the next snapshot comes, whichever replica takes it, from what was read last."""
         catalogue = self._scope.state.catalogue
-        if catalogue is not None:
+        if catalogue is not None and not self._scope.state.follows_leader:
             now = self._scope.now()
             run = next_run(schedule, newest_taken_at=self._last_taken_at(catalogue), now=now)
             self._scope.update(next_start_at=run.start_at, failures=0, last_failure=None)
@@ -366,7 +381,8 @@ class SnapshotRuns:
         again_at = now + retry_delay(failures=failures, gap=schedule.longest_gap(now))
         scope.count("snapshot", result="failure")
         scope.update(failures=failures, last_failure=Failure.of(error), next_start_at=again_at)
-        if failures % _FAILURES_BEFORE_GIVING_WAY == 0:
+        self._own_failures = self._own_failures + 1 if failures > 1 else 1
+        if self._own_failures % _FAILURES_BEFORE_GIVING_WAY == 0:
             scope.leadership.give_way(scope.cluster)
         return again_at
 

@@ -72,6 +72,10 @@ class Leadership(Protocol):
     def silence(self) -> str:
         """Why no lease can be had just now, for a person; empty where that is not so."""
 
+    @property
+    def me(self) -> str:
+        """The name of this replica in the leases. Empty if the process runs without leases."""
+
     def statuses(self) -> tuple[LeadershipStatus, ...]:
         """Return the status for each cluster, in the order of the configuration."""
 

@@ -54,6 +54,7 @@ from etcd_dr.web.views import (
     operation_document,
     operation_words,
     overview,
+    replica_view,
 )
 
 COOKIE = "etcd-dr-page"
@@ -277,7 +278,8 @@ class Site:
 
     def overview(self, request: Request) -> Response:
         now = self._clock.now()
-        return self._page(request, "overview.html", view=overview(self._board.all(), now=now), now=now)
+        view = overview(self._board.all(), now=now)
+        return self._page(request, "overview.html", view=view, replica=replica_view(self._leadership), now=now)
 
     def cluster(self, request: Request) -> Response:
         state, now = self._named(request), self._clock.now()
@@ -289,7 +291,8 @@ class Site:
             page=int(number) if number.isascii() and number.isdecimal() and len(number) < 7 else 1,
         )
         words = operation_words(self._leadership, state.cluster)
-        return self._page(request, "cluster.html", view=view, operation=words, now=now)
+        replica = replica_view(self._leadership, state.cluster)
+        return self._page(request, "cluster.html", view=view, operation=words, replica=replica, now=now)
 
     def clusters_json(self, _: Request) -> Response:
         return JSONResponse(clusters_document(self._board.all(), now=self._clock.now()))

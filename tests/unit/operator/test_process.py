@@ -110,6 +110,7 @@ def test_pod_that_cannot_read_its_certificates_does_not_become_ready(process: Op
     unreadable = Failure("config", "the CA file cannot be read: No such file or directory", "Check: ls -lL ca.crt")
     barred = health_report(silent(healthy(), "m1", "m2", "m3", failure=unreadable), cluster="prod")
     down = health_report(silent(healthy(), "m1", "m2", "m3"), cluster="prod")
+    process.controllers["prod"].store_check.run()
     process._scheduler.start()
 
     answers = []
@@ -136,7 +137,9 @@ def test_port_has_metrics_and_probes_with_their_reasons_and_nothing_else() -> No
     registry = CollectorRegistry()
     Gauge("etcd_dr_example", "An example", registry=registry).set(3)
     well, unready = HealthAnswer(True, ("scheduler: running",)), HealthAnswer(False, ("prod: not looked at yet",))
-    server = HttpServer(build_app(registry=registry, healthz=lambda: well, readyz=lambda: unready), "127.0.0.1:0")
+    server = HttpServer(
+        build_app(registry=registry, healthz=lambda: well, readyz=lambda: unready, storez=lambda: well), "127.0.0.1:0"
+    )
     server.start()
 
     answers = [ask(server.port, path) for path in ("/metrics", "/healthz", "/readyz", "/")]
@@ -183,3 +186,40 @@ def test_taken_port_is_said() -> None:
 
     assert f"ss -ltnp 'sport = :{port}'" in caught.value.next_step
     assert "page.listen" in caught.value.next_step
+
+
+def test_jobs_do_not_look_up_the_local_time_zone(process: OperatorProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The image has no time zone configuration, so the lookup would log a warning."""
+    monkeypatch.setattr("apscheduler.triggers.date.get_localzone", lambda: pytest.fail("looked up the time zone"))
+    process.board.update("prod", report=health_report(silent(healthy(), "m1", "m2", "m3"), cluster="prod"))
+
+    process._resume_after_repair("prod")
+    process._look_in_turn("prod")
+
+    assert pools(process).keys() == {"prod/again", "prod/catalogue-again", "prod/silent"}
+
+
+def test_one_misconfigured_store_keeps_a_pod_with_several_clusters_unready(tmp_path: Path) -> None:
+    etcd = {"endpoints": ["https://127.0.0.1:1"]}
+    document = {
+        "clusters": [{"name": "prod", "store": "main", "etcd": etcd}, {"name": "stage", "store": "typo", "etcd": etcd}],
+        "stores": [
+            {"name": "main", "directory": {"path": str(tmp_path)}},
+            {"name": "typo", "directory": {"path": str(tmp_path / "missing")}},
+        ],
+        "encryption": {"enabled": False},
+        "operator": {"listen": "127.0.0.1:0"},
+    }
+    config = parse_config(yaml.safe_dump(document), {}, subject="test")
+
+    with OperatorProcess(config, fake_context(), open_page=StatusPage) as process:
+        for cluster in ("prod", "stage"):
+            process.board.update(cluster, report=health_report(healthy(), cluster=cluster), store_was_asked=True)
+        process._scheduler.start()
+        stores, readiness = process.storez(), process.readyz()
+        process._scheduler.stop()
+
+    assert (stores.ok, readiness.ok) == (False, False)
+    assert stores.lines[0] == "prod: snapshots can be stored in store main"
+    assert stores.lines[1] in readiness.lines
+    assert "the directory does not exist" in stores.lines[1]

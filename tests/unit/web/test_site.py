@@ -417,3 +417,23 @@ def test_cluster_whose_members_are_all_silent_comes_first_with_what_to_do(client
     assert told.index("prod:") < told.index("crictl ps -a --name etcd") < told.index("Next snapshot")
     assert '<p class="quorum no">' in one
     assert one.index('<ul class="alarms"') < one.index('id="verdict"')
+
+
+@pytest.mark.parametrize(
+    ("mode", "led", "overview_role", "prod_role"),
+    [
+        (LeadershipMode.LEASES, {"prod", "staging"}, "leader", "leader"),
+        (LeadershipMode.LEASES, {"staging"}, "leader of 1 of 2 clusters", "standby"),
+        (LeadershipMode.LEASES, set(), "standby", "standby"),
+        (LeadershipMode.SURVIVAL, set(), "survival mode", "survival mode"),
+    ],
+)
+def test_every_page_shows_the_replica_and_its_role(
+    mode: LeadershipMode, led: set[str], overview_role: str, prod_role: str
+) -> None:
+    held = tuple(LeadershipStatus(cluster, cluster in led) for cluster in ("prod", "staging"))
+
+    with served(leadership=FakeLeadership(mode, held=held, me="etcd-dr-abc_0123")) as client:
+        assert f'Replica etcd-dr-abc <b class="chip">{overview_role}</b>' in client.ask("/").body
+        assert f'Replica etcd-dr-abc <b class="chip">{prod_role}</b>' in client.ask(PROD).body
+        assert document(client, "prod")["replicas"]["name"] == "etcd-dr-abc_0123"

@@ -2,6 +2,7 @@
 
 - Leases are coordination.k8s.io/v1 Leases of one group of replicas, found by a label. That another replica wants to
   lead (`wanted_by`) is an annotation, so that no field of the Lease means something else here than to other programs.
+  The leader's status is an annotation, too.
 - Requests and records are the EtcdSnapshot, EtcdDrill and EtcdRecovery resources of one namespace, with the fields of
   charts/etcd-dr/files/crds. Any client may have written them: what does not parse in a spec makes a request malformed,
   never an error here, because its author wants to read why it is refused.
@@ -62,6 +63,7 @@ _DRILL = "snapshotID=snapshot_id result rtoSeconds=rto_seconds objectiveSeconds=
 """The fields of a status, and where they are in an answer."""
 _GROUP_LABEL = "etcd-dr.io/leases"
 _WANTED_BY = "etcd-dr.io/wanted-by"
+_LEADER_STATUS = "etcd-dr.io/leader-status"
 _TIME = "%Y-%m-%dT%H:%M:%S.%fZ"
 _OWNER = "etcd-dr"
 _MESSAGE_LIMIT = 1000  # core/v1 Event: the server refuses more than 1024
@@ -89,8 +91,8 @@ class KubernetesLeases:
         }
         if record.version:
             metadata["resourceVersion"] = record.version
-        if record.wanted_by:
-            metadata["annotations"] = {_WANTED_BY: record.wanted_by}
+        if annotations := _without_empty({_WANTED_BY: record.wanted_by, _LEADER_STATUS: record.status}):
+            metadata["annotations"] = annotations
         body = {
             "apiVersion": "coordination.k8s.io/v1",
             "kind": "Lease",
@@ -111,6 +113,7 @@ class KubernetesLeases:
         """Return a lease that other programs may have written too: what is missing counts as empty."""
         metadata: Document = document.get("metadata") or {}
         spec: Document = document.get("spec") or {}
+        annotations: Document = metadata.get("annotations") or {}
         return LeaseRecord(
             cluster=self._clusters.get(str(metadata.get("name")), ""),
             holder=str(spec.get("holderIdentity") or ""),
@@ -118,7 +121,8 @@ class KubernetesLeases:
             lease_seconds=float(spec.get("leaseDurationSeconds") or 0),
             acquired_at=parse_time(spec.get("acquireTime")),
             renewed_at=parse_time(spec.get("renewTime")),
-            wanted_by=str((metadata.get("annotations") or {}).get(_WANTED_BY) or ""),
+            wanted_by=str(annotations.get(_WANTED_BY) or ""),
+            status=str(annotations.get(_LEADER_STATUS) or ""),
             version=str(metadata.get("resourceVersion") or ""),
         )
 
@@ -196,9 +200,8 @@ class KubernetesRequestApi:
         path = self._path(kind, record_name(cluster, snapshot_id))
         made = self._api.apply(path, body, owner=_OWNER)
         seen = parse(kind, made).seen
-        shown = _without_empty(compose_status(kind, status, seen=seen, now=self._now()))
-        named = {"apiVersion": GROUP_VERSION, "kind": kind.value, "metadata": {"name": body["metadata"]["name"]}}
-        self._api.apply(f"{path}/status", {**named, "status": shown}, owner=_OWNER)
+        # A merge patch replaces the conditions. Server-side apply would keep the condition of the default status.
+        self._api.merge(f"{path}/status", {"status": compose_status(kind, status, seen=seen, now=self._now())})
 
     def _path(self, kind: RequestKind, name: str = "") -> str:
         collection = f"/apis/{GROUP_VERSION}/namespaces/{self._api.namespace}/{PLURALS[kind]}"

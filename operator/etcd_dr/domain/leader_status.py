@@ -1,0 +1,102 @@
+"""The status that a cluster's leader publishes in its Lease, so that standby replicas report the same state.
+
+Every replica reads the Leases every few seconds anyway, so this costs no additional request. The status contains the
+facts that exist only in the leader's memory, and a digest that tells a standby when to read the store again.
+"""
+
+from __future__ import annotations
+
+import json
+from datetime import datetime
+from hashlib import sha256
+
+from pydantic import AwareDatetime, BaseModel, ConfigDict, NonNegativeInt, ValidationError
+
+from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
+from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.errors import Failure
+
+# The Lease is rewritten with every renewal, so the status has to stay small.
+_MAX_NAMESPACES = 20
+_MAX_KINDS = 20
+_MAX_TEXT_LENGTH = 1000
+_MAX_STATUS_BYTES = 32_000
+
+
+class VanishedObjects(BaseModel):
+    """The Kubernetes objects that vanished between two snapshots. The fields are those of `SnapshotObjects`."""
+
+    model_config = ConfigDict(frozen=True)
+
+    taken_at: AwareDatetime
+    since: AwareDatetime | None
+    was_counted: bool
+    is_kubernetes: bool
+    is_shared: bool
+    vanished: tuple[Vanished, ...]
+    namespace_count: NonNegativeInt
+    """The number of namespaces that lost objects. `vanished` may list only those that lost the most."""
+
+    @classmethod
+    def summarize(cls, objects: SnapshotObjects) -> VanishedObjects:
+        return cls(
+            taken_at=objects.taken_at,
+            since=objects.since,
+            was_counted=objects.counts is not None,
+            is_kubernetes=objects.is_kubernetes,
+            is_shared=objects.is_shared,
+            vanished=objects.vanished,
+            namespace_count=len(objects.vanished),
+        )
+
+    def truncate(self) -> VanishedObjects:
+        rows = tuple(
+            Vanished(row.namespace, row.kinds[:_MAX_KINDS], row.is_gone, row.prefix)
+            for row in self.vanished[:_MAX_NAMESPACES]
+        )
+        return self.model_copy(update={"vanished": rows})
+
+
+class LeaderStatus(BaseModel):
+    """Unknown fields are ignored, so replicas of different releases can run side by side."""
+
+    model_config = ConfigDict(frozen=True)
+
+    store_digest: str = ""
+    """Identifies the store's contents as the leader last read them. Empty before the first successful read."""
+    can_read_store: bool = True
+    next_start_at: AwareDatetime | None = None
+    failures: NonNegativeInt = 0
+    last_failure: Failure | None = None
+    objects: VanishedObjects | None = None
+
+    def encode(self) -> str:
+        """Return the status as JSON of bounded size."""
+        failure = self.last_failure
+        if failure is not None:
+            failure = Failure(failure.code, failure.message[:_MAX_TEXT_LENGTH], failure.next_step[:_MAX_TEXT_LENGTH])
+        objects = self.objects.truncate() if self.objects is not None else None
+        document = self.model_copy(update={"last_failure": failure, "objects": objects}).model_dump()
+        # Names come from etcd and from error messages. Neither their length nor their encoding may fail a renewal.
+        text = json.dumps(document, default=datetime.isoformat)
+        if len(text) > _MAX_STATUS_BYTES:
+            return json.dumps(document | {"objects": None}, default=datetime.isoformat)
+        return text
+
+    @classmethod
+    def decode(cls, text: str) -> LeaderStatus | None:
+        """Return the status, or None if the text is empty or invalid."""
+        try:
+            return cls.model_validate_json(text)
+        except ValidationError:
+            return None
+
+
+def digest_store_contents(catalogue: Catalogue, *records: object) -> str:
+    """Return a digest that changes with the snapshots, their verification results and pins, and the other `records`."""
+    digest = sha256(repr((catalogue.unreadable, catalogue.vanished, records)).encode())
+    for snapshot in catalogue.everything:
+        proofs = sorted((proof.level.value, proof.result.value, proof.at) for proof in snapshot.proofs)
+        facts = (snapshot.manifest.id, snapshot.pin, snapshot.data, snapshot.vouching.is_enough, proofs)
+        digest.update(repr(facts).encode())
+    return digest.hexdigest()[:16]

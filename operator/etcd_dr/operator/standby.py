@@ -1,0 +1,72 @@
+"""Keep a standby replica's view of a cluster in step with the leader's (domain/leader_status.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+
+from etcd_dr.domain.leader_status import LeaderStatus
+from etcd_dr.operator.status import ClusterState, StatusBoard
+from etcd_dr.ports.context import Clock
+
+_RETRY_SECONDS = 30.0
+
+
+class StatusExchange:
+    """Publishes and applies the leader's status. Only the thread that renews the leases calls it, so it never blocks.
+
+    `refresh` schedules a read of one cluster's store.
+    """
+
+    def __init__(self, board: StatusBoard, *, clock: Clock, refresh: Callable[[str], object]) -> None:
+        self._board = board
+        self._clock = clock
+        self._refresh = refresh
+        self._previous: dict[str, LeaderStatus] = {}
+        self._refreshed_at: dict[str, float] = {}
+
+    def publish(self, cluster: str) -> str:
+        """Return the status of a cluster that this replica leads."""
+        state = self._board.of(cluster)
+        status = LeaderStatus(
+            store_digest=state.store_digest,
+            can_read_store=state.store_failure is None,
+            next_start_at=state.next_start_at,
+            failures=state.failures,
+            last_failure=state.last_failure,
+            objects=state.vanished_objects,
+        )
+        return status.encode()
+
+    def follow(self, cluster: str, text: str) -> None:
+        """Apply the status of a cluster that another replica leads. Older releases publish an empty text."""
+        status = LeaderStatus.decode(text)
+        state = self._board.of(cluster)
+        if status is None:
+            if state.follows_leader:
+                self._board.update(cluster, follows_leader=False)
+            return
+        changes = {
+            "follows_leader": True,
+            "next_start_at": status.next_start_at or state.next_start_at,
+            "failures": status.failures,
+            "last_failure": status.last_failure,
+            "leader_objects": status.objects or state.leader_objects,
+        }
+        if any(getattr(state, name) != value for name, value in changes.items()):
+            self._board.update(cluster, **changes)
+        if self._needs_refresh(state, status):
+            self._refreshed_at[cluster] = self._clock.monotonic()
+            self._refresh(cluster)
+        self._previous[cluster] = status
+
+    def _needs_refresh(self, state: ClusterState, status: LeaderStatus) -> bool:
+        """Read once for each change, because replicas with different settings may never compute the same digest."""
+        previous = self._previous.get(state.cluster, LeaderStatus())
+        if not status.can_read_store:
+            return previous.can_read_store and state.store_failure is None
+        if not status.store_digest:
+            return False
+        if state.store_failure is not None:
+            return self._clock.monotonic() - self._refreshed_at.get(state.cluster, -inf) >= _RETRY_SECONDS
+        return status.store_digest not in (state.store_digest, previous.store_digest)

@@ -1,0 +1,154 @@
+"""Check whether this process can store snapshots, for `/readyz` and `/storez`.
+
+- A store is *usable* after it has passed one check, and stays usable: a later outage does not make the pod unready.
+- A wrong endpoint looks like an outage, so a new pod waits until the store responds. A container that restarts during
+  an outage does not wait. It finds the marker file that its predecessor left in the scratch directory, which lives as
+  long as the pod.
+- Checks repeat until the store is usable. After that, only a request to `/storez` starts a check.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from datetime import datetime, timedelta
+from hashlib import sha256
+from pathlib import Path
+from threading import Lock
+
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.text import moment
+from etcd_dr.errors import Cancelled, EtcdDrError, Failure, ManifestInvalid, StoreDenied, StoreFull, StoreUnreachable
+from etcd_dr.operator.jobs import as_ours, log_failure
+from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.operator.status import ClusterState
+from etcd_dr.workflows.clusters import read_marker
+
+CHECK_INTERVAL = timedelta(seconds=10)
+"""The shortest time between two checks of one cluster's store. Anyone who can reach `/storez` can start a check."""
+
+
+class StoreCheck:
+    """Checks the store of one cluster. Safe to use from any thread."""
+
+    def __init__(self, scope: ClusterScope) -> None:
+        self._scope = scope
+        self.is_usable = False
+        self.failure: Failure | None = None
+        """The result of the last check. None if it passed, or if no check has finished."""
+        self.on_repaired: Callable[[], object] = lambda: None
+        """Called when a check passes after a failed one."""
+        self._lock = Lock()
+        self._latest: Future[Failure | None] | None = None
+        self._finished_at = 0.0
+
+    def start(self, pool: ThreadPoolExecutor) -> Future[Failure | None]:
+        """Start a check in `pool`, or return the check that is still running or has finished recently."""
+        with self._lock:
+            if self._latest is None or (self._latest.done() and self._is_result_outdated()):
+                self._latest = pool.submit(self.run)
+            return self._latest
+
+    def run(self) -> Failure | None:
+        """Check the store now, and return the reason why a snapshot cannot be stored in it."""
+        previous, can_read = self.failure, False
+        try:
+            self._check_read_access()
+            can_read = True
+            self._check_write_access()
+        except Exception as error:  # noqa: BLE001 - every error is a result of the check
+            self._record_failure(as_ours(error), can_read=can_read)
+        else:
+            self.failure = None
+            self._mark_usable()
+            if previous is not None:
+                self._scope.context.events.emit("store_check.passed", level="info", **self._scope.labels)
+                self.on_repaired()
+        self._finished_at = self._scope.context.clock.monotonic()
+        return self.failure
+
+    def _is_result_outdated(self) -> bool:
+        return self._scope.context.clock.monotonic() - self._finished_at >= CHECK_INTERVAL.total_seconds()
+
+    def _check_read_access(self) -> None:
+        """The operator lists the store to decide whether a snapshot is due, and reads every snapshot back."""
+        scope = self._scope
+        next(scope.store.list(scope.layout.snapshots), None)
+        read_marker(scope.archive)
+
+    def _check_write_access(self) -> None:
+        scope = self._scope
+        snapshot_id = SnapshotId.create(scope.now(), scope.context.tokens.token())
+        scope.store.check_writable(scope.layout.data(snapshot_id))
+        scope.update(guarantees=scope.store.guarantees())
+
+    def _record_failure(self, error: EtcdDrError, *, can_read: bool) -> None:
+        scope = self._scope
+        is_new = self.failure is None or self.failure.code != error.code
+        self.failure = Failure(error.code, str(error), error.next_step)
+        if is_new and not isinstance(error, Cancelled):
+            log_failure(scope.context.events, "store_check.failed", error, **scope.labels)
+
+        if isinstance(error, StoreFull | ManifestInvalid):
+            # The settings are correct, and the old pods fail in the same way. The rollout may even be the fix.
+            self._mark_usable()
+        elif isinstance(error, StoreDenied) and can_read and self._only_runs_drills():
+            self._mark_usable()
+        elif isinstance(error, StoreUnreachable) and self._was_usable_before_restart():
+            self.is_usable = True
+
+    def _only_runs_drills(self) -> bool:
+        """Return whether this operator only drills snapshots that another process takes, which needs no write access."""
+        target = self._scope.target
+        return target.drill.cron is not None and target.schedule is None and target.watch is None
+
+    def _mark_usable(self) -> None:
+        if not self.is_usable and (marker := self._marker_path()) is not None:
+            with suppress(OSError):  # without the marker, a restarted container waits like a new pod
+                marker.touch(mode=0o600)
+        self.is_usable = True
+
+    def _was_usable_before_restart(self) -> bool:
+        marker = self._marker_path()
+        with suppress(OSError):
+            return marker is not None and marker.exists()
+        return False
+
+    def _marker_path(self) -> Path | None:
+        """Return a path that is specific to the cluster and to all settings of its store."""
+        target = self._scope.target
+        if target.scratch_dir is None:
+            return None
+        settings = f"{self._scope.cluster} {target.need_store().model_dump_json()}"
+        return target.scratch_dir / f".etcd-dr-store-checked-{sha256(settings.encode()).hexdigest()[:16]}"
+
+
+def find_snapshot_problem(state: ClusterState, *, now: datetime) -> Failure | None:
+    """Return the reason why snapshots are not stored although the store passed its check."""
+    if state.terms.is_watched:
+        return None
+    if state.failures and state.last_failure is not None:
+        failure = state.last_failure
+        retry = f" (next attempt: {moment(state.next_start_at)})" if state.next_start_at is not None else ""
+        return Failure(failure.code, f"the last scheduled snapshot failed{retry}: {failure.message}", failure.next_step)
+    if not state.was_looked_at:
+        return Failure("operator.starting", "the first health check has not finished")
+    if state.report is not None and state.report.members and state.report.is_silent:
+        next_step = (
+            f"To see the cause, run this command in the operator's pod: etcd-dr health --cluster {state.cluster}"
+        )
+        return Failure("etcd.unreachable", "no etcd member responds", next_step)
+    if state.schedule_gap is not None:
+        has_snapshot = state.catalogue is not None and bool(state.catalogue.everything)
+        if state.next_start_at is None or (not has_snapshot and state.next_start_at <= now):
+            return Failure("operator.starting", "the first scheduled snapshot has not finished")
+    return None
+
+
+def describe_problem(cluster: str, failure: Failure) -> list[str]:
+    """Return the lines that report a problem in an HTTP response."""
+    lines = [f"{cluster}: cannot store snapshots: {failure.message}"]
+    if failure.next_step:
+        lines.append(f"next: {failure.next_step}")
+    return lines
