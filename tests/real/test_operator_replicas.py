@@ -42,6 +42,7 @@ class Rig:
         self.prod = operator_settings(etcd, directory, health={"interval": "5s"})["clusters"][0]
         self.kubernetes = {"kubeconfig": str(site.kubeconfig), "resync": "5s", "records": 2, "leases": QUICK}
         self._stores: dict[str, Any] = {}
+        self.operator = operator_settings(etcd, directory)["operator"]
 
     def use_bucket(self, server: WeedS3, bucket: str) -> None:
         """And leave requests alone."""
@@ -56,8 +57,9 @@ class Rig:
         place.mkdir()
         etcd = self.prod["etcd"] | ({"endpoints": [endpoint]} if endpoint else {})
         config = operator_settings(self.etcd, self.directory) | self._stores | {"scratch_dir": str(place)}
+        config |= {"kubernetes": self.kubernetes, "operator": self.operator}
         config["clusters"] = [self.prod | {"name": each, "etcd": etcd} for each in clusters]
-        return self._stack.enter_context(OperatorUnderTest(place, config | {"kubernetes": self.kubernetes}))
+        return self._stack.enter_context(OperatorUnderTest(place, config))
 
     def stored(self, name: str = "manifest.json", cluster: str = "prod") -> list[dict[str, Any]]:
         """Return the records of this name that the bucket holds, oldest first."""
@@ -113,6 +115,19 @@ def test_clusters_are_shared_and_those_of_a_killed_replica_taken_over(
     assert b.stop() == 0
     assert [len(rig.stored(cluster=name)) for name in both] == [1, 1], "the first slot was taken once, whoever led"
     assert [len(rig.stored("decision.json", name)) for name in both] == [1, 1]
+
+
+def test_standby_reports_the_leaders_snapshot_without_waiting_for_its_catalogue_interval(rig: Rig) -> None:
+    rig.operator = {"listen": "127.0.0.1:0", "catalogue_interval": "24h"}
+    leader = rig.replica("a")
+    leader.wait_for_event("snapshot.committed")
+    standby = rig.replica("b")
+    standby.wait_for_metrics('restorable_points{cluster="prod",store="main"} 1.0', "next_run_timestamp_seconds{")
+
+    rig.site.request("EtcdSnapshot", "second")
+
+    standby.wait_for_metrics('restorable_points{cluster="prod",store="main"} 2.0')
+    assert (led(leader), led(standby)) == (1, 0)
 
 
 @pytest.mark.matrix

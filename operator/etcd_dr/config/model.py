@@ -301,7 +301,7 @@ class OperatorSection(Section):
     """The long-running process."""
 
     listen: ListenAddress = "127.0.0.1:9379"
-    """Address for /metrics, /healthz and /readyz; in a pod: "[::]:9379", which is IPv4 and IPv6."""
+    """Address for /metrics, /healthz, /readyz and /storez; in a pod: "[::]:9379", which is IPv4 and IPv6."""
     shutdown_grace: PositiveDuration = timedelta(seconds=25)
     """How long a stop waits for work to end cleanly; below the pod's grace period."""
     upload_grace: PositiveDuration = timedelta(hours=24)

@@ -116,8 +116,7 @@ class RecoveryController:
         """Do the next thing for each request of a cluster in pods; without a name, refuse all others. Raises KubernetesError."""
         for request in sorted(self.watch.known(), key=lambda each: each.created_at):
             with suppress(ResourceConflict, ResourceMissing):  # it was written since: the watch brings it
-                is_new = request.phase in (None, RequestPhase.PENDING)
-                if not cluster and request.cluster not in self._sessions and is_new:
+                if not cluster and request.cluster not in self._sessions and request.phase is None:
                     self._refuse(request)
                 elif cluster and request.cluster == cluster and request.phase is not RequestPhase.REFUSED:
                     self._move(request, next_move(request))

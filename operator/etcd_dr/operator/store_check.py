@@ -88,7 +88,7 @@ class StoreCheck:
         is_new = self.failure is None or self.failure.code != error.code
         self.failure = Failure(error.code, str(error), error.next_step)
         if is_new and not isinstance(error, Cancelled):
-            log_failure(scope.context.events, "store_check.failed", error, **scope.labels)
+            log_failure(scope.context.events, "store_check.failed", error, level="error", **scope.labels)
 
         if isinstance(error, StoreFull | ManifestInvalid):
             # The settings are correct, and the old pods fail in the same way. The rollout may even be the fix.

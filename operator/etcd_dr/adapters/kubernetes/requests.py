@@ -61,6 +61,7 @@ _SNAPSHOT = (
 )
 _DRILL = "snapshotID=snapshot_id result rtoSeconds=rto_seconds objectiveSeconds=objective_seconds"
 """The fields of a status, and where they are in an answer."""
+_DEFAULT_STATUS_REASON = "WaitingForOperator"
 _GROUP_LABEL = "etcd-dr.io/leases"
 _WANTED_BY = "etcd-dr.io/wanted-by"
 _LEADER_STATUS = "etcd-dr.io/leader-status"
@@ -247,7 +248,7 @@ def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
         wants_pin=spec.get("pin") is True,
         selector=str(spec.get("snapshot") or ""),
         ttl=timedelta(seconds=ttl) if isinstance(ttl, int) and not faults else None,
-        phase=next((phase for phase in RequestPhase if phase.value == status.get("phase")), None),
+        phase=_parse_phase(status),
         claimed_by=str(status.get("claimedBy") or ""),
         started_at=parse_time(status.get("startedAt")),
         finished_at=parse_time(status.get("finishedAt")),
@@ -259,6 +260,15 @@ def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
         seen=(metadata.get("generation"), status.get("conditions") or ()),
     )
     return _with_recovery(request, spec, status) if kind is RequestKind.RECOVERY else request
+
+
+def _parse_phase(status: Mapping[str, Any]) -> RequestPhase | None:
+    """Return the phase that an operator has written. The default status of the CRD does not count."""
+    phase = next((phase for phase in RequestPhase if phase.value == status.get("phase")), None)
+    reasons = [_mapping(condition).get("reason") for condition in status.get("conditions") or ()]
+    if phase is RequestPhase.PENDING and reasons == [_DEFAULT_STATUS_REASON]:
+        return None
+    return phase
 
 
 def _with_recovery(request: Request, spec: Mapping[str, Any], status: Mapping[str, Any]) -> Request:
