@@ -98,7 +98,8 @@ def test_status_is_the_operators_and_kubectl_shows_it_by_short_name_and_category
     status |= {"snapshotID": "20260820T030000Z-9f2c41d07b6a", "takenAt": "2026-08-20T03:00:00Z"}
     body = {"apiVersion": "etcd-dr.io/v1alpha1", "kind": "EtcdSnapshot", "metadata": {"name": "now"}, "status": status}
     made = site.admin.create(site.path("etcdsnapshots"), body | {"spec": {"cluster": "prod", "unknown": 1}})
-    assert (made.get("status"), made["spec"]) == (None, {"cluster": "prod", "pin": False})
+    assert (made["status"].keys(), made["status"]["phase"]) == ({"phase", "conditions"}, "Pending")
+    assert made["spec"] == {"cluster": "prod", "pin": False}
 
     site.account.merge(site.path("etcdsnapshots", "now") + "/status", {"status": status})
 

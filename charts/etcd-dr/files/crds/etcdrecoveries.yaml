@@ -118,6 +118,17 @@ spec:
             status:
               type: object
               description: Written by the operator only.
+              default:
+                phase: Pending
+                conditions:
+                  - type: Accepted
+                    status: Unknown
+                    reason: WaitingForOperator
+                    lastTransitionTime: "1970-01-01T00:00:00Z"
+                    message: >-
+                      No operator has accepted this request yet. An operator watches only one namespace, by default
+                      its own. If this request is in another namespace, create it again in the operator's namespace.
+                      To find that namespace, run: kubectl get deployments -A -l app.kubernetes.io/name=etcd-dr
               properties:
                 phase:
                   type: string
