@@ -130,6 +130,8 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "snapshot status": {
         "file": "of a moment between two snapshots, the one that it was built of",
         "layers": "from the outside in",
+        "warnings": "reasons why `etcdutl` rejects an intact file, each with `code`, `summary`, `next_step` and `command` "
+        "([padded snapshots](../import.md#padded-snapshots))",
         "trailer.matches": "null: not compared, because the file is large (`--full`)",
         "status": "null: a part of the database could not be read, so no number would be true",
         "status.hash_kv": "null unless `--full` was said",
@@ -304,6 +306,9 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "files": "those that were read, the newest first",
         "files.fault": "what is wrong with one, and `reason` says why",
         "files.proven": "as level of a snapshot",
+        "files.warnings": "as in `snapshot status`",
+        "passed_over": "the number of skipped files in each category",
+        "skipped": "the `name` and category (`what`) of each file that was inspected and skipped",
         "findings": "their codes: [watching](watching.md)",
         "restored_in_seconds": "null without `--drill`, and where that could not be tried",
         "drill_problem": "why it could not be tried",

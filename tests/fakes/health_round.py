@@ -27,7 +27,7 @@ from etcd_dr.domain.snapshots import catalogue as stored
 from etcd_dr.domain.snapshots.facts import SnapshotFacts
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.lifecycle import LifecycleProblem
-from etcd_dr.domain.snapshots.manifest import KeyFileTrial, MisrecordedEntry
+from etcd_dr.domain.snapshots.manifest import KeyFileTrial, MisrecordedEntry, StageFacts, WatchedFile
 from etcd_dr.domain.snapshots.proof import HashKvWitness, ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.tripwire import Trip
 from etcd_dr.domain.watched.files import BadFile, ServerToken, WatchedCluster, WatchLedger
@@ -299,6 +299,15 @@ class Round(Members):
             clusters=tuple(WatchedCluster(members=(name,), files=f"etcd-{name}") for name in clusters),
         )
         self.store(watched=ledger)
+
+    def pad_newest(self) -> None:
+        """Make the newest snapshot an external backup with trailing padding."""
+        assert self.facts is not None
+        *older, newest = self.facts.catalogue.snapshots
+        file = WatchedFile(store="file:///backups/", name="etcd.db", size_bytes=33312, modified_at=newest.taken_at)
+        padding = StageFacts(name="padded", parameters={"start": 0, "bytes": 32800})
+        padded = replace(newest, manifest=newest.manifest.but(watched=file, stages=(padding,)))
+        self.store(catalogue=replace(self.facts.catalogue, snapshots=(*older, padded)))
 
     def rpo(self, hours: float, *, ages: tuple[float, ...] = (1,), share: float = 0, **outlook: float) -> None:
         """All in hours. `share` is of four hours; `outlook` is `next_in` and `gap` between two runs."""

@@ -41,7 +41,7 @@ from etcd_dr.domain.snapshots.judgement import (
 from etcd_dr.domain.snapshots.new_beginning import lacks_its_data
 from etcd_dr.domain.snapshots.tripwire import undo_step
 from etcd_dr.domain.text import exceeding_duration, long_duration, time_since
-from etcd_dr.domain.watched.judgement import judge_files
+from etcd_dr.domain.watched.judgement import judge_files, judge_padding
 
 _SETTLED = timedelta(minutes=1)
 """By then every member that follows has applied what a snapshot has."""
@@ -484,6 +484,10 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code("watch.bad_files", "critical, warning, info",
          "The newest files that another tool wrote are no good backups: empty, cut off, or encrypted for a key that is not here. A "
          "warning for one, `info` while a newer one is good.", "`etcd-dr watch` shows each file with what is wrong."),
+    Code("watch.padded", "warning, info",
+         "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or after the "
+         "snapshot. `info` if the newest good backup is not affected.",
+         "Run the command in the finding to write a clean copy, and fix the job that adds the bytes."),
     Code("watch.several_clusters", "warning",
          "The files are of clusters that have no member in common: several write to one folder, or all nodes were replaced.",
          "Give each cluster a folder of its own, and watch that: `prefix` of the store."),
@@ -495,3 +499,4 @@ def watched_files(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.watched is None or facts.failure is not None:
         return
     yield from map(Found.of, judge_files(facts.watched, good_at=facts.proven_at))
+    yield from map(Found.of, judge_padding(facts.catalogue))

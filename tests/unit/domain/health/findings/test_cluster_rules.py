@@ -233,6 +233,7 @@ STORE: Cases = {
     "info snapshot.stale: without a schedule": ("snapshot {1|0.99}; store interval=None", {}),
     "warning snapshot.stale: by limits of the configuration": ("snapshot {1.2|1.7}; stale_after {1.2|1.8}", {}),
     "critical watch.bad_files": ("watch bad={2|0}", {}),
+    "warning watch.padded": ("watch; {pad_newest|}", {"files": 1}),
     "warning watch.several_clusters": ("watch {clusters=ab|}", {}),
     "warning watch.server_token": ("watch fits={False|True}", {}),
     "critical secrets.closed": ("keys_open cp1={4|5}", {"files": "cp1/enc.yaml"}),
