@@ -64,7 +64,7 @@ tools: $(READY) ## fetch the stock programs for demo and test (etcd 3.4 and 3.5,
 
 tools-quick: tools
 
-tools-all: $(READY) ## the same, a browser, and etcd 3.6 and 3.7 built where Go is installed; minutes, once for all clones
+tools-all: $(READY) ## the same, a browser, MinIO if micromamba is installed, and etcd 3.6 and 3.7 built where Go is installed; minutes, once for all clones
 	@$(TOOLS) --ci
 
 tools-ci: tools-all

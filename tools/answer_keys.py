@@ -103,6 +103,10 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "snapshot pin": {"pin": "as it is [stored](stored-records.md)"},
     "snapshot delete": {"moments_lost": "times of which the [log of changes](changes.md) had every moment"},
     "drill list": {"drills": "the last one of each snapshot, the newest first"},
+    "snapshot undelete": {
+        "snapshots": "the snapshots that were restored, or with `--dry-run` would be, newest first",
+        "objects": "the keys of all objects whose delete markers were removed, or would be",
+    },
     "config check": {"asked_store": "with `--store`: `url`, `seen`, `advice`"},
     "config show": {"settings.from": "a variable, file or default"},
     "config unit": {"unit": "the whole unit as one text"},
