@@ -34,6 +34,7 @@ from real.peers.local_cluster import (
     find_etcd_binaries,
     preferred_etcd_binaries,
 )
+from real.peers.minio import MinioS3
 from real.peers.rclone import RcloneS3
 from real.peers.sshd import SshdProgram, find_sshd
 from real.peers.sshd import why_not as why_no_sshd
@@ -108,7 +109,7 @@ def stock_program() -> Callable[[str], Path]:
         tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
         found = shutil.which(name, path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
         if found is None:
-            pytest.skip(f"no {name} at hand: run `make tools`, or install it")
+            pytest.skip(f"no {name} at hand: run `make tools-all`, or install it")
         return Path(found)
 
     return find
@@ -177,6 +178,13 @@ def fresh_s3() -> Iterator[Callable[..., WeedS3]]:
 def s3_bucket(s3_server: WeedS3) -> str:
     """A new and empty bucket of this test's own in `s3_server`."""
     return s3_server.make_bucket(f"test-{uuid.uuid4().hex[:12]}")
+
+
+@pytest.fixture(scope="module")
+def minio_server(stock_program: Callable[[str], Path]) -> Iterator[MinioS3]:
+    """A real MinIO. `make tools-all` installs it if micromamba is available."""
+    with _scratch_directory() as directory, MinioS3(directory, stock_program("minio")) as server:
+        yield server
 
 
 @pytest.fixture(scope="session")

@@ -1,0 +1,53 @@
+"""`config check --store` with lifecycle rules as a real MinIO returns them."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from real.peers.s3_server import ADMIN, S3Server
+from real.store_settings import key_files
+from scenarios.command_line import CommandLine
+
+TAG = {"Key": "team", "Value": "platform"}
+
+
+@pytest.mark.parametrize(
+    ("rule", "is_reported"),
+    [
+        (None, False),
+        ({"Filter": {}}, True),
+        ({"Filter": {"Prefix": "etcd/"}}, True),
+        ({"Filter": {"Prefix": "logs/"}}, False),
+        ({"Filter": {"Prefix": ""}, "Status": "Disabled"}, False),
+        ({"Filter": {"Tag": TAG}}, True),
+        ({"Filter": {"And": {"Prefix": "etcd/", "Tags": [TAG]}}}, True),
+        ({"Filter": {"And": {"Prefix": "etcd/", "Tags": [TAG, {"Key": "temporary", "Value": "yes"}]}}}, False),
+        ({"Filter": {"And": {"Prefix": "etcd/", "ObjectSizeGreaterThan": 1024}}}, True),
+    ],
+)
+def test_expiration_is_reported_if_it_matches(
+    minio_server: S3Server, tmp_path: Path, rule: dict[str, Any] | None, is_reported: bool
+) -> None:
+    bucket = minio_server.make_bucket(f"rules-{uuid.uuid4().hex[:12]}")
+    if rule is not None:
+        rules = [{"ID": "expire", "Status": "Enabled", "Expiration": {"Days": 7}, **rule}]
+        minio_server.client().put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
+    s3 = {"bucket": bucket, "endpoint": minio_server.endpoint, "tags": {"team": "platform"}}
+    config = {
+        "clusters": [
+            {"name": "prod", "etcd": {"endpoints": ["http://127.0.0.1:9"]}, "retention": {"keep_monthly": 12}}
+        ],
+        "stores": [{"name": "offsite", "prefix": "etcd", "s3": s3 | key_files(tmp_path, ADMIN)}],
+        "encryption": {"enabled": False},
+    }
+    (tmp_path / "etcd-dr.yaml").write_text(json.dumps(config, default=str))
+
+    result = CommandLine(tmp_path)("config", "check", "--store", "offsite", "-o", "json")
+
+    assert result.status == 0, result.err
+    assert ['rule "expire"' in warning for warning in result.document["warnings"]] == ([True] if is_reported else [])
