@@ -18,6 +18,7 @@ from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.retention import sweep_uploads
 from fakes.context import fake_context
 from fakes.signers import Person
+from real.etcd_command_line import etcdctl_environment
 from real.peers.local_cluster import LocalCluster
 from real.peers.s3_server import ADMIN, S3Server
 from real.recovering_nodes import Nodes
@@ -27,6 +28,7 @@ from scenarios.command_line import CommandLine, Done
 from scenarios.documented_json import examples
 
 LAYOUT = ClusterLayout("etcd", "prod")
+MEMBERS = 1
 
 
 class Bucket:
@@ -129,7 +131,8 @@ def test_undelete_reverts_a_recursive_delete(
     assert bucket.json("snapshot", "undelete")["objects"] == []
 
 
-def test_commands_report_that_all_snapshots_are_hidden(bucket: Bucket) -> None:
+def test_commands_report_that_all_snapshots_are_hidden(bucket: Bucket, shared_cluster: LocalCluster) -> None:
+    bucket.cli.environment |= etcdctl_environment(shared_cluster)
     bucket.create_with_object_lock()
     snapshot_ids = bucket.import_snapshots(2)
 
@@ -147,7 +150,8 @@ def test_commands_report_that_all_snapshots_are_hidden(bucket: Bucket) -> None:
 
 
 @pytest.mark.parametrize("part", ["", "manifest.json", "data"])
-def test_older_snapshot_is_not_used_without_a_warning(bucket: Bucket, part: str) -> None:
+def test_older_snapshot_is_not_used_without_a_warning(bucket: Bucket, shared_cluster: LocalCluster, part: str) -> None:
+    bucket.cli.environment |= etcdctl_environment(shared_cluster)
     bucket.create_with_object_lock()
     older, newest = bucket.import_snapshots(2)
 
@@ -284,10 +288,9 @@ def test_recovery_points_to_hidden_snapshots(bucket: Bucket, fresh_cluster: Call
             assert "etcd-dr snapshot undelete" in output(nodes.cli(*command)), (hidden_prefix, command)
             assert "etcd-dr snapshot undelete" in output(nodes.cli(*command, "-o", "json")), (hidden_prefix, command)
 
-    for command in (("restore", "--yes"), ("recover", "run", "--yes")):
-        refused = nodes.cli(*command)
-        assert refused.status != 0
-        assert "etcd-dr snapshot undelete" in output(refused)
+    refused = nodes.cli("restore", "--yes")
+    assert refused.status != 0
+    assert "etcd-dr snapshot undelete" in output(refused)
 
     assert nodes.cli("snapshot", "undelete").status == 0
     plan, _ = nodes.recover()

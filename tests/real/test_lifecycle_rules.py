@@ -39,9 +39,7 @@ def test_expiration_is_reported_if_it_matches(
         minio_server.client().put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
     s3 = {"bucket": bucket, "endpoint": minio_server.endpoint, "tags": {"team": "platform"}}
     config = {
-        "clusters": [
-            {"name": "prod", "etcd": {"endpoints": ["http://127.0.0.1:9"]}, "retention": {"keep_monthly": 12}}
-        ],
+        "clusters": [{"name": "prod", "store": "offsite", "retention": {"keep_monthly": 12}}],
         "stores": [{"name": "offsite", "prefix": "etcd", "s3": s3 | key_files(tmp_path, ADMIN)}],
         "encryption": {"enabled": False},
     }

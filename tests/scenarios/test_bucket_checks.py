@@ -42,7 +42,7 @@ def bucket(tmp_path: Path) -> Iterator[ServedBucket]:
 def cli(bucket: ServedBucket, tmp_path: Path) -> CommandLine:
     s3 = bucket.section().model_dump(mode="json", exclude_defaults=True)
     config = {
-        "clusters": [{"name": "prod", "etcd": {"endpoints": [bucket.endpoint]}, "retention": {"keep_monthly": 12}}],
+        "clusters": [{"name": "prod", "store": "offsite", "retention": {"keep_monthly": 12}}],
         "stores": [{"name": "offsite", "prefix": "etcd", "s3": s3}],
         "encryption": {"enabled": False},
     }

@@ -122,10 +122,13 @@ def _unexplained_deletions(
     oldest_listed: dict[SnapshotId, SegmentName] = {}
     for segment in sorted(listed):
         oldest_listed.setdefault(segment.stretch, segment.name)
-    newest = catalogue.newest_proven
+    snapshot_times = [snapshot.taken_at for snapshot in catalogue.hidden]
+    if catalogue.newest_proven is not None:
+        snapshot_times.append(catalogue.newest_proven.taken_at)
+    newest_at = max(snapshot_times, default=None)
     for segment, hidden in hidden_segments.items():
         leaves_gap = segment.name > oldest_listed.get(segment.stretch, segment.name)
-        if leaves_gap or (newest is not None and segment.name.until > newest.taken_at):
+        if leaves_gap or (newest_at is not None and segment.name.until > newest_at):
             yield hidden.hidden_at
 
 
