@@ -271,6 +271,23 @@ def test_intact_bucket_costs_at_most_one_version_listing(bucket: Bucket, is_lock
     assert (requests.count("GetBucketVersioning"), requests.count("ListObjectVersions")) == (1, expected)
 
 
+def test_hidden_companion_files_are_reported_and_restored(bucket: Bucket, shared_cluster: LocalCluster) -> None:
+    bucket.create_with_object_lock()
+    (bucket.directory / "ca.crt").write_text("certificate")
+    recipient = bucket.cli("keygen", "--to", bucket.directory / "age.key").out.strip()
+    nodes = Nodes(shared_cluster, bucket.directory, encryption={"recipients": [recipient]})
+    nodes.document["stores"] = [{"name": "here", "prefix": "etcd", "s3": {"bucket": bucket.name, **bucket.settings}}]
+    nodes.document["clusters"][0]["companions"] = {"files": [str(bucket.directory / "ca.crt")]}
+    nodes.write()
+    snapshot_id = nodes.cli("snapshot", "save", "-o", "json").document["snapshot"]["id"]
+    keys = bucket.keys()
+
+    bucket.delete(f"{LAYOUT.snapshots}{snapshot_id}/companions")
+
+    assert bucket.hidden_ids() == [snapshot_id]
+    assert (bucket.cli("snapshot", "undelete").status, bucket.keys()) == (0, keys)
+
+
 def test_recovery_points_to_hidden_snapshots(bucket: Bucket, fresh_cluster: Callable[..., LocalCluster]) -> None:
     bucket.create_with_object_lock()
     nodes = Nodes(fresh_cluster(size=1), bucket.directory)

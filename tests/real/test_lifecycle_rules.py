@@ -38,8 +38,9 @@ def test_expiration_is_reported_if_it_matches(
         rules = [{"ID": "expire", "Status": "Enabled", "Expiration": {"Days": 7}, **rule}]
         minio_server.client().put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": rules})
     s3 = {"bucket": bucket, "endpoint": minio_server.endpoint, "tags": {"team": "platform"}}
+    etcd = {"endpoints": [minio_server.endpoint]}  # required, but never contacted
     config = {
-        "clusters": [{"name": "prod", "store": "offsite", "retention": {"keep_monthly": 12}}],
+        "clusters": [{"name": "prod", "store": "offsite", "etcd": etcd, "retention": {"keep_monthly": 12}}],
         "stores": [{"name": "offsite", "prefix": "etcd", "s3": s3 | key_files(tmp_path, ADMIN)}],
         "encryption": {"enabled": False},
     }

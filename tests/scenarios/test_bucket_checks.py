@@ -41,8 +41,9 @@ def bucket(tmp_path: Path) -> Iterator[ServedBucket]:
 @pytest.fixture
 def cli(bucket: ServedBucket, tmp_path: Path) -> CommandLine:
     s3 = bucket.section().model_dump(mode="json", exclude_defaults=True)
+    etcd = {"endpoints": [bucket.endpoint]}  # required, but never contacted
     config = {
-        "clusters": [{"name": "prod", "store": "offsite", "retention": {"keep_monthly": 12}}],
+        "clusters": [{"name": "prod", "store": "offsite", "etcd": etcd, "retention": {"keep_monthly": 12}}],
         "stores": [{"name": "offsite", "prefix": "etcd", "s3": s3}],
         "encryption": {"enabled": False},
     }
@@ -124,6 +125,7 @@ def test_lifecycle_filters(bucket: ServedBucket, rule_filter: str, matches: bool
         ({"retention": {"keep_last": 24}}, True),
         ({"retention": {"keep_last": 2}, "interval": None}, True),
         ({"retention": {"keep_within": "30d"}, "interval": None}, True),
+        ({"retention": {"keep_weekly": 1}, "interval": None}, False),
         ({"retention": {}}, True),
         ({"retention": {"keep_daily": 3}, "changes": {"enabled": True, "keep": "14d"}}, True),
         ({"retention": {"keep_daily": 3}, "changes": {"enabled": True, "keep": "6d"}}, False),
@@ -198,6 +200,13 @@ def test_unversioned_bucket_needs_no_permission_to_list_versions(bucket: ServedB
 
     assert cli("snapshot", "list", "-o", "json").document["hidden_check_failure"] is None
     assert cli("snapshot", "undelete").status == 0
+
+
+def test_store_that_does_not_implement_versions_hides_nothing(bucket: ServedBucket, cli: CommandLine) -> None:
+    bucket.habits.append(refuses(lambda request: "versioning" in request.query))
+    bucket.habits.append(refuses(lambda request: "versions" in request.query, 501, "NotImplemented"))
+
+    assert cli("snapshot", "list", "-o", "json").document["hidden_check_failure"] is None
 
 
 def test_missing_permission_to_remove_a_marker_is_named(bucket: ServedBucket) -> None:

@@ -43,6 +43,7 @@ _PAGES = {
     "recovery": "recovery",
     "signature": "signatures",
     "snapshot": "snapshots",
+    "snapshot.hidden": "store",
     "snapshot.vanished": "signatures",
     "store": "store",
 }

@@ -27,7 +27,7 @@ _PERIODS = {
     "keep_hourly": timedelta(hours=1),
     "keep_daily": _DAY,
     "keep_weekly": timedelta(weeks=1),
-    "keep_monthly": timedelta(days=30.5),
+    "keep_monthly": timedelta(days=365) / 12,
     "keep_yearly": timedelta(days=365),
 }
 

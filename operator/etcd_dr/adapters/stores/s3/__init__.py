@@ -219,7 +219,12 @@ class S3ObjectStore(S3Bucket):
 
     def list_versioned_folders(self, prefix: str) -> Iterator[str]:
         pages = self._pages("list_object_versions", checked_folder(prefix, store=self.url()), _VERSIONS, Delimiter="/")
-        yield from _folder_names(pages, prefix)
+        try:
+            yield from _folder_names(pages, prefix)
+        except StoreError as error:
+            # A store without versions may deny GetBucketVersioning instead of reporting that it has none.
+            if self._is_known_versioned or not _is_unsupported(error):
+                raise
 
     def list_hidden(self, prefix: str) -> Iterator[HiddenObject]:
         pages = self._pages("list_object_versions", checked_prefix(prefix, store=self.url()), _VERSIONS)
