@@ -223,3 +223,12 @@ def test_one_misconfigured_store_keeps_a_pod_with_several_clusters_unready(tmp_p
     assert stores.lines[0] == "prod: snapshots can be stored in store main"
     assert stores.lines[1] in readiness.lines
     assert "the directory does not exist" in stores.lines[1]
+
+
+def test_directory_in_which_snapshots_cannot_be_created_is_not_usable(process: OperatorProcess, tmp_path: Path) -> None:
+    """A file blocks the path, because file permissions do not apply if the tests run as root."""
+    (tmp_path / "v1" / "prod").mkdir(parents=True)
+    (tmp_path / "v1" / "prod" / "snapshots").touch()
+    check = process.controllers["prod"].store_check
+
+    assert (check.run().code, check.is_usable) == ("store.misconfigured", False)

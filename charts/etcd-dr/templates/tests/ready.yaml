@@ -66,6 +66,7 @@ spec:
           def check_pods():
               """Return the problems of the first path that has any, and the successful responses."""
               problems, reports = set(), set()
+              round_deadline = time.monotonic() + 25
               for path in ("/storez", "/readyz"):
                   for _ in range(REQUESTS):
                       try:
@@ -73,6 +74,8 @@ spec:
                       except (OSError, HTTPException) as error:
                           return problems | {f"cannot connect to {URL}{path}: {error}"}, reports
                       (reports if is_ok else problems).add(text)
+                      if problems and time.monotonic() > round_deadline:  # a store that hangs delays every response
+                          break
                   if problems:
                       break
               return problems, reports
