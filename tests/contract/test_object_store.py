@@ -356,6 +356,9 @@ def test_names_of_other_tools_are_read_and_impossible_ones_left_alone(subject: S
     for name in ("k3s/.nfs000123", ".hidden/file", "k3s/new\nline") if subject.traits.can_plant else ():
         subject.plant(name, b"not ours")
 
+    omitted = []
+    assert [entry.key for entry in store.list("k3s/", on_omitted=omitted.append)] == names[1:]
+    assert sorted(omitted) == (["k3s/.nfs000123", "k3s/new\nline"] if subject.traits.can_plant else [])
     assert keys(store) == names
     assert list(store.list_folders("")) == ["größe", "k3s"]
     assert all(store.get(name, limit_bytes=1) == b"x" for name in names)

@@ -37,6 +37,7 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.object_store import (
     NO_SIGNATURES,
+    OnOmitted,
     PresignedUrl,
     Signatures,
     StoreEntry,
@@ -226,8 +227,11 @@ class FakeObjectStore:
         self._begin("head", checked_key(key, store=self.url()))
         return self._facts(key)
 
-    def list(self, prefix: str) -> Iterator[StoreEntry]:
+    def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         self._begin("list", checked_prefix(prefix, store=self.url()))
+        for key in self.keys if on_omitted else ():
+            if key.startswith(prefix) and not is_key(key) and not key.endswith("/"):
+                on_omitted(key)
         for key in self._visible(prefix):
             held = self._objects.get(key)
             if held is not None:

@@ -227,3 +227,13 @@ def test_classification_of_an_earlier_release_is_replaced(world: WatchWorld) -> 
 
     assert [file.name for file in world.ledger.faulty] == ["before-upgrade.db"]
     assert [file.name for file in world.ledger.skipped] == ["etcd-pki.tar.gz"]
+
+
+def test_hidden_files_and_symbolic_links_are_counted(place: Place) -> None:
+    add_file(place, ".backup.lock", b"4711\n")
+    (place.path / "latest.tar.gz").symlink_to("prod-1.tar.gz")
+
+    result = place.cli("watch", place.path, "-o", "json")
+
+    assert result.status == 0
+    assert result.document["passed_over"] == [{"what": "hidden files and symbolic links", "files": 2}]

@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from etcd_dr.domain.snapshots.lifecycle import LifecycleAction
 
 MAKE_ONE = "Make one that signs: etcd-dr keygen --signing --to signing.key"
+OnOmitted = Callable[[str], object]
 Write = Callable[[bytes], object]
 
 
@@ -149,8 +150,8 @@ class ObjectStore(Protocol):
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
         """Return a URL that reads this object without credentials. Raises StoreError where the store has no such."""
 
-    def list(self, prefix: str) -> Iterator[StoreEntry]:
-        """Yield the objects below `prefix` in order of key, paging as needed."""
+    def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
+        """Yield the objects below `prefix` in order of key, paging as needed. `on_omitted` is as in ReadableStore."""
 
     def list_folders(self, prefix: str) -> Iterator[str]:
         """Yield the names (no slashes) directly below `prefix`, which ends with `/`, that have objects below them."""
@@ -197,7 +198,8 @@ class ReadableStore(Protocol):
 
     def url(self, key: str = "") -> str: ...
 
-    def list(self, prefix: str) -> Iterator[StoreEntry]: ...
+    def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
+        """Yield the objects below `prefix`. Pass the names of hidden files and symbolic links to `on_omitted`."""
 
     def head(self, key: str) -> StoreEntry: ...
 

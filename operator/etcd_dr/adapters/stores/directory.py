@@ -45,6 +45,7 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Clock, TokenSource
 from etcd_dr.ports.object_store import (
     NO_SIGNATURES,
+    OnOmitted,
     PresignedUrl,
     Signatures,
     StoreEntry,
@@ -170,17 +171,21 @@ class FileTree:
             except OSError:  # not empty, gone already, a mount point: all are reasons to leave the rest alone
                 return
 
-    def walk(self, prefix: str) -> Iterator[StoreEntry]:
+    def walk(self, prefix: str, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         """Yield the files whose path begins with the text `prefix`, in the order of keys."""
         above = prefix[: prefix.rfind("/") + 1]
         try:
             with self.opened(above.split("/")[:-1]) as folder:
-                yield from self._below(folder, above, prefix[len(above) :])
+                yield from self._below(folder, above, prefix[len(above) :], on_omitted)
         except OSError as error:
             self._raise_unless_gone(error, above)
 
-    def _below(self, folder: int, above: str, beginning: str = "") -> Iterator[StoreEntry]:
-        for name, facts in _entries(folder):
+    def _below(self, folder: int, above: str, beginning: str, on_omitted: OnOmitted | None) -> Iterator[StoreEntry]:
+        def omit(name: str) -> None:
+            if on_omitted is not None and name.startswith(beginning):
+                on_omitted(above + name)
+
+        for name, facts in _entries(folder, omit):
             if not name.startswith(beginning):
                 continue
             if facts is not None:
@@ -189,7 +194,7 @@ class FileTree:
             try:
                 deeper = _open_below(folder, name[:-1], create=False)
                 try:
-                    yield from self._below(deeper, above + name)
+                    yield from self._below(deeper, above + name, "", on_omitted)
                 finally:
                     os.close(deeper)
             except OSError as error:
@@ -218,7 +223,7 @@ class FileTree:
             raise self.translated(error, folder) from error  # which folder it is helps more than which was asked for
 
 
-def _entries(folder: int) -> list[tuple[str, os.stat_result | None]]:
+def _entries(folder: int, omit: OnOmitted = lambda _: None) -> list[tuple[str, os.stat_result | None]]:
     """Return the names in a folder, in the order of keys.
 
     A folder has None, and its name ends with `/`: that is how it sorts among keys (`a-b` comes before `a/b`).
@@ -226,15 +231,20 @@ def _entries(folder: int) -> list[tuple[str, os.stat_result | None]]:
     found: list[tuple[str, os.stat_result | None]] = []
     with os.scandir(folder) as entries:
         for entry in entries:
-            if not is_segment(name := entry.name) or name == "lost+found":
+            name = entry.name
+            if name in ("lost+found", _UPLOADS):
                 continue
-            if entry.is_dir(follow_symlinks=False):
+            if not is_segment(name):
+                omit(name)
+            elif entry.is_dir(follow_symlinks=False):
                 found.append((f"{name}/", None))
             elif entry.is_file(follow_symlinks=False):
                 try:
                     found.append((name, entry.stat(follow_symlinks=False)))
                 except FileNotFoundError:
                     continue
+            else:
+                omit(name)
     found.sort()
     return found
 
@@ -338,8 +348,8 @@ class DirectoryObjectStore(FileTree):
         with self._opened(key) as (_, stored):
             return stored
 
-    def list(self, prefix: str) -> Iterator[StoreEntry]:
-        yield from self.walk(checked_prefix(prefix, store=self.url()))
+    def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
+        yield from self.walk(checked_prefix(prefix, store=self.url()), on_omitted)
 
     def list_folders(self, prefix: str) -> Iterator[str]:
         checked_folder(prefix, store=self.url())

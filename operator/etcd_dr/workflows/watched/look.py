@@ -79,6 +79,7 @@ from etcd_dr.workflows.watched.unwrap import unwrap_file
 _LARGE_FILE_BYTES = 16 << 20
 """A skipped file of this size counts toward the read limit, which bounds the download of unrelated archives."""
 _NO_RECORD = "files whose record is deleted, unsigned or unreadable"
+_OMITTED = "hidden files and symbolic links"
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,6 +180,7 @@ class _Round:
         shown = {each.id.token for each in catalogue.snapshots} | {file.token for file in bad}
         skipped = Counter(pending.passed_over) + Counter(file.skip_reason for file in bad if not file.is_backup)
         skipped += Counter(_NO_RECORD for file in files if file.token in known and file.token not in shown)
+        skipped += Counter({_OMITTED: self.files.omitted_count})
         ledger = WatchLedger(
             store=self.files.url,
             looking_since=before.looking_since if before is not None else clock.now(),

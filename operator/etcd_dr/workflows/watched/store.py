@@ -21,6 +21,7 @@ from etcd_dr.domain.watched.files import LEDGER_NAME, FoundFile, WatchLedger
 from etcd_dr.errors import ManifestInvalid, ObjectMissing
 from etcd_dr.ports.object_store import (
     ObjectStore,
+    OnOmitted,
     PresignedUrl,
     ReadableStore,
     Signatures,
@@ -38,6 +39,8 @@ class WatchedFiles:
 
     def __init__(self, store: ReadableStore, *, prefix: str, may_grow: bool) -> None:
         self.may_grow = may_grow
+        self.omitted_count = 0
+        """The number of hidden files and symbolic links in the last listing."""
         self._store = store
         self._folder = f"{prefix}/" if prefix else ""
         self._by_token: Mapping[str, FoundFile] | None = None
@@ -48,8 +51,10 @@ class WatchedFiles:
 
     def look(self) -> None:
         """List all files anew, and remember them. Raises StoreError."""
-        found = map(self._found, self._store.list(self._folder))
+        omitted: list[str] = []
+        found = map(self._found, self._store.list(self._folder, on_omitted=omitted.append))
         self._by_token = {file.token: file for file in found}  # replaced as a whole, so no lock is needed
+        self.omitted_count = len(omitted)
 
     @property
     def listed(self) -> tuple[FoundFile, ...]:
@@ -110,12 +115,12 @@ class WatchedStore:
         file = self._file(key, may_list=False)
         return self._own.url(key) if file is None else self.files.url_of(file)
 
-    def list(self, prefix: str) -> Iterator[StoreEntry]:
+    def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         """A listing of all snapshots asks the other store first, so that what it shows is of one moment."""
         if self._layout.snapshots.startswith(prefix):
             self.files.look()
         folder, has_data = "", True
-        for stored in self._own.list(prefix):
+        for stored in self._own.list(prefix, on_omitted=on_omitted):
             own_folder, _, name = self._split(stored.key)
             if own_folder != folder:
                 folder, has_data = own_folder, not own_folder

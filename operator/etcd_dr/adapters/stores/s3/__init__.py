@@ -60,7 +60,14 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.ports.context import TokenSource
-from etcd_dr.ports.object_store import NO_SIGNATURES, Signatures, StoreEntry, StoreGuarantees, UnfinishedUpload
+from etcd_dr.ports.object_store import (
+    NO_SIGNATURES,
+    OnOmitted,
+    Signatures,
+    StoreEntry,
+    StoreGuarantees,
+    UnfinishedUpload,
+)
 
 _MOST_VERSIONS = 1000
 _OBJECTS = {"ContinuationToken": "NextContinuationToken"}
@@ -285,12 +292,14 @@ class S3ObjectStore(S3Bucket):
     def head(self, key: str) -> StoreEntry:
         return stored_object(key, self.facts(self._checked(key)))
 
-    def list(self, prefix: str) -> Iterator[StoreEntry]:
+    def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         """Yield the objects in the store's order, which S3 promises to be that of the keys' UTF-8."""
         for page in self._pages("list_objects_v2", checked_prefix(prefix, store=self.url()), _OBJECTS):
             for entry in page.get("Contents", ()):
                 if is_key(entry["Key"], has_gaps=self._has_gaps):
                     yield StoreEntry(entry["Key"], entry["Size"], entry["LastModified"])
+                elif on_omitted is not None and not entry["Key"].endswith("/"):  # a folder marker is not a file
+                    on_omitted(entry["Key"])
 
     def list_folders(self, prefix: str) -> Iterator[str]:
         pages = self._pages("list_objects_v2", checked_folder(prefix, store=self.url()), _OBJECTS, Delimiter="/")
