@@ -1,0 +1,33 @@
+"""A request that no operator watches has a default status that explains why it waits."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from real.kube_site import KubeSite, make_site
+from real.peers.kube_apiserver import KubeApiserver
+
+
+@pytest.fixture
+def site(
+    kube_apiserver: KubeApiserver, kube_namespace: str, stock_program: Callable[[str], Path]
+) -> Iterator[KubeSite]:
+    site = make_site(kube_apiserver, kube_namespace, stock_program=stock_program)
+    with closing(site.admin), closing(site.account):
+        yield site
+
+
+@pytest.mark.parametrize(("kind", "plural"), [("EtcdSnapshot", "etcdsnapshots"), ("EtcdDrill", "etcddrills")])
+def test_request_without_an_operator_is_pending_and_explains_why(site: KubeSite, kind: str, plural: str) -> None:
+    site.request(kind, "elsewhere")
+
+    status = site.admin.get(site.path(plural, "elsewhere"))["status"]
+
+    [condition] = status["conditions"]
+    assert (status["phase"], condition["reason"]) == ("Pending", "WaitingForOperator")
+    assert "Pending" in site.kubectl("get", plural)
+    assert "namespace" in condition["message"]
