@@ -13,27 +13,30 @@
   client-go does (rest/request.go). A write is sent again once, and only for a `CallLimits`: whoever has one sends what
   can be told from a second time (a fixed name, a uid, a version), so that the answer is a conflict if the first had
   arrived.
+- Credentials are loaded again when they expire. If the server rejects them, they are loaded again and the request is
+  repeated once. This is safe for writes too, because the server has not processed the request.
 """
 
 from __future__ import annotations
 
 import errno
+import http.client
 import json
 import re
 import ssl
 import threading
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal
-from urllib.parse import quote, unquote, urlencode
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from urllib.parse import quote, urlencode
 
 import urllib3
-from kubernetes.client import ApiClient, Configuration
 from kubernetes.client.exceptions import ApiException
 from kubernetes.config import ConfigException
 
+from etcd_dr.adapters.kubernetes.transport import Login, Transport
 from etcd_dr.errors import (
     ApiDenied,
     ApiSlow,
@@ -47,8 +50,7 @@ from etcd_dr.errors import (
 from etcd_dr.ports.context import Pause
 
 if TYPE_CHECKING:
-    from websocket import WebSocket
-
+    from etcd_dr.adapters.kubernetes.stream import Stream
     from etcd_dr.ports.kubernetes import Document
 
 
@@ -72,10 +74,10 @@ _BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
     422: (ResourceInvalid, "Correct what the API server names and send it again; see: kubectl explain etcdsnapshot.spec"),
 }  # fmt: skip
 _TITLE = re.compile(r"<title>\s*([^<]*?)\s*</title>", re.IGNORECASE)
+_CERTIFICATE_ALERT = re.compile(r"ALERT_(CERTIFICATE_EXPIRED|BAD_CERTIFICATE)")  # OpenSSL's names
 JSON = "application/json"
+Result = TypeVar("Result")
 _CONNECT_SECONDS = 3.0
-_POOL_SIZE = 32
-"""Connections that are kept; the library has five for each processor, and drops the others with a warning."""
 _RETRIES = 10
 _BROKEN_SECONDS = 1.0
 _SECONDS = re.compile(r"[+-]?[0-9]{1,9}")  # what Go's strconv.Atoi takes
@@ -119,31 +121,27 @@ class KubernetesApi:
     """A client; it may be used again after `close`, which ends its connections. `namespace` is the one that this process belongs to.
 
     `acts_as` are headers of every request; one may be there several times. `cluster` is what a kubeconfig calls the server.
+    `log_in` loads the credentials again. It returns None if the previous credentials must be kept.
     """
 
     def __init__(
         self,
-        configuration: Configuration,
+        login: Login,
         *,
         namespace: str,
         acts_as: Sequence[tuple[str, str]] = (),
         cluster: str = "",
+        log_in: Callable[[], Login | None] = lambda: None,
     ) -> None:
-        configuration.retries = False  # a request that is repeated in secret takes three times as long as it may
-        configuration.connection_pool_maxsize = max(_POOL_SIZE, configuration.connection_pool_maxsize or 0)
-        if not configuration.verify_ssl:  # as the kubeconfig says; urllib3 would warn of it with every request
-            urllib3.disable_warnings(urllib3.exceptions.InsecureRequestWarning)
-        self.host = str(configuration.host)
+        self.host = str(login.configuration.host)
         self.namespace, self.cluster = namespace, cluster or self.host
         self._acts_as = acts_as
-        self._api = ApiClient(configuration)
-        self._login = threading.Lock()
-        self._pool: urllib3.HTTPConnectionPool | None = None
-        self._root = ""
+        self._log_in = log_in
+        self._login_lock = threading.Lock()  # a credential plug-in may prompt the user or open a browser
+        self._transport = Transport(login)
 
     def close(self) -> None:
-        self._pool = None
-        self._api.rest_client.close()
+        self._transport.close()
 
     def get(self, path: str, *, seconds: Seconds = _SILENCE_SECONDS, accept: str = JSON, **query: str) -> Document:
         """Return the object or list at a path. Raises ResourceMissing when there is none, and KubernetesError."""
@@ -178,42 +176,39 @@ class KubernetesApi:
         """Return what is no object, such as the log of a pod. Raises as `get`."""
         return self._request("GET", path, query=query, accept="*/*", seconds=seconds).data.decode(errors="replace")
 
-    def websocket(self, path: str, query: Sequence[tuple[str, str]], *, protocol: str, seconds: float) -> WebSocket:
-        """Return a WebSocket to `exec` or `portforward` of a pod, made within `seconds`; the caller closes it.
+    def websocket(self, path: str, query: Sequence[tuple[str, str]], *, protocol: str, seconds: float) -> Stream:
+        """Open a stream to `exec` or `portforward` of a pod within `seconds`. The caller closes it.
 
         Raises KubernetesError.
         """
         import websocket  # noqa: PLC0415 - only for etcd in pods
 
-        said, call = self._api.configuration, f"GET {path}"
-        headers = [f"{name}: {value}" for name, value in (*self._login_headers("GET", path).items(), *self._acts_as)]
-        tls: dict[str, Any] = {
-            "cert_reqs": ssl.CERT_REQUIRED if said.verify_ssl else ssl.CERT_NONE,
-            "ca_certs": said.ssl_ca_cert,
-            "certfile": said.cert_file,
-            "keyfile": said.key_file,
-            "server_hostname": said.tls_server_name,
-        }
-        through: dict[str, Any] = {}
-        if said.proxy:
-            proxy = urllib3.util.parse_url(said.proxy)
-            login = tuple(map(unquote, proxy.auth.split(":", 1))) if proxy.auth else None
-            through = {"http_proxy_host": proxy.host, "http_proxy_port": proxy.port, "http_proxy_auth": login}
+        from etcd_dr.adapters.kubernetes.stream import Stream  # noqa: PLC0415 - imports websocket
+
+        url = f"ws{self.host.removeprefix('http').rstrip('/')}{path}?{urlencode(query, quote_via=quote)}"
+
+        def upgrade(transport: Transport, headers: dict[str, str]) -> Stream:
+            lines = [f"{name}: {value}" for name, value in (*headers.items(), *self._acts_as)]
+            connection = transport.connect(seconds=seconds)
+            try:
+                upgraded = websocket.create_connection(
+                    url,
+                    socket=connection,
+                    timeout=seconds,
+                    header=lines,
+                    subprotocols=[protocol],
+                    skip_utf8_validation=True,
+                    redirect_limit=0,
+                )
+            except websocket.WebSocketBadStatusException as error:
+                body = error.resp_body or b""
+                raise from_answer(error.status_code, body, call=f"GET {path}", subject=self.host) from error
+            return Stream(upgraded, connection)
+
         try:
-            return websocket.create_connection(
-                f"ws{self.host.removeprefix('http').rstrip('/')}{path}?{urlencode(query, quote_via=quote)}",
-                timeout=seconds,
-                header=headers,
-                subprotocols=[protocol],
-                sslopt={name: value for name, value in tls.items() if value is not None},
-                skip_utf8_validation=True,
-                redirect_limit=0,
-                **through,
-            )
-        except websocket.WebSocketBadStatusException as error:
-            raise from_answer(error.status_code, error.resp_body or b"", call=call, subject=self.host) from error
-        except (websocket.WebSocketException, *FAILURES) as error:
-            raise _from_network(error, call=call, subject=self.host) from error
+            return self._authenticated("GET", path, upgrade)
+        except (websocket.WebSocketException, http.client.HTTPException, *FAILURES) as error:
+            raise _from_network(error, call=f"GET {path}", subject=self.host) from error
 
     def create(
         self, path: str, body: Mapping[str, Any] | bytes, *, seconds: Seconds = _SILENCE_SECONDS, **more: Any
@@ -330,50 +325,80 @@ class KubernetesApi:
         accept: str = JSON,
         is_read: bool = True,
     ) -> urllib3.BaseHTTPResponse:
-        """Send one request once, and return whatever is answered. Raises `FAILURES`, which `_from_network` understands."""
-        headers = {"Accept": accept, **self._login_headers(method, target)}
-        if body is not None:
-            headers["Content-Type"] = content_type
-        several: Any = headers
-        if self._acts_as:  # a dict has each header once, and people may act for several groups
-            several = urllib3.HTTPHeaderDict(headers)
-            for header, value in self._acts_as:
-                several.add(header, value)
-        pool = self._pool or self._open_pool()
-        limits = urllib3.Timeout(connect=min(_CONNECT_SECONDS, seconds), read=seconds)
-        return pool.urlopen(
-            method,
-            self._root + target,
-            body=body,
-            headers=several,
-            timeout=limits,
-            retries=False,
-            redirect=False,
-            assert_same_host=False,  # behind a proxy it is another one
-            preload_content=is_read,
-        )
+        """Send one request and return the response.
 
-    def _login_headers(self, method: str, target: str) -> dict[str, str]:
-        headers: dict[str, str] = dict(self._api.default_headers)
-        with self._login:  # a token may have to be fetched anew, by a program that asks the person
-            self._api.update_params_for_auth(headers, [], ["BearerToken"], target, method, None)
-        return headers
+        Raises ApiDenied if the credentials are rejected, and `FAILURES`, which `_from_network` converts.
+        """
 
-    def _open_pool(self) -> urllib3.HTTPConnectionPool:
-        manager = self._api.rest_client.pool_manager
-        address = urllib3.util.parse_url(self.host)
-        # A proxy is told the whole address, unless it only hands on what is encrypted (urllib3, ProxyManager.urlopen).
-        is_told = manager.proxy is not None and address.scheme == "http"
-        self._root = self.host if is_told else (address.path or "").rstrip("/")
-        self._pool = pool = manager.connection_from_url(self.host)
-        return pool
+        def send(transport: Transport, login_headers: dict[str, str]) -> urllib3.BaseHTTPResponse:
+            headers = {"Accept": accept, **login_headers}
+            if body is not None:
+                headers["Content-Type"] = content_type
+            several: Any = headers
+            if self._acts_as:  # a dict has each header once, and people may act for several groups
+                several = urllib3.HTTPHeaderDict(headers)
+                for header, value in self._acts_as:
+                    several.add(header, value)
+            response = transport.pool.urlopen(
+                method,
+                transport.request_target(target),
+                body=body,
+                headers=several,
+                timeout=urllib3.Timeout(connect=min(_CONNECT_SECONDS, seconds), read=seconds),
+                retries=False,
+                redirect=False,
+                assert_same_host=False,  # behind a proxy it is another one
+                preload_content=is_read,
+            )
+            if response.status == 401:
+                raise from_answer(401, response.data, call=f"{method} {target.partition('?')[0]}", subject=self.host)
+            return response
+
+        return self._authenticated(method, target, send)
+
+    def _authenticated(self, method: str, target: str, send: Callable[[Transport, dict[str, str]], Result]) -> Result:
+        """Call `send` with current credentials. If they are rejected, log in again and call it once more."""
+        with self._login_lock:
+            if self._transport.is_expired:
+                self._renew_login()
+            transport = self._transport
+            headers = transport.headers(method, target)
+        try:
+            return send(transport, headers)
+        except (ApiDenied, *FAILURES) as error:
+            if not _is_login_rejected(error):
+                raise
+            with self._login_lock:
+                if self._transport is transport:  # otherwise, another thread has logged in already
+                    self._renew_login()
+                if self._transport is transport:
+                    raise
+                transport = self._transport
+                headers = transport.headers(method, target)
+        return send(transport, headers)
+
+    def _renew_login(self) -> None:
+        """Replace the transport, because a TLS connection keeps the client certificate that it was opened with."""
+        if (login := self._log_in()) is not None:
+            previous = self._transport
+            self._transport = Transport(login)
+            previous.close()
 
     def _answers(self) -> bool:
         """Whether the server says anything at all, now."""
         try:
             return self._send("GET", "/livez", seconds=_CONNECT_SECONDS).status not in (502, 503, 504)
+        except ApiDenied:
+            return True
         except FAILURES:
             return False
+
+
+def _is_login_rejected(error: Exception) -> bool:
+    """Return whether the credentials were rejected. A proxy that terminates TLS does so during the handshake."""
+    if isinstance(error, ApiDenied):
+        return error.context.get("status") == 401
+    return _CERTIFICATE_ALERT.search(str(error)) is not None
 
 
 def _asked_wait(answer: urllib3.BaseHTTPResponse) -> float | None:
@@ -426,7 +451,9 @@ class Watch:
                 *lines, rest = (rest + chunk).split(b"\n")
                 yield from (self._change(line) for line in lines if line)
         except (urllib3.exceptions.HTTPError, OSError) as error:
-            if not self._is_stopped.is_set():
+            # A load balancer closes an idle watch, and HTTP/1.1 has no pings. As in client-go (streamwatcher.go), this
+            # is a normal end: the caller starts a new watch from the last version.
+            if not self._is_stopped.is_set() and not _is_broken(error):
                 raise _from_network(error, call=self._call, subject=self._subject) from error
 
     def _change(self, line: bytes) -> WatchEvent:

@@ -3,24 +3,29 @@
 - A kubeconfig counts as kubectl reads it. The library passes over `as:`, and goes on as nobody when a login plug-in fails;
   both are made good here.
 - The token of a pod is read anew every minute, because it is replaced while we run.
+- The client loads the kubeconfig again if its credentials expire or are rejected. The context and the server stay the
+  same, even if the user has switched to another cluster in the meantime.
 """
 
 from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Self
 from urllib.parse import quote
 
 import yaml
 from kubernetes.client import Configuration
-from kubernetes.config import ConfigException, load_incluster_config, load_kube_config, load_kube_config_from_dict
+from kubernetes.config import ConfigException, load_incluster_config, load_kube_config_from_dict
+from kubernetes.config.kube_config import KubeConfigLoader, KubeConfigMerger
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.adapters.kubernetes.transport import Login, is_loopback_server
 from etcd_dr.errors import (
     ApiDenied,
     ConfigError,
@@ -48,26 +53,61 @@ def open_api(
     `kubeconfig` may be several files with colons, as KUBECONFIG has them. Nothing is sent yet. Raises ConfigError when
     neither says where the API is, and ApiDenied when the login plug-in of the file gives no credentials.
     """
-    configuration = Configuration()
     if kubeconfig is None:
-        with _understood("the pod's service account", _NAME_ANOTHER):
-            load_incluster_config(client_configuration=configuration)  # type: ignore[no-untyped-call]  # has no types
+        login = _load_service_account()
         of_pod = _NAMESPACE_OF_POD.read_text().strip() if _NAMESPACE_OF_POD.exists() else "default"
-        return KubernetesApi(configuration, namespace=namespace or of_pod)
-    complaints = _Complaints()
-    with _understood(str(kubeconfig), _NAME_ANOTHER), complaints:
+        log_in = partial(_reload, _load_service_account, login.configuration.host)
+        return KubernetesApi(login, namespace=namespace or of_pod, log_in=log_in)
+    with _understood(str(kubeconfig), _NAME_ANOTHER):
         said = _Said.read(str(kubeconfig), context)
-        load_kube_config(  # type: ignore[no-untyped-call]  # has no types
-            str(kubeconfig), context=said.context, client_configuration=configuration, persist_config=False
-        )
-    _check_login(configuration, said, complaints, subject=str(kubeconfig))
+    load = partial(_load_kubeconfig, str(kubeconfig), said)
+    login = load()
     person = impersonates or said.impersonation
     return KubernetesApi(
-        configuration,
+        login,
         namespace=namespace or said.namespace,
         acts_as=tuple(person.headers()),
         cluster=said.cluster,
+        log_in=partial(_reload, load, login.configuration.host),
     )
+
+
+def _load_service_account() -> Login:
+    configuration = Configuration()
+    with _understood("the pod's service account", _NAME_ANOTHER):
+        load_incluster_config(client_configuration=configuration)  # type: ignore[no-untyped-call]  # has no types
+    return Login(configuration)
+
+
+def _load_kubeconfig(files: str, selected: _Said) -> Login:
+    """Read the files and run the credential plug-in, if there is one. Raises ConfigError and ApiDenied."""
+    configuration = Configuration()
+    complaints = _Complaints()
+    with _understood(files, _NAME_ANOTHER), complaints:
+        merged = KubeConfigMerger(files).config  # type: ignore[no-untyped-call]  # has no types
+        if merged is None:
+            raise ConfigException("no configuration found")
+        loader = KubeConfigLoader(merged, selected.context, config_base_path=None)  # type: ignore[no-untyped-call]
+        loader.load_and_set(configuration)  # type: ignore[no-untyped-call]  # has no types
+        if getattr(loader, "proxy", None):
+            configuration.no_proxy = ""  # in kubectl, NO_PROXY does not apply to proxy-url
+        elif is_loopback_server(configuration.host):
+            configuration.proxy = None
+    _check_login(configuration, selected, complaints, subject=files)
+    if not selected.plugin:
+        return Login(configuration)
+    # The library renews only tokens, and it runs the plug-in for every request in the last five minutes of a token.
+    configuration.refresh_api_key_hook = None
+    return Login(configuration, expires_at=getattr(loader, "expiry", None))
+
+
+def _reload(load: Callable[[], Login], server: str) -> Login | None:
+    """Return new credentials, or None if their source is now unreadable or points to a different server."""
+    try:
+        login = load()
+    except ConfigError:
+        return None
+    return login if login.configuration.host == server else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +205,7 @@ def open_server(url: str, kubeconfig: bytes) -> KubernetesApi:
             yaml.safe_load(kubeconfig), client_configuration=configuration, persist_config=False
         )
     configuration.host = url
-    return KubernetesApi(configuration, namespace="kube-system")
+    return KubernetesApi(Login(configuration), namespace="kube-system")
 
 
 @contextmanager

@@ -12,16 +12,13 @@ kubelet/pkg/cri/streaming/portforward/websocket.go).
 
 from __future__ import annotations
 
-import select
 import socket
-import ssl
 import threading
 import time
-from contextlib import suppress
-
-from websocket import ABNF, WebSocket, WebSocketException
+from contextlib import closing
 
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
+from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, Stream
 from etcd_dr.domain.nodes.statefulset import Document, container_status
 from etcd_dr.errors import ApiDenied, EtcdError, KubernetesError, MemberNotAsked, MemberUnreachable, ResourceMissing
 
@@ -73,19 +70,14 @@ class PortForward:
     def _serve(self, near: socket.socket, seconds: float) -> None:
         with near:
             try:
-                far = self._connect(seconds)
-                try:
+                with closing(self._connect(seconds)) as far:
                     self._carry(near, far)
-                finally:
-                    with suppress(OSError, WebSocketException):
-                        far.send_close()
-                    far.shutdown()  # type: ignore[no-untyped-call]  # has no types
             except EtcdError as error:
                 self._ended = error
-            except (OSError, WebSocketException) as error:
+            except STREAM_ERRORS as error:
                 self._ended = self._not_asked(f"the connection to it broke off ({error})")
 
-    def _connect(self, seconds: float) -> WebSocket:
+    def _connect(self, seconds: float) -> Stream:
         """Raises EtcdError."""
         path = self._api.path_of("pods", self._pod)
         try:
@@ -110,23 +102,18 @@ class PortForward:
         if not isinstance(self._ended, MemberUnreachable):  # a refusal comes only now, and would again
             self._ended = None
         self._opened_at = self._opened_at or time.monotonic()
-        far.settimeout(_STALL_SECONDS)
         return far
 
-    def _carry(self, near: socket.socket, far: WebSocket) -> None:
+    def _carry(self, near: socket.socket, far: Stream) -> None:
         """Copy both ways until a side ends. Raises EtcdError for what the node says, and what the WebSocket does."""
         greeted: set[bytes] = set()
-        waiting, far_number = select.poll(), far.fileno()  # type: ignore[no-untyped-call]  # has no types
-        for number in (near.fileno(), far_number):
-            waiting.register(number, select.POLLIN)
         while True:
-            is_buffered = isinstance(far.sock, ssl.SSLSocket) and far.sock.pending() > 0
-            ready = [number for number, _ in waiting.poll(0 if is_buffered else None)]
-            if is_buffered or far_number in ready:
-                kind, frame = far.recv_data(control_frame=True)
-                if kind == ABNF.OPCODE_CLOSE:
+            is_far_readable, is_near_readable = far.wait(_STALL_SECONDS, other=near)
+            if is_far_readable:
+                frame = far.receive(seconds=_STALL_SECONDS)
+                if frame is None:
                     return
-                channel, body = (frame[:1], frame[1:]) if kind == ABNF.OPCODE_BINARY else (b"", b"")
+                channel, body = frame[:1], frame[1:]
                 if body and channel not in greeted:
                     greeted.add(channel)
                 elif body and channel != _DATA:
@@ -136,10 +123,10 @@ class PortForward:
                     self._ended = None
                     if not _handed_on(near, body):
                         return
-            if near.fileno() in ready:
+            if is_near_readable:
                 if not (piece := _taken(near)):
                     return
-                far.send_binary(_DATA + piece)
+                far.send(_DATA + piece, seconds=_STALL_SECONDS)
 
     def _heard(self, said: str) -> None:
         """Raise what the node's words mean; nothing where etcd itself ended a connection that it had taken."""
@@ -161,7 +148,9 @@ class PortForward:
 
     def _not_asked(self, why: str, error: KubernetesError | None = None) -> MemberNotAsked:
         next_step = f"Try it by hand: {self._kubectl} port-forward {self._pod} :{self._port}"
-        if isinstance(error, ApiDenied):
+        if isinstance(error, ApiDenied) and error.context.get("status") != 403:
+            next_step = error.next_step  # the login failed, so more permissions would not help
+        elif isinstance(error, ApiDenied):
             next_step = f"It takes get on pods, and get and create on pods/portforward. See yours: {self._kubectl} auth can-i --list"
         return MemberNotAsked(f"no way through the Kubernetes API: {why}", subject=self._url, next_step=next_step)
 

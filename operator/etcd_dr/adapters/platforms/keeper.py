@@ -4,27 +4,27 @@
 - A keeper is made when the first script is run, and deleted with `close`. It runs as etcd's user and may run in a
   namespace that enforces `restricted`. Its claims are read-only until a recovery needs to write.
 - It has none of the set's labels: no Service leads to it, and the set does not take it for one of its pods.
-- Scripts run by `exec` with version 5 of its protocol, the first in which standard input can end (Kubernetes 1.30,
-  KEP-4006). Each message begins with the number of its stream.
+- It never takes a volume away from a running etcd. For an inspection, its PVCs are read-only, so the kubelet changes
+  neither SELinux labels nor ownership. To write next to a running etcd, it uses the volume's SELinux level (selinux.py).
 """
 
 from __future__ import annotations
 
 import copy
-import json
+import hashlib
 import secrets
-import select
-import ssl
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from functools import partial
 from typing import Any
 
-import websocket
-
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
+from etcd_dr.adapters.kubernetes.stream import Stream
+from etcd_dr.adapters.platforms.pod_exec import ExecInterrupted, ExecSession, open_exec
 from etcd_dr.adapters.platforms.scripts import PREAMBLE
+from etcd_dr.adapters.platforms.selinux import READ_CONTEXTS, Levels, stable_level
 from etcd_dr.adapters.platforms.shell import checked
 from etcd_dr.adapters.programs import Completed, Feed, Write
 from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetReport, container_status, expanded
@@ -48,14 +48,19 @@ MEMBER = "etcd-dr.io/member"
 """The label with the name of the member's pod."""
 LOOK_EVERY_SECONDS = 0.25
 _LIFE_SECONDS = 6 * 3600
+_DELETION_SECONDS = 15.0
 _UNSCHEDULED_SECONDS = {False: 15.0, True: 90.0}
 """How long a keeper may find no node, by whether it is to write: then its volume may have to be made first."""
 _HOPELESS = ("ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "CreateContainerConfigError")
 _AS_THE_SET = ("nodeSelector", "tolerations", "imagePullSecrets", "priorityClassName", "runtimeClassName", "hostUsers")
-_PROTOCOL = "v5.channel.k8s.io"
-_INPUT, _OUTPUT, _ERRORS, _STATUS, _END = b"\x00", b"\x01", b"\x02", b"\x03", b"\xff"
-_MESSAGE_BYTES = 1 << 16
-_ERRORS_BYTES = 8192
+_CHECK_BYTES = 256 << 10
+_CHECK_SECONDS = 30.0
+_CHECK_TRANSPORT = """\
+for program in tar sha256sum dd stat find mv; do
+  command -v "$program" > /dev/null || { echo "its image has no $program (control_plane.pods.keeper_image)" >&2; exit 1; }
+done
+sha256sum
+"""
 # What etcd's own user makes is etcd's. The root of a volume belongs to root, and only root could give files to it.
 _OWN_FILES = 'if [ "$(id -u)" != 0 ]; then chown() { :; }; fi\n'
 
@@ -67,6 +72,8 @@ def as_node_errors(node: str) -> Iterator[None]:
         yield
     except ApiDenied as error:
         next_step = "The Role that a recovery needs, and what may refuse its pods: etcd-dr docs pods"
+        if error.context.get("status") != 403:  # the login failed, so a Role would not help
+            next_step = error.next_step
         raise NodeDenied(error.message, subject=node, next_step=next_step, context=error.context) from error
     except ApiUnreachable as error:
         next_step = "See whether the Kubernetes API answers: kubectl get --raw /readyz"
@@ -87,14 +94,17 @@ def why_not_running(pod: Document, container: str) -> str:
 
 
 def pod_beside_claims(
-    statefulset: StatefulSet, report: StatefulSetReport, member: str, *, image: str, writes: bool
+    statefulset: StatefulSet, report: StatefulSetReport, member: str, *, image: str, writes: bool, level: str = ""
 ) -> dict[str, Any]:
-    """Return the metadata and spec of a pod that sees a member's files as etcd does; its one container lacks a command."""
+    """Return the metadata and spec of a pod that sees a member's files as etcd does; its one container lacks a command.
+
+    `level` is the pod's SELinux level. By default, the pod has the SELinux options of the member.
+    """
     # What admission has added to the member's pod counts too, such as the user on OpenShift.
     own = report.pods.get(member) or statefulset.template
     spec, etcd = own["spec"], statefulset.container_in(own)
     volumes: list[Document] = [
-        {"name": name, "persistentVolumeClaim": {"claimName": claim}}
+        {"name": name, "persistentVolumeClaim": {"claimName": claim, "readOnly": not writes}}
         for name, claim in statefulset.claims_of(member).items()
     ]
     volumes += filter(None, map(_as_optional, statefulset.template["spec"].get("volumes") or ()))
@@ -122,6 +132,10 @@ def pod_beside_claims(
         "seccompProfile": {"type": "RuntimeDefault"},
         "capabilities": {"drop": ["ALL"], "add": [] if user else ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID"]},
     }
+    if level:
+        # The container's options replace those of the pod, so both need the level.
+        of_pod["seLinuxOptions"] = {**(of_pod.get("seLinuxOptions") or {}), "level": level}
+        security["seLinuxOptions"] = {**(security.get("seLinuxOptions") or {}), "level": level}
     resources = {"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"cpu": "2", "memory": "512Mi"}}
     return {
         "metadata": {
@@ -149,6 +163,23 @@ def pod_beside_claims(
             ],
         },
     }
+
+
+def _remove_volumes(pod: dict[str, Any], statefulset: StatefulSet) -> None:
+    """Remove a utility pod's volumes, and let it run on any node that the StatefulSet permits."""
+    spec = pod["spec"]
+    spec["volumes"] = []
+    spec["containers"][0]["volumeMounts"] = []
+    spec["affinity"] = {"nodeAffinity": (statefulset.template["spec"].get("affinity") or {}).get("nodeAffinity")}
+
+
+def _configured_level(statefulset: StatefulSet, report: StatefulSetReport, member: str) -> str:
+    """Return the SELinux level in the member's pod or template, or "" if the container runtime chooses it."""
+    pod = report.pods.get(member) or statefulset.template
+    for owner in (statefulset.container_in(pod), pod["spec"]):
+        if level := ((owner.get("securityContext") or {}).get("seLinuxOptions") or {}).get("level"):
+            return str(level)
+    return ""
 
 
 def _as_optional(volume: Document) -> Document | None:
@@ -205,18 +236,24 @@ def delete_keepers(pods: StatefulSetApi, *, member: str = "") -> int:
 
 
 class KeeperShell:
-    """Implements Shell for the pod called `node`, from any thread. `writes` may be set at any time, and stays."""
+    """Implements Shell for the pod called `node`, from any thread.
+
+    Set `writes` before a script that changes a volume. It stays set until `close`.
+    """
 
     is_here = False
     login = ""
 
-    def __init__(self, pods: StatefulSetApi, node: str, *, image: str, cancellation: Cancellation) -> None:
+    def __init__(
+        self, pods: StatefulSetApi, node: str, *, image: str, cancellation: Cancellation, mounts_volumes: bool = True
+    ) -> None:
         self.node = node
         self.place = f"pod {pods.namespace}/{node}"
         self.writes = False
         self._pods = pods
         self._image = image
         self._cancellation = cancellation
+        self._mounts_volumes = mounts_volumes
         self._making = threading.Lock()
         self._keeper = ""
         self._made: dict[str, Any] = {}
@@ -226,37 +263,88 @@ class KeeperShell:
         self, script: str, *arguments: str, deadline: float, feed: Feed | None = None, write: Write | None = None
     ) -> Completed:
         until = time.monotonic() + deadline
-        words = ("sh", "-c", f"{PREAMBLE}{_OWN_FILES}{script}", "etcd-dr", *arguments)
-        query = [*(("command", word) for word in words), ("container", "keeper"), ("stdout", "1"), ("stderr", "1")]
-        query += [("stdin", "1")] if feed is not None else []
+        try:
+            with as_node_errors(self.node):
+                try:
+                    stream = self._open_exec(self._ready(until), until)
+                except (ResourceMissing, ResourceInvalid, ApiUnreachable):  # evicted, or deleted by another command
+                    self._runs = False
+                    stream = self._open_exec(self._ready(until), until)
+        except NodeFault as error:
+            # Callers interpret a NodeFault as a failure of the script, such as a disk error. This script never ran.
+            raise NodeUnreachable(
+                error.message, subject=self.node, next_step=error.next_step, context=error.context
+            ) from error
+        return self._run_script(stream, script, arguments, until=until, feed=feed, write=write)
 
-        def connect() -> websocket.WebSocket:
-            path = f"{self._pods.path_of('pods', self._ready(until))}/exec"
-            return self._pods.api.websocket(path, query, protocol=_PROTOCOL, seconds=max(1.0, until - time.monotonic()))
+    def check_transport(self, *, deadline: float, mounts_volumes: bool) -> None:
+        """Verify that a utility pod starts, has the required programs, and receives streamed data intact.
 
+        If the member's volumes cannot be mounted now, set `mounts_volumes` to False to use a temporary pod without them.
+        Raises NodeError.
+        """
+        if mounts_volumes:
+            self._stream_test_data(deadline)
+            return
+        shell = KeeperShell(
+            self._pods, self.node, image=self._image, cancellation=self._cancellation, mounts_volumes=False
+        )
+        with closing(shell):
+            shell._stream_test_data(deadline)
+
+    def close(self) -> None:
+        """Delete the utility pod. The next script gets a new, read-only pod."""
+        self.writes = False
+        self._delete()
+
+    def _stream_test_data(self, deadline: float) -> None:
         with as_node_errors(self.node):
+            self._ready(time.monotonic() + deadline)
+        data = secrets.token_bytes(_CHECK_BYTES)
+        result = self.run(_CHECK_TRANSPORT, deadline=min(deadline, _CHECK_SECONDS), feed=lambda write: write(data))
+        if not result.output.startswith(hashlib.sha256(data).hexdigest().encode()):
+            raise NodeFault(
+                "test data that was streamed to the utility pod did not arrive intact",
+                subject=self.node,
+                next_step="Check that proxies in front of the Kubernetes API forward WebSockets, or use a kubeconfig that "
+                "connects directly. Then run the same command again.",
+            )
+
+    def _open_exec(self, pod: str, until: float) -> Stream:
+        seconds = max(1.0, until - time.monotonic())
+        return open_exec(self._pods.api, self._pods.path_of("pods", pod), "keeper", seconds=seconds)
+
+    def _run_script(
+        self,
+        stream: Stream,
+        script: str,
+        arguments: Sequence[str],
+        *,
+        until: float,
+        feed: Feed | None = None,
+        write: Write | None = None,
+    ) -> Completed:
+        command = ("sh", "-c", f"{PREAMBLE}{_OWN_FILES}{script}", "etcd-dr", *arguments)
+        seconds = max(1.0, until - time.monotonic())
+        with closing(stream), self._cancellation.on_cancel(stream.abort):
             try:
-                socket = connect()
-            except (ResourceMissing, ResourceInvalid, ApiUnreachable):  # evicted, or deleted by another command
-                self._runs = False
-                socket = connect()
-        with closing(_Exec(socket, until=until, write=write)) as call, self._cancellation.on_cancel(socket.abort):
-            try:
-                done = call.finish(feed)
-            except _Broken as error:
+                done = ExecSession(stream, until=until, write=write).run(command, feed)
+            except ExecInterrupted as error:
                 raise_if_cancelled(self._cancellation)
                 is_late = time.monotonic() >= until
-                message = f"no answer within {deadline:.0f} s" if is_late else f"the connection broke: {error}"
+                message = f"no answer within {seconds:.0f} s" if is_late else f"the connection broke: {error}"
                 next_step = "Run the same command again; nothing was deleted."
                 raise NodeUnreachable(message, subject=self.node, next_step=next_step) from error
         try:
             return checked(done, node=self.node, doing="its keeper")
         except NodeDenied as error:
-            error.next_step = "A keeper runs as the user of the set's template: name etcd's own there (runAsUser)."
+            error.next_step = (
+                "Set runAsUser in the StatefulSet's template to etcd's user. On nodes that enforce SELinux, also set "
+                "seLinuxOptions.level. See: etcd-dr docs pods"
+            )
             raise
 
-    def close(self) -> None:
-        """Delete the keeper; the next script gets another one."""
+    def _delete(self) -> None:
         keeper, self._keeper = self._keeper, ""
         if keeper:
             with suppress(KubernetesError):  # it ends by itself, and the end of a recovery deletes what is left
@@ -276,15 +364,19 @@ class KeeperShell:
             if self._keeper and not self._runs:
                 found = self._pods.find("pods", self._keeper) or {}
                 if found.get("status", {}).get("phase") not in ("Pending", "Running") or _is_deleted(found):
-                    self.close()
+                    self._delete()
             if not self._keeper or (self.writes and not self._can_write):
-                self.close()
-                self._make()
+                try:
+                    self._start(until)
+                except BaseException:
+                    self._delete()  # it may not have the volume's SELinux level yet
+                    raise
             if not self._runs:
                 self._await_running(until)
             return self._keeper
 
-    def _make(self) -> None:
+    def _start(self, until: float) -> None:
+        """Replace the utility pod with a running pod that has the required access and SELinux level."""
         raise_if_cancelled(self._cancellation)
         self._pods.need_gates()
         report = self._pods.report(with_volumes=False)
@@ -292,14 +384,78 @@ class KeeperShell:
             raise NodeFault(
                 f"there is no StatefulSet {report}", subject=self.node, next_step="Apply its manifests again."
             )
-        self._can_write, self._runs = self.writes, False
-        pod = pod_beside_claims(report.statefulset, report, self.node, image=self._image, writes=self._can_write)
+        statefulset = report.statefulset
+        create = partial(self._create, statefulset, report, until=until)
+        writes = self.writes
+        if not self._mounts_volumes or _configured_level(statefulset, report, self.node):
+            create(writes=writes)
+            return
+        if writes and not report.pods.get(self.node, {}).get("spec", {}).get("nodeName"):
+            # etcd is stopped, so relabeling is harmless. The fetch Job, also that of an earlier run, shares this level.
+            create(writes=True, preferred_level=stable_level(self.place))
+            return
+        create(writes=False)
+        levels = self._read_levels(statefulset, until)
+        if writes and levels.process and not levels.volume:
+            raise NodeFault(
+                "cannot write to the volume while etcd may be running: its SELinux level cannot be determined",
+                subject=self.node,
+                next_step="Set control_plane.pods.keeper_image to an image with GNU coreutils, then run the same command again.",
+            )
+        if writes:
+            create(writes=True, level=levels.required, preferred_level=stable_level(self.place))
+        elif levels.required not in ("", levels.process):
+            create(writes=False, preferred_level=levels.required)
+
+    def _read_levels(self, statefulset: StatefulSet, until: float) -> Levels:
+        claims = statefulset.claims_of(self.node)
+        mounts = self._made["spec"]["containers"][0]["volumeMounts"]
+        paths = [mount["mountPath"] for mount in mounts if mount["name"] in claims]
+        result = self._run_script(self._open_exec(self._keeper, until), READ_CONTEXTS, paths, until=until)
+        return Levels.parse(result.output)
+
+    def _create(
+        self,
+        statefulset: StatefulSet,
+        report: StatefulSetReport,
+        *,
+        writes: bool,
+        level: str = "",
+        preferred_level: str = "",
+        until: float,
+    ) -> None:
+        """Create the pod and wait until it runs. `preferred_level` applies if `level` is empty and admission allows it."""
+        self._delete_and_wait(until)
+        pod = pod_beside_claims(
+            statefulset, report, self.node, image=self._image, writes=writes, level=level or preferred_level
+        )
+        if not self._mounts_volumes:
+            _remove_volumes(pod, statefulset)
         sleeps = f"trap 'exit 0' TERM; sleep {_LIFE_SECONDS} & wait"
         pod["spec"]["containers"][0]["command"] = ["sh", "-c", sleeps]
         self._keeper = f"etcd-dr-{self.node[-46:]}-{secrets.token_hex(3)}"
-        pod["metadata"] |= {"name": self._keeper, "ownerReferences": [report.statefulset.as_owner]}
+        pod["metadata"] |= {"name": self._keeper, "ownerReferences": [statefulset.as_owner]}
         self._made = pod
-        self._pods.api.create(self._pods.path_of("pods"), {"apiVersion": "v1", "kind": "Pod", **pod})
+        self._can_write = writes
+        self._runs = False
+        try:
+            self._pods.api.create(self._pods.path_of("pods"), {"apiVersion": "v1", "kind": "Pod", **pod})
+        except (ApiDenied, ResourceInvalid):
+            if level or not preferred_level:
+                raise
+            # OpenShift rejects any level but that of the namespace, which it assigns to all pods itself.
+            self._create(statefulset, report, writes=writes, until=until)
+            return
+        self._await_running(until)
+
+    def _delete_and_wait(self, until: float) -> None:
+        """Delete the pod and wait until it is gone. Some drivers cannot mount a volume read-only and writable at once."""
+        previous = self._keeper
+        self._delete()
+        until = min(until, time.monotonic() + _DELETION_SECONDS)
+        while previous and time.monotonic() < until and self._pods.find("pods", previous) is not None:
+            raise_if_cancelled(self._cancellation)
+            time.sleep(LOOK_EVERY_SECONDS)
 
     def _await_running(self, until: float) -> None:
         begun = time.monotonic()
@@ -331,102 +487,3 @@ class KeeperShell:
 
 def _is_deleted(document: Document) -> bool:
     return "deletionTimestamp" in document.get("metadata", {})
-
-
-class _Broken(Exception):
-    """The connection ended, or the time did, before the command's status came."""
-
-
-class _Ended(Exception):
-    """The command has ended, and takes no more input."""
-
-
-class _Frame(websocket.ABNF):
-    """A frame that is made without a mask and gets it here (RFC 6455, 5.3): the library masks with one long integer,
-    at some 50 MB/s for all threads together."""
-
-    def format(self) -> bytes:
-        import numpy as np  # noqa: PLC0415 - heavy, and only for what is fed
-
-        plain, key, size = super().format(), secrets.token_bytes(4), len(self.data)
-        head, body = plain[:-size], plain[-size:] + bytes(-size % 4)
-        masked = np.frombuffer(body, np.uint32) ^ np.frombuffer(key, np.uint32)[0]
-        return b"".join((bytes((head[0], head[1] | 0x80)), head[2:], key, masked.tobytes()[:size]))
-
-
-class _Exec:
-    """One command in a pod. It is fed and read by one thread: a TLS connection takes no more."""
-
-    def __init__(self, socket: websocket.WebSocket, *, until: float, write: Write | None) -> None:
-        self._socket = socket
-        self._until = until
-        self._output = bytearray()
-        self._write = write or self._output.extend
-        self._errors = self._status = b""
-        self._is_closed = False
-
-    def close(self) -> None:
-        self._socket.shutdown()  # type: ignore[no-untyped-call]  # has no types
-
-    def finish(self, feed: Feed | None) -> Completed:
-        """Return how the command ended. Raises _Broken, and what `feed` and `write` raise."""
-        if feed is not None:
-            with suppress(_Ended):
-                feed(self._feed)
-                self._send(_END + _INPUT)
-        while not self._is_closed:
-            self._receive()
-        try:
-            status = json.loads(self._status)
-        except ValueError as error:
-            raise _Broken("it was closed before the command had ended") from error
-        causes = (status.get("details") or {}).get("causes") or ()
-        code = next((int(cause["message"]) for cause in causes if cause.get("reason") == "ExitCode"), None)
-        if code is None and status.get("status") != "Success":
-            raise _Broken(status.get("message", "the command was not run"))
-        return Completed(code or 0, bytes(self._output), self._errors.decode(errors="replace").strip())
-
-    def _feed(self, chunk: bytes) -> None:
-        for start in range(0, len(chunk), _MESSAGE_BYTES):
-            self._send(_INPUT + chunk[start : start + _MESSAGE_BYTES])
-
-    def _send(self, message: bytes) -> None:
-        while not self._is_closed and self._has_news():
-            self._receive()
-        if self._is_closed or self._status:
-            raise _Ended
-        try:
-            self._socket.settimeout(self._seconds_left())
-            self._socket.send_frame(_Frame(1, 0, 0, 0, websocket.ABNF.OPCODE_BINARY, 0, message))
-        except (websocket.WebSocketException, OSError) as error:  # what it said before may still be read
-            raise _Ended from error
-
-    def _has_news(self) -> bool:
-        raw = self._socket.sock
-        is_buffered = isinstance(raw, ssl.SSLSocket) and raw.pending() > 0
-        return raw is None or is_buffered or bool(select.select([raw], [], [], 0)[0])
-
-    def _receive(self) -> None:
-        try:
-            self._socket.settimeout(self._seconds_left())
-            kind, message = self._socket.recv_data(control_frame=True)
-        except (websocket.WebSocketException, OSError) as error:
-            if not self._status:
-                raise _Broken(str(error) or type(error).__name__) from error
-            kind, message = websocket.ABNF.OPCODE_CLOSE, b""
-        if kind == websocket.ABNF.OPCODE_CLOSE:
-            self._is_closed = True
-        elif kind == websocket.ABNF.OPCODE_BINARY and len(message) > 1:
-            stream, said = message[:1], message[1:]
-            if stream == _OUTPUT:
-                self._write(said)
-            elif stream == _ERRORS:
-                self._errors = (self._errors + said)[-_ERRORS_BYTES:]
-            elif stream == _STATUS:
-                self._status += said
-
-    def _seconds_left(self) -> float:
-        left = self._until - time.monotonic()
-        if left <= 0:
-            raise _Broken("the time is over")
-        return left

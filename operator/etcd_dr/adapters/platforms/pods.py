@@ -31,6 +31,7 @@ from typing import Any, TypeVar
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.adapters.kubernetes.owners import find_owners, need_paused_owners
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi, open_statefulset
+from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.examination import Probe, with_setup
 from etcd_dr.adapters.platforms.fetch_job import FetchingPod
 from etcd_dr.adapters.platforms.keeper import (
@@ -46,8 +47,18 @@ from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
 from etcd_dr.config.connections import ControlPlaneSection, PodsSection
 from etcd_dr.domain.nodes.etcd import DataState, Launch, parse_flags, refuse_forced
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.statefulset import GATE, Document, StatefulSet, StatefulSetReport, annotation, is_gated
+from etcd_dr.domain.nodes.statefulset import (
+    GATE,
+    Command,
+    Document,
+    StatefulSet,
+    StatefulSetReport,
+    annotation,
+    container_status,
+    is_gated,
+)
 from etcd_dr.errors import (
+    ApiDenied,
     ConfigError,
     Failure,
     KubernetesError,
@@ -137,13 +148,13 @@ class PodNode(FetchingPod):
         return PodService(Visit.begin(self.keeper, deadline=deadline, recovery_id=recovery_id), self.keeper, self._gate)
 
     def room(self, *, deadline: float) -> int | None:
-        """Also raises NodeFault where the pod could not be stopped without a loss."""
+        """Also raises NodeError if stopping the pod would lose data, or if data cannot be streamed to its volume."""
         service = self.service(deadline)
         with as_node_errors(self.name):
             service.refuse_loss()
-            if service.is_empty or service.why_unseen:
-                return None
-        return super().room(deadline=deadline)
+            is_mountable = not service.is_empty and not service.why_unseen
+        self.keeper.check_transport(deadline=deadline, mounts_volumes=is_mountable)
+        return super().room(deadline=deadline) if is_mountable else None
 
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
         self._will_write(path, deadline)
@@ -153,13 +164,21 @@ class PodNode(FetchingPod):
         self._will_write(path, deadline)
         return super().replace_file(path, body, mode=mode, recovery_id=recovery_id, deadline=deadline)
 
+    def bring_file_back(self, path: str, *, recovery_id: str, deadline: float) -> bool:
+        statefulset = self.service(deadline).report.statefulset
+        if statefulset is not None and statefulset.claim_of(path, self.name) is None:
+            return False  # a recovery can replace only files on a PVC
+        self.keeper.writes = True
+        return super().bring_file_back(path, recovery_id=recovery_id, deadline=deadline)
+
     def _will_write(self, path: str, deadline: float) -> None:
         """Only a claim keeps a file. Secrets and ConfigMaps are mounted read-only, and all else is the keeper's own."""
         found = self.service(deadline).report.statefulset
-        if found is not None and found.claim_of(path, self.name) is None and not found.is_mounted_from_api(path):
+        if found is None or found.claim_of(path, self.name) is not None:
+            self.keeper.writes = True
+        elif not found.is_mounted_from_api(path):
             next_step = "Put it into a Secret that the StatefulSet mounts."
             raise NodeFault(f"{path} lies in no claim, and is not written", subject=self.name, next_step=next_step)
-        self.keeper.writes = True
 
     def export_data(self, write: Write, *, deadline: float) -> None:
         """A mount point is there also where its data is gone, and an empty archive would be taken for a copy."""
@@ -192,7 +211,6 @@ class PodService(EtcdService):
         self._gate = gate
         self._pods = gate.pods
         self._with_volumes = False
-        keeper.writes |= bool(visit.recovery_id)
 
     @cached_property
     def report(self) -> StatefulSetReport:
@@ -235,12 +253,22 @@ class PodService(EtcdService):
         self._with_volumes = True
         seen = NodeReport(self._name, self._keeper.place)
         try:
-            return self._read(seen, probe)
+            inspected = self._read(seen, probe)
+            if inspected.is_running and inspected.data is not None and self._has_exited():
+                del self.report
+                inspected = self._read(seen, probe)
         except NodeError as error:
             if not probe.is_for_doctor:
                 raise
             probe.failure = Failure.of(error)
             return seen
+        return inspected
+
+    def _has_exited(self) -> bool:
+        """Return whether etcd no longer runs. In a crash loop, it can exit while the utility pod starts."""
+        with as_node_errors(self._name):
+            pod = self._pods.find("pods", self._name) or {}
+        return "running" not in container_status(pod, self.report.status(self._name)["name"]).get("state", {})
 
     def _read(self, seen: NodeReport, probe: Probe) -> NodeReport:
         statefulset = self.report.statefulset
@@ -270,9 +298,11 @@ class PodService(EtcdService):
             raise self.visit.fault(f"there is no StatefulSet {self.report}", next_step="Apply its manifests again.")
         variables = {name: value for name, value in command.environment.items() if name.startswith("ETCD_")}
         settings = EtcdSettings(command.arguments, variables, hidden=command.hidden)
-        if settings.config_file and not self.is_empty and not self.why_unseen:
-            told = self.visit.output(READ_CONFIG, settings.config_file)
-            settings = replace(settings, config=ConfigFile.told(settings.config_file, told))
+        config = self._read_config(settings.config_file, command) if settings.config_file else None
+        if self._is_optional_and_missing(config, command):
+            settings = replace(settings, arguments=())
+        else:
+            settings = replace(settings, config=config)
         if not settings.knows_data_dir:
             return settings, None
         launch = settings.launch()
@@ -283,6 +313,26 @@ class PodService(EtcdService):
         elif command.script and command.arguments:
             launch = replace(launch, problem=f"its flags stand in a script of {command.script}")
         return settings, launch
+
+    def _read_config(self, path: str, command: Command) -> ConfigFile | None:
+        """Return etcd's configuration file, or None if it cannot be read now.
+
+        The API comes first, because it also works for a member whose PVC is lost.
+        """
+        statefulset = self.report.statefulset
+        for kind, name, key in statefulset.keys_at(path, command.environment) if statefulset else ():
+            with as_node_errors(self._name), suppress(ApiDenied):
+                if (text := self._pods.data(kind, name).get(key)) is not None:
+                    return ConfigFile.parse(path, text)
+        if self.is_empty or self.why_unseen:
+            return None
+        return ConfigFile.told(path, self.visit.output(READ_CONFIG, path))
+
+    def _is_optional_and_missing(self, config: ConfigFile | None, command: Command) -> bool:
+        """Return whether the file is missing, and Bitnami's script therefore starts etcd without it."""
+        statefulset = self.report.statefulset
+        is_optional = statefulset is not None and statefulset.has_bitnami_script and bool(command.arguments)
+        return is_optional and config is not None and config.fault is not None and config.fault.is_missing
 
     def _why_in_no_claim(self, launch: Launch) -> str:
         statefulset = self.report.statefulset
@@ -323,6 +373,12 @@ class PodService(EtcdService):
         _, launch = self._setup()
         return (launch if launch is not None and not self._why_in_no_claim(launch) else None), ""
 
+    def data(self) -> DataDirectory:
+        directory = super().data()
+        if self.visit.recovery_id:  # only the calls that change the directory belong to a recovery
+            self._keeper.writes = True
+        return directory
+
     def fence_writers(self) -> tuple[str, ...]:
         return ()
 
@@ -342,6 +398,9 @@ class PodService(EtcdService):
                 self.refuse_loss()
             held = self._gate.hold(recovery_id=self.visit.recovery_id, report=self.report, until=self.visit.until)
             self._gate.stop(self._name, until=self.visit.until)
+        self._keeper.writes = (
+            True  # a volume from an earlier installation may be readable only after fsGroup is applied
+        )
         return self._name in held.notes["ran"][self.visit.recovery_id]
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
@@ -356,10 +415,11 @@ class PodService(EtcdService):
             )
         self.refuse_loss()
         until, gate = self.visit.until, self._gate
+        joining = settings.joining(joins) if joins is not None else None
         with as_node_errors(self._name):
             statefulset = gate.hold(recovery_id=self.visit.recovery_id, report=self.report, scales_up=True, until=until)
             gate.stop(self._name, until=until)  # which also ends the pause of a CrashLoopBackOff
-            if changed := _started_with(statefulset, settings.joining(joins) if joins is not None else None):
+            if changed := _started_with(statefulset, joining, flags=settings.arguments):
                 gate.make_anew(self._name, changed, until=until)
             # A volume is attached to one node at a time, and the pod may be given another one.
             self._keeper.close()
@@ -603,14 +663,17 @@ class Gate:
             self.change_pod(name, {"metadata": metadata, "spec": {"schedulingGates": others or None}})
 
 
-def _started_with(found: StatefulSet, joining: Joining | None) -> Document:
+def _started_with(found: StatefulSet, joining: Joining | None, *, flags: Sequence[str] = ()) -> Document:
     """Return the fields of etcd's container that differ from the template's when a recovery starts it.
 
     Bitnami's script is left out: it removes a learner that has no data yet, and the data of a member that it takes for
-    removed (libetcd.sh, etcd_initialize). etcd reads the same variables without it.
+    removed (libetcd.sh, etcd_initialize). etcd reads the same variables without it, and gets the `flags` that the
+    script would pass.
     """
     etcd = found.container
-    changed: dict[str, Any] = {"command": ["etcd"]} if found.has_bitnami_script else {}
+    changed: dict[str, Any] = {}
+    if found.has_bitnami_script:
+        changed["command"] = ["etcd", *flags]
     if joining is None:
         return changed
     variables = dict(joining.environment)

@@ -9,15 +9,14 @@
 
 from __future__ import annotations
 
-import posixpath
 import re
 import shlex
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from etcd_dr.domain.health.cluster_view import is_loopback, place_of
-from etcd_dr.domain.nodes.statefulset import Command, Document, StatefulSet
+from etcd_dr.domain.nodes.statefulset import Command, StatefulSet, volume_sources
 
 _CLIENT_PORT = 2379
 _PLAIN_FLAG = re.compile(r"""--([a-z-]+)[= ]["']?([^\s"'`$;-][^\s"'`$;]*)["']?(?=[\s;]|$)""")
@@ -48,17 +47,10 @@ def printed_by(file: str) -> str:
     )
 
 
-def _sources(volume: Document) -> Iterator[tuple[str, str, Document]]:
-    for source in volume.get("projected", {}).get("sources") or (volume,):
-        for kind in ("secret", "configMap"):
-            if found := source.get(kind):
-                yield kind, found.get("secretName") or found["name"], found
-
-
 def mounted(statefulset: StatefulSet) -> list[tuple[str, str]]:
     """Return kind and name of the Secrets and ConfigMaps among the pods' volumes, those of side containers too."""
     volumes = statefulset.template["spec"].get("volumes") or ()
-    return list(dict.fromkeys((kind, name) for volume in volumes for kind, name, _ in _sources(volume)))
+    return list(dict.fromkeys((kind, name) for volume in volumes for kind, name, _ in volume_sources(volume)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,23 +116,7 @@ class PodEtcd:
 
     def key_at(self, path: str) -> list[Key]:
         """Return what may be the file at a path of etcd's container: a volume of several sources does not say which."""
-        path = posixpath.normpath(path)
-        mount = self.statefulset.mount_of(path) if path.startswith("/") else None
-        if mount is None:
-            return []
-        below = re.sub(
-            r"\$\((\w+)\)", lambda name: self.command.environment.get(name[1], ""), mount.get("subPathExpr", "")
-        )
-        inside = posixpath.normpath(
-            posixpath.join(mount.get("subPath", below), posixpath.relpath(path, mount["mountPath"]))
-        )
-        found = []
-        for volume in self.statefulset.template["spec"].get("volumes") or ():
-            for kind, name, source in _sources(volume) if volume["name"] == mount["name"] else ():
-                keys = {posixpath.normpath(item["path"]): item["key"] for item in source.get("items") or ()}
-                if key := keys.get(inside) if keys else inside:
-                    found.append(Key(kind, name, key))
-        return found
+        return [Key(*candidate) for candidate in self.statefulset.keys_at(path, self.command.environment)]
 
     @property
     def etcdctl(self) -> Mapping[str, str]:

@@ -25,6 +25,9 @@ Values = Mapping[tuple[str, str], Mapping[str, str]]
 
 GATE = "etcd-dr.io/recovery"
 """The name of our scheduling gate, and of the annotations by which a held set and its template tell what they were."""
+BITNAMI_CONFIG_FILE = "/opt/bitnami/etcd/conf/etcd.yaml"
+"""Bitnami's start script passes this file as --config-file if it exists (bitnami/containers, run.sh and etcd-env.sh).
+It ignores other names in that directory, including the `etcd.conf.yml` that some chart versions create."""
 _REFERENCE = re.compile(r"\$\$|\$\((\w+)\)")
 _VARIABLE = re.compile(r"\$(?:\{(\w+)\}|(\w+))")
 _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)[^/]*$")
@@ -104,7 +107,7 @@ class StatefulSet:
 
     @property
     def has_bitnami_script(self) -> bool:
-        """Whether Bitnami's image starts etcd by its script, with nothing but variables that etcd itself reads too."""
+        """Whether Bitnami's image starts etcd by its script, with only settings that etcd can also read without it."""
         container = self.container
         names = {entry["name"] for entry in container.get("env") or ()}
         is_plain = not (container.get("command") or container.get("args") or any("ETCD_CFG_" in n for n in names))
@@ -160,14 +163,44 @@ class StatefulSet:
         volume: Document = next((each for each in volumes if each["name"] == mounted), {})
         return mounted in self.claims_of("") or any(kind in volume for kind in ("secret", "configMap", "projected"))
 
+    def keys_at(self, path: str, environment: Mapping[str, str]) -> list[tuple[str, str, str]]:
+        """Return the kind, name and key of each Secret or ConfigMap entry that may provide a file in etcd's container.
+
+        There can be several candidates, because a projected volume does not specify which source has which key.
+        """
+        path = posixpath.normpath(path)
+        mount = self.mount_of(path) if path.startswith("/") else None
+        if mount is None:
+            return []
+        sub_path = mount.get("subPath") or expanded(mount.get("subPathExpr", ""), environment)
+        path_in_volume = posixpath.normpath(posixpath.join(sub_path, posixpath.relpath(path, mount["mountPath"])))
+        candidates = []
+        for volume in self.template["spec"].get("volumes") or ():
+            if volume["name"] != mount["name"]:
+                continue
+            for kind, name, source in volume_sources(volume):
+                keys = {posixpath.normpath(item["path"]): item["key"] for item in source.get("items") or ()}
+                if key := keys.get(path_in_volume) if keys else path_in_volume:
+                    candidates.append((kind, name, key))
+        return candidates
+
+    def _has_bitnami_config_file(self, values: Values, environment: Mapping[str, str]) -> bool:
+        """Return whether Bitnami's script finds its configuration file. An unreadable ConfigMap may contain it."""
+        if not self.has_bitnami_script:
+            return False
+        candidates = self.keys_at(BITNAMI_CONFIG_FILE, environment)
+        return any((kind, name) not in values or key in values[kind, name] for kind, name, key in candidates)
+
     @property
     def references(self) -> frozenset[tuple[str, str]]:
-        """The ConfigMaps and Secrets that etcd's own variables may come from, as `Values` names them."""
+        """The ConfigMaps and Secrets that determine etcd's variables and flags, as keys of `Values`."""
         container, found = self.container, set()
         for kind in ("configMap", "secret"):
             sources = [entry.get(f"{kind}Ref") for entry in container.get("envFrom") or ()]
             sources += [entry.get("valueFrom", {}).get(f"{kind}KeyRef") for entry in container.get("env") or ()]
             found |= {(kind, source["name"]) for source in sources if source}
+        if self.has_bitnami_script:
+            found |= {(kind, name) for kind, name, _ in self.keys_at(BITNAMI_CONFIG_FILE, {})}
         return frozenset(found)
 
     def command(self, pod: str, values: Values, *, running: Document | None = None) -> Command:
@@ -175,6 +208,8 @@ class StatefulSet:
         container, environment = self.container, {"HOSTNAME": pod}
         for name, value in self._variables(container, pod, values, running or {}):
             environment[name] = expanded(value, environment) if isinstance(value, _Written) else value
+        if self._has_bitnami_config_file(values, environment):
+            return Command((f"--config-file={BITNAMI_CONFIG_FILE}",), environment)
         program = [expanded(word, environment) for word in container.get("command") or ()]
         arguments = [expanded(word, environment) for word in container.get("args") or ()]
         words = [*program, *arguments]
@@ -225,6 +260,14 @@ class _Written(str):
 def expanded(text: str, environment: Mapping[str, str]) -> str:
     """Return a text with `$(NAME)` filled in as the kubelet does: one that is not known stays, and `$$` is a `$`."""
     return _REFERENCE.sub(lambda found: environment.get(found[1], found[0]) if found[1] else "$", text)
+
+
+def volume_sources(volume: Document) -> Iterator[tuple[str, str, Document]]:
+    """Yield the kind, name and definition of each Secret and ConfigMap in a volume."""
+    for source in volume.get("projected", {}).get("sources") or (volume,):
+        for kind in ("secret", "configMap"):
+            if definition := source.get(kind):
+                yield kind, definition.get("secretName") or definition["name"], definition
 
 
 def _flags_in_script(script: str, environment: Mapping[str, str]) -> tuple[str, ...] | None:

@@ -18,6 +18,7 @@ from typing import Any
 from kubernetes.client import Configuration
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.adapters.kubernetes.transport import Login
 from fakes.loopback import Http, listening
 
 
@@ -57,7 +58,7 @@ class ScriptedServer(ExitStack):
     def api(self, renew_token: Callable[[Configuration], None] | None = None, **more: Any) -> KubernetesApi:
         configuration = Configuration(**{"host": self.url, **more})
         configuration.refresh_api_key_hook = renew_token
-        return KubernetesApi(configuration, namespace="default")
+        return KubernetesApi(Login(configuration), namespace="default")
 
     @property
     def calls(self) -> list[str]:

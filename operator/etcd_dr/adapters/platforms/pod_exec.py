@@ -1,0 +1,127 @@
+"""Runs a command in a container through the Kubernetes `exec` API.
+
+The API takes the command in the URL, and proxies limit the length of URLs (nginx to 8 KiB). The URL therefore contains
+only a short, fixed launcher. The launcher reads the real command from the first line of standard input, and the command
+reads the rest. As a result, all commands use the same request, whatever their length.
+
+This needs version 5 of the protocol, the first that can close standard input (Kubernetes 1.30, KEP-4006). Each message
+starts with its channel number.
+"""
+
+from __future__ import annotations
+
+import json
+import shlex
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+
+from etcd_dr.adapters.kubernetes.api import KubernetesApi
+from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, Stream
+from etcd_dr.adapters.programs import Completed, Feed, Write
+
+_PROTOCOL = "v5.channel.k8s.io"
+_STDIN, _STDOUT, _STDERR, _STATUS, _CLOSE = b"\x00", b"\x01", b"\x02", b"\x03", b"\xff"
+_MESSAGE_BYTES = 1 << 16
+_STDERR_BYTES = 8192
+_NO_COMMAND = 97
+# POSIX `read` consumes nothing after the newline. It fails on a truncated line, so a partial command never runs.
+_LAUNCHER = f'LC_ALL=C; IFS= read -r line || exit {_NO_COMMAND}; eval "exec $(printf %b "$line")"'
+
+
+class ExecInterrupted(Exception):
+    """The connection closed, or the deadline passed, before the exit status arrived."""
+
+
+class _InputClosed(Exception):
+    """The command accepts no more input."""
+
+
+def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: float) -> Stream:
+    """Start the launcher in a container, and return the stream for an ExecSession. Raises KubernetesError."""
+    query = [("command", word) for word in ("sh", "-c", _LAUNCHER)]
+    query += [("container", container), ("stdin", "1"), ("stdout", "1"), ("stderr", "1")]
+    return api.websocket(f"{pod_path}/exec", query, protocol=_PROTOCOL, seconds=seconds)
+
+
+class ExecSession:
+    """One command on a stream from `open_exec`. `until` is the deadline on the monotonic clock."""
+
+    def __init__(self, stream: Stream, *, until: float, write: Write | None) -> None:
+        self._stream = stream
+        self._until = until
+        self._stdout = bytearray()
+        self._write = write or self._stdout.extend
+        self._stderr = b""
+        self._status = b""
+        self._is_closed = False
+
+    def run(self, command: Sequence[str], feed: Feed | None) -> Completed:
+        """Run the command and return its result. Raises ExecInterrupted, and the errors of `feed` and `write`."""
+        line = shlex.join(command).replace("\\", "\\\\").replace("\n", "\\n")
+        with suppress(_InputClosed):
+            self._send_input(f"{line}\n".encode(errors="surrogateescape"))
+            if feed is not None:
+                feed(self._send_input)
+            self._send(_CLOSE + _STDIN)
+        while not self._is_closed:
+            self._receive(wait_seconds=self._seconds_left())
+        return Completed(self._exit_status(), bytes(self._stdout), self._stderr.decode(errors="replace").strip())
+
+    def _exit_status(self) -> int:
+        try:
+            status = json.loads(self._status)
+        except ValueError as error:
+            raise ExecInterrupted("it was closed before the command finished") from error
+        for cause in (status.get("details") or {}).get("causes") or ():
+            if cause.get("reason") != "ExitCode":
+                continue
+            if int(cause["message"]) == _NO_COMMAND:
+                raise ExecInterrupted("standard input did not reach the container")
+            return int(cause["message"])
+        if status.get("status") != "Success":
+            raise ExecInterrupted(status.get("message", "the command was not run"))
+        return 0
+
+    def _send_input(self, chunk: bytes) -> None:
+        for start in range(0, len(chunk), _MESSAGE_BYTES):
+            self._send(_STDIN + chunk[start : start + _MESSAGE_BYTES])
+
+    def _send(self, message: bytes) -> None:
+        while not self._is_closed and self._receive(wait_seconds=0):
+            pass
+        if self._is_closed or self._status:
+            raise _InputClosed
+        try:
+            self._stream.send(message, seconds=self._seconds_left())
+        except STREAM_ERRORS as error:  # the command's output and status may still be readable
+            raise _InputClosed from error
+
+    def _receive(self, *, wait_seconds: float) -> bool:
+        """Process the next message. Return False if none arrived."""
+        try:
+            is_readable, _ = self._stream.wait(wait_seconds)
+            if not is_readable:
+                return False
+            message = self._stream.receive(seconds=self._seconds_left())
+        except STREAM_ERRORS as error:
+            if not self._status:
+                raise ExecInterrupted(str(error) or type(error).__name__) from error
+            message = None
+        if message is None:
+            self._is_closed = True
+            return True
+        channel, payload = message[:1], message[1:]
+        if channel == _STDOUT and payload:
+            self._write(payload)
+        elif channel == _STDERR:
+            self._stderr = (self._stderr + payload)[-_STDERR_BYTES:]
+        elif channel == _STATUS:
+            self._status += payload
+        return True
+
+    def _seconds_left(self) -> float:
+        seconds = self._until - time.monotonic()
+        if seconds <= 0:
+            raise ExecInterrupted("the deadline passed")
+        return seconds

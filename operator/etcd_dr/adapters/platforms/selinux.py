@@ -1,0 +1,52 @@
+"""SELinux levels for utility pods that mount the volume of an etcd pod.
+
+A pod without a configured level gets a random one. If the pod's PVC is not `readOnly` in `volumes`, the container runtime
+relabels the entire volume with that level, even for a read-only mount, and all other pods lose access to the volume
+(Kubernetes: pkg/kubelet/kubelet_pods.go, makeMounts; KEP-1710). A pod with a read-only PVC relabels nothing, but it can
+read the volume only if it has the volume's level. Levels have no effect on nodes without SELinux.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from dataclasses import dataclass
+
+# The arguments are the mount points. The policy permits `stat` on a mount point that has a different level.
+READ_CONTEXTS = """\
+printf '%s\\n' "$(tr -d '\\000' 2>/dev/null < /proc/self/attr/current)"
+stat -c %C -- "$@" 2>/dev/null || true
+"""
+_CONTEXT = re.compile(r"\w+:\w+:\w+:(s\d+(?::c\d+(?:[,.]c\d+)*)?)")
+_CATEGORIES = 1024
+
+
+@dataclass(frozen=True, slots=True)
+class Levels:
+    """The levels of a container's process and of its volumes. A level is empty if there is none or it is unreadable."""
+
+    process: str
+    volume: str
+
+    @classmethod
+    def parse(cls, output: bytes) -> Levels:
+        """Parse the output of READ_CONTEXTS. If there are several volumes, prefer a level with categories."""
+        process, *volumes = map(_level_of, output.decode(errors="replace").split("\n"))
+        return cls(process, max(volumes, key=len, default=""))
+
+    @property
+    def required(self) -> str:
+        """The level that a pod needs for access to the volume, or "" if any level works."""
+        return self.volume if self.process and ":" in self.volume else ""
+
+
+def stable_level(name: str) -> str:
+    """Return a level with two categories, like those of container runtimes, that is always the same for a name."""
+    number = int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])
+    half = _CATEGORIES // 2
+    return f"s0:c{number % half},c{half + number // half % half}"
+
+
+def _level_of(context: str) -> str:
+    match = _CONTEXT.fullmatch(context.strip())
+    return match[1] if match else ""

@@ -1,0 +1,94 @@
+"""The configuration file that Bitnami's start script passes to etcd."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from etcd_dr.adapters.context import CancellationSwitch
+from etcd_dr.adapters.platforms.pods import PodNode, Pods
+from etcd_dr.config.connections import PodsSection
+from fakes.pod_api import PodApi
+
+DEADLINE = 120
+DIRECTORY = "/opt/bitnami/etcd/conf/"
+FILE = f"{DIRECTORY}etcd.yaml"
+
+
+@pytest.fixture
+def api(tmp_path: Path) -> Iterator[PodApi]:
+    """Serve a StatefulSet like that of Bitnami's chart, with the ConfigMap `settings` in the configuration directory."""
+    with PodApi(tmp_path) as server:
+        container = server.documents.container
+        del container["command"]
+        container["env"] = [
+            {"name": "ETCD_ON_K8S", "value": "yes"},
+            {"name": "ETCD_DATA_DIR", "value": f"{server.volume}/from-variable"},
+        ]
+        container["volumeMounts"].append({"name": "configuration", "mountPath": DIRECTORY})
+        server.documents.template["spec"]["volumes"] = [{"name": "configuration", "configMap": {"name": "settings"}}]
+        server.config_maps["settings"] = {
+            "etcd.yaml": f"data-dir: {server.volume}/from-file\nquota-backend-bytes: 8000"
+        }
+        yield server
+
+
+@pytest.fixture
+def pods(api: PodApi) -> Iterator[Pods]:
+    with closing(Pods(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())) as control_plane:
+        yield control_plane
+
+
+@pytest.fixture
+def node(pods: Pods) -> PodNode:
+    return pods.nodes[1]
+
+
+def test_file_overrides_the_variables(api, node):
+    launch = node.look(deadline=DEADLINE).etcd
+
+    assert (launch.config_file, launch.data_dir) == (FILE, f"{api.volume}/from-file")
+    assert launch.settings["quota-backend-bytes"] == "8000"
+
+
+def test_file_can_be_a_single_key_with_another_name(api, node):
+    api.config_maps["settings"] = {"custom": api.config_maps["settings"]["etcd.yaml"]}
+    api.documents.container["volumeMounts"][1] |= {"mountPath": FILE, "subPath": "custom"}
+
+    assert node.look(deadline=DEADLINE).etcd.data_dir == f"{api.volume}/from-file"
+
+
+def test_file_that_the_script_does_not_read_is_ignored(api, node):
+    api.config_maps["settings"] = {"etcd.conf.yml": api.config_maps["settings"]["etcd.yaml"]}
+
+    launch = node.look(deadline=DEADLINE).etcd
+
+    assert (launch.config_file, launch.data_dir) == ("", f"{api.volume}/from-variable")
+
+
+def test_file_is_read_for_a_member_whose_pvc_is_lost(api, node):
+    api.documents.lose_claim("etcd-1")
+
+    report = node.look(deadline=DEADLINE)
+
+    assert (report.data.directory, report.data.exists) == (f"{api.volume}/from-file", False)
+
+
+@pytest.mark.parametrize(
+    ("key", "command"), [("etcd.yaml", ["etcd", f"--config-file={FILE}"]), ("etcd.conf.yml", ["etcd"])]
+)
+def test_recovery_starts_etcd_with_the_flags_of_the_script(api, pods, node, monkeypatch, key, command):
+    api.config_maps["settings"] = {key: api.config_maps["settings"]["etcd.yaml"]}
+    api.documents.hold()
+    api.documents.make_pod("etcd-1")
+    changes = []
+    monkeypatch.setattr(pods.gate, "hold", lambda **_: pods.api.statefulset())
+    monkeypatch.setattr(pods.gate, "make_anew", lambda _, changed, **__: changes.append(changed))
+    monkeypatch.setattr(pods.gate, "start", lambda *_, **__: None)
+
+    node.start_etcd(recovery_id="r1", deadline=DEADLINE)
+
+    assert changes == [{"command": command}]
