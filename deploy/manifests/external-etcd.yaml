@@ -216,6 +216,17 @@ spec:
             - message: 'spec cannot be changed: create another EtcdDrill'
               rule: self == oldSelf
           status:
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: 'No operator has accepted this request yet. An operator watches
+                  only one namespace, by default its own. If this request is in another
+                  namespace, create it again in the operator''s namespace. To find
+                  that namespace, run: kubectl get deployments -A -l app.kubernetes.io/name=etcd-dr'
+                reason: WaitingForOperator
+                status: Unknown
+                type: Accepted
+              phase: Pending
             description: Written by the operator only.
             properties:
               checks:
@@ -438,6 +449,17 @@ spec:
             - message: 'spec cannot be changed: create another EtcdSnapshot'
               rule: self == oldSelf
           status:
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: 'No operator has accepted this request yet. An operator watches
+                  only one namespace, by default its own. If this request is in another
+                  namespace, create it again in the operator''s namespace. To find
+                  that namespace, run: kubectl get deployments -A -l app.kubernetes.io/name=etcd-dr'
+                reason: WaitingForOperator
+                status: Unknown
+                type: Accepted
+              phase: Pending
             description: Written by the operator only.
             properties:
               caution:
@@ -745,6 +767,9 @@ spec:
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
               value: /var/lib/etcd-dr/scratch
+            # `helm test` uses this digest to recognize pods of an earlier revision.
+            - name: POD_TEMPLATE_DIGEST
+              value: "1a5f32cbc3eafc00"
           ports:
             - {name: metrics, containerPort: 9379}
           # All three ask this process about itself. None depends on etcd, which a restart would not mend.

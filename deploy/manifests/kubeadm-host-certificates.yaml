@@ -167,6 +167,9 @@ spec:
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
               value: /var/lib/etcd-dr/scratch
+            # `helm test` uses this digest to recognize pods of an earlier revision.
+            - name: POD_TEMPLATE_DIGEST
+              value: "a9f7c9687edef6d3"
           ports:
             - {name: metrics, containerPort: 9379}
           # All three ask this process about itself. None depends on etcd, which a restart would not mend.

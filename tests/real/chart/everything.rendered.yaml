@@ -361,6 +361,9 @@ spec:
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
               value: /var/lib/etcd-dr/scratch
+            # `helm test` uses this digest to recognize pods of an earlier revision.
+            - name: POD_TEMPLATE_DIGEST
+              value: "5777651a3eecc9d7"
             - name: ETCD_DR_PAGE__LISTEN
               value: "[::]:9380"
             - name: HTTPS_PROXY
