@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import pytest
 import yaml
@@ -91,7 +92,10 @@ def test_sections_of_comments_alone_have_their_defaults(chart: Chart, smallest: 
 
     usual, bare = chart.rendered(smallest), chart.rendered(smallest, None, "--values", tmp_path / "empty.yaml")
 
-    assert (bare.keys(), bare["Service"], bare.container) == (usual.keys(), usual["Service"], usual.container)
+    assert (bare.keys(), bare["Service"]) == (usual.keys(), usual["Service"])
+    assert bare.container | {"env": ANY} == usual.container
+    # The digest covers the whole pod, in which a null scalar such as priorityClassName is omitted.
+    assert bare.env | {"POD_TEMPLATE_DIGEST": ANY} == usual.env
 
 
 MIRROR = {"global.imageRegistry": "mirror.example"}
