@@ -205,6 +205,19 @@ def test_unsigned_removal_record_does_not_count_if_signers_are_trusted(bucket: B
     assert bucket.hidden_ids() == [newest]
 
 
+def test_change_log_is_restored_with_its_snapshot(bucket: Bucket) -> None:
+    bucket.create_with_object_lock()
+    [snapshot_id] = bucket.import_snapshots(1)
+    segment = f"{22:019}-{30:019}-20260801T030000Z-20260801T030010Z"
+    bucket.client.put_object(Bucket=bucket.name, Key=f"{LAYOUT.changes}{snapshot_id}/{segment}", Body=b"changes")
+    keys = bucket.keys()
+    bucket.delete()
+
+    result = bucket.cli("snapshot", "undelete")
+
+    assert (result.status, bucket.keys()) == (0, keys)
+
+
 def test_discarded_upload_is_not_a_hidden_snapshot(bucket: Bucket) -> None:
     bucket.create_with_versioning()
     bucket.import_snapshots(1)
@@ -225,6 +238,20 @@ def test_snapshots_are_restored_while_versioning_is_suspended(bucket: Bucket) ->
     result = bucket.cli("snapshot", "undelete")
 
     assert (result.status, bucket.listed_ids()) == (0, snapshot_ids)
+
+
+def test_undelete_fails_if_the_store_keeps_the_markers(s3_server: S3Server, tmp_path: Path) -> None:
+    """SeaweedFS does not remove a marker that was added while versioning was suspended."""
+    bucket = Bucket(s3_server, tmp_path)
+    bucket.create_with_versioning()
+    snapshot_ids = bucket.import_snapshots(1)
+    bucket.set_versioning("Suspended")
+    bucket.delete()
+
+    result = bucket.cli("snapshot", "undelete")
+
+    assert result.status != 0
+    assert bucket.hidden_ids() == snapshot_ids
 
 
 def test_sweep_keeps_the_data_of_a_snapshot_whose_manifest_is_hidden(bucket: Bucket) -> None:

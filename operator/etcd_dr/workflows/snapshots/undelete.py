@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.snapshots.undelete import UndeletePlan, plan_undelete
+from etcd_dr.domain.text import count
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import BucketStore
 from etcd_dr.workflows.archive import Archive
@@ -51,4 +52,17 @@ def undelete(archive: Archive, plan: UndeletePlan) -> None:
     with ThreadPoolExecutor(_PARALLEL_REQUESTS, thread_name_prefix="undelete") as pool:
         for batch in plan.batches:
             list(pool.map(restore, batch))
-    archive.emit("snapshot.undeleted", snapshots=len(plan.snapshots), objects=len(plan.objects))
+    _raise_if_still_hidden(archive, bucket, plan)
+
+
+def _raise_if_still_hidden(archive: Archive, bucket: BucketStore, plan: UndeletePlan) -> None:
+    """A successful request is not enough: SeaweedFS 4.48 accepts the removal of a "null" marker, and keeps it."""
+    planned_keys = {hidden.key for hidden in plan.objects}
+    remaining = [hidden.key for hidden in bucket.list_hidden(archive.layout.root) if hidden.key in planned_keys]
+    if remaining:
+        raise StoreError(
+            f"delete markers still hide {len(remaining)} of {count(len(planned_keys), 'object')}, such as {remaining[0]}",
+            subject=archive.store.url(archive.layout.root),
+            next_step="Stop any client that is still deleting objects, then run the command again. If the store keeps "
+            "the markers, copy the previous version of each object with the store's own tools.",
+        )
