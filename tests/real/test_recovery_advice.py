@@ -7,6 +7,7 @@ after the other. The situations are those of tests/scenarios/test_recovery_advic
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 from collections.abc import Callable
@@ -32,7 +33,7 @@ FreshCluster = Callable[..., LocalCluster]
 
 class Disasters(RecoveryRig):
     def follow_advice(self) -> str:
-        """Carry a plan out and return its way. Each key was one revision; what is told of a loss is a lower bound."""
+        """Carry a plan out and return its way. Each key is one revision, so the lost keys are the true loss."""
         plan = self.advised_plan()
         assert self.run(plan).state is RecoveryState.FINISHED
         self.statements.clear()
@@ -40,7 +41,9 @@ class Disasters(RecoveryRig):
         if plan.way is Way.REPAIR or promised.text.startswith("nothing"):
             assert (lost, promised.revisions or 0) == (0, 0)
         else:
-            assert 0 < (promised.revisions or 1) <= lost, promised.text
+            lower_bound = re.search(r"at least (\d+) revision", promised.text)
+            assert 0 < (int(lower_bound[1]) if lower_bound else 1) <= lost, promised.text
+            assert promised.revisions is None or promised.revisions >= lost, promised.text
         return f"{plan.way} {plan.chosen.target}" if plan.way in (Way.REPLACE, Way.REBUILD) else plan.way
 
     def is_advised(self, way: str) -> None:
@@ -147,7 +150,7 @@ class Disasters(RecoveryRig):
 ALL = "m1 m2 m3"
 MORE_THAN_SAVED = "fill 10; take_snapshot; fill 30"
 ONE_BEGAN = f"fill 40; take_snapshot; fill 5; wipe {ALL}; start_alone m1; is_advised restore"
-ALL_BEGAN = f"start m2 m3; wait_for {ALL}; is_refused 'made anew'"
+ALL_BEGAN = f"start m2 m3; wait_for {ALL}; is_refused 'bootstrapped again'"
 
 DISASTERS = {
     "kubeadm's first node began anew with its old ids": (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -14,18 +15,24 @@ from scenarios.command_line import CommandLine
 
 @pytest.mark.parametrize("is_held", [True, False])
 def test_prompt_appears_only_if_the_statefulset_is_not_held(
-    kube_apiserver: KubeApiserver, kube_namespace: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_held: bool
+    fresh_kube_cluster: Callable[..., KubeApiserver],
+    newer_kube_programs: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    is_held: bool,
 ) -> None:
-    if kube_apiserver.release < (1, 27):
-        pytest.skip("scheduling gates need Kubernetes 1.27")
-    documents = SetDocuments(kube_namespace)
+    server = fresh_kube_cluster(newer_kube_programs)  # Kubernetes 1.20 has no scheduling gates
+    namespace = server.make_namespace("shop")
+    documents = SetDocuments(namespace)
     if is_held:
         documents.hold()
-    statefulset = {"metadata": {"name": "etcd"}, "spec": documents.spec | {"volumeClaimTemplates": []}}
-    AppsV1Api(kube_apiserver.client()).create_namespaced_stateful_set(kube_namespace, statefulset)
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+    documents.spec["volumeClaimTemplates"][0]["spec"] = claim
+    statefulset = {"metadata": {"name": "etcd"}, "spec": documents.spec}
+    AppsV1Api(server.client()).create_namespaced_stateful_set(namespace, statefulset)
     # The assessment after the prompt needs a kubelet.
     monkeypatch.setattr("etcd_dr.cli.recovery.run.agree_on_plan", lambda *_: None)
-    flags = ("--statefulset", f"{kube_namespace}/etcd", "--pods-kubeconfig", kube_apiserver.admin_kubeconfig)
+    flags = ("--statefulset", f"{namespace}/etcd", "--pods-kubeconfig", server.admin_kubeconfig)
 
     result = CommandLine(tmp_path)("recover", "run", *flags, "--state-dir", tmp_path / "state", stdin="no\n")
 

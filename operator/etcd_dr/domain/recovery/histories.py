@@ -147,14 +147,16 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
 def loss_of_going_back(assessment: Assessment, rival: MemberAssessment) -> Loss:
     """Return what is given up when this cluster's own data makes way for a rival's."""
     own = _own(assessment)
-    unapplied = f"any writes that {rival.name} had not applied"
+    unapplied = f"the writes that {rival.name} had not applied"
     if not own:
-        return Loss(text=f"{unapplied}; only members with its history have data")
+        return Loss(text=f"nothing that is known; at most {unapplied}")
     names, revision = ", ".join(m.name for m in own), _highest(own)
     if revision == UNWRITTEN:
-        return Loss(text=f"{unapplied}; no key was written to the cluster on {names}")
+        return Loss(
+            text=f"nothing that is known, because no key was written to the cluster on {names}; at most {unapplied}"
+        )
     at = f" (revision {revision})" if revision is not None else ""
-    return Loss(text=f"all data that only the cluster on {names} has{at}, and {unapplied}; {_KEPT}")
+    return Loss(text=f"all data that only the cluster on {names} has{at}, and possibly {unapplied}; {_KEPT}")
 
 
 def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
