@@ -152,7 +152,10 @@ ADVICE = {
     "the volume goes before a replacement": Row(
         "lose 1",
         f"{ONE}reserve etcd-1",
-        {"steps": "stop-etcd etcd-1, bind-volume etcd-1, check-volumes, start-etcd etcd-1, await-cluster, verify..."},
+        {
+            "steps": "preflight, stop-etcd etcd-1, bind-volume etcd-1, check-volumes, start-etcd etcd-1, "
+            "await-cluster, verify..."
+        },
     ),
     "a command for a person names namespace and pod": Row(
         "plane.platform=pods; silence etcd-1",
@@ -175,14 +178,15 @@ ADVICE = {
     "its member without a volume must not vote": Row(
         f"{EMPTY_CLUSTER}; volume pv-2; name roll_back=True",
         more={
-            "steps": f"stop-etcd {ALL}, set-data-aside etcd-2...start-etcd etcd-0 etcd-1,...",
+            "steps": f"preflight, stop-etcd {ALL}, set-data-aside etcd-2...start-etcd etcd-0 etcd-1,...",
             "still_out": "etcd-2...",
         },
     ),
     "a survivor that followed it starts last": Row(
         "save; lose 0 1 serving=52; stop etcd-2; name roll_back=True",
         more={
-            "steps": f"stop-etcd {ALL}...start-etcd etcd-0 etcd-1, await-cluster, start-etcd etcd-2, await-cluster..."
+            "steps": f"preflight, stop-etcd {ALL}...start-etcd etcd-0 etcd-1, await-cluster, start-etcd etcd-2, "
+            "await-cluster..."
         },
     ),
     "members that were replaced one by one did not begin anew": Row(

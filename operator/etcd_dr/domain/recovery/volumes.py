@@ -375,6 +375,7 @@ class Reservation:
 
     def _plan_binding(self, plan: StepList) -> None:
         stopped = [*self.reserved, *self._left_out, *(self.kept if self.anew else ())]
+        plan.add(steps.Preflight)
         plan.add_on_nodes(steps.StopEtcd, _nodes(stopped), why="it must not run until the volumes are back")
         plan.add_on_nodes(steps.SetDataAside, _nodes(member for member in self._left_out if member in self.anew))
         plan.begin_phase()
