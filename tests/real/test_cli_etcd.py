@@ -49,7 +49,9 @@ def test_save_proves_and_keeps_and_members_and_health_agree(fresh_cluster: Fresh
     proofs = {proof["level"]: proof["result"] for proof in saved.document["proofs"]}
     assert proofs == {"stored": "passed", "intact": "passed", "consistent": "passed"}
     assert saved.document["snapshot"]["level"] == "consistent"
-    assert cli("snapshot", "list", "-o", "json").document["snapshots"][0] == saved.document["snapshot"]
+    assert cli("snapshot", "list", "-o", "json").document["snapshots"][0] == saved.document["snapshot"] | {
+        "caution": None
+    }
     assert [row["label"] for row in members.document["members"]] == ["m1", "m2", "m3"]
     assert roles(members) == ["follower", "follower", "leader"]
     assert (health.status, health.document["severity"], health.document["quorum"]["verdict"]) == (0, "ok", "held")

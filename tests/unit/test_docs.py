@@ -141,6 +141,7 @@ NO_KEYS = {"snapshot.failed", "etcd.yaml.original", "kubernetes.leaderelection"}
 OF_RECORDS = ("json-output.md", "stored-records.md")
 NO_KEYS |= {"changes.covered", "drill.moment"}  # of answers in JSON
 NO_KEYS |= {"upkeep.json"}  # a record
+NO_KEYS |= {"etcd.conf.yml"}  # a file of Bitnami's chart
 MADE_BY_THE_CLIENT = ("_created", "_bucket", "_sum", "_count")
 
 

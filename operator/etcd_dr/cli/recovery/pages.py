@@ -250,7 +250,7 @@ def candidate_block(
     if candidate.command and number is not None and paste is not None:
         lines.append(paste.completed(candidate.command))
     lines += [(f"by hand: {told}", "doubtful") for told in merged(candidate.manual_steps)]
-    lines += [f"note: {reason}" for reason in candidate.reasons if reason not in known]
+    lines += [f"note: {reason}" for reason in candidate.reasons if reason not in (*known, *candidate.warnings)]
     if in_full:
         if candidate.summary != way_title(candidate):
             lines.append(candidate.summary)
@@ -361,10 +361,10 @@ def plan_page(plan: Plan, *, known: Collection[str] = (), in_full: bool = False)
     `known` are sentences that stand elsewhere on the page.
     """
     chosen, given_up = plan.chosen, plan.chosen.given_up
-    yield from ((f"warning: {warning}", "bad") for warning in chosen.warnings if warning not in known)
+    yield from ((f"warning: {warning}", "bad") for warning in chosen.warnings)
     yield from merged(f"{each.node}: {each.effect}" for each in chosen.effects)
     yield from ((f"by hand: {told}", "doubtful") for told in merged(chosen.manual_steps))
-    yield from (f"note: {reason}" for reason in chosen.reasons if reason not in known)
+    yield from (f"note: {reason}" for reason in chosen.reasons if reason not in (*known, *chosen.warnings))
     rows = [("recovery", plan.recovery_id), ("digest", str(plan.digest)), *_source_rows(plan)] if in_full else []
     rows += [("trusted by you", f"{each}, for which no trusted signer vouches") for each in plan.trusted_unsigned]
     if rows:

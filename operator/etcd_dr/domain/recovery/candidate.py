@@ -119,7 +119,8 @@ class Candidate(BaseModel):
     target: str = ""
     summary: str
     reasons: tuple[str, ...] = ()
-    warnings: tuple[str, ...] = Field(default=(), exclude_if=lambda warnings: not warnings)
+    warnings: tuple[str, ...] = Field(default=(), exclude=True)
+    """The entries of `reasons` to display as warnings. They are not stored, so earlier releases can read the plan."""
     obstacle: str = ""
     is_recommended: bool = False
     loss: Loss

@@ -297,6 +297,7 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
         summary=summary,
         warnings=choice.warnings,
         reasons=_sentences(
+            choice.warnings,
             _other_readings(assessment),
             choice.reasons,
             _against_stored(assessment, survivors.survivor, choice),
