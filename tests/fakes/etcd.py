@@ -352,7 +352,11 @@ class FakeConnection:
         self._cluster = cluster
         self.endpoint = endpoint
         self._is_open = True
+        self._pinned_member_id: int | None = None
         cluster.count("connection", endpoint, 1)
+
+    def pin(self, member_id: int | None) -> None:
+        self._pinned_member_id = member_id
 
     def close(self) -> None:
         if self._is_open:
@@ -372,6 +376,10 @@ class FakeConnection:
             raise
         if member.denies:
             raise AccessDenied("etcdserver: permission denied", subject=self.endpoint)
+        if self._pinned_member_id not in (None, member.id):
+            raise MemberUnreachable(
+                "another member responds", subject=self.endpoint, context={"reason": "wrong-member"}
+            )
         if method in member.errors:
             raise member.errors[method]
         return member

@@ -25,6 +25,8 @@ PAST = {"serves": False, "valid_from": YESTERDAY - timedelta(days=9), "valid_unt
 
 def member_id(cluster: LocalCluster, url: str = "", **changes: Any) -> int:
     with connected(url or cluster.endpoints[0], **{"tls": cluster.client_tls, **changes}) as member:
+        unpinned_id = member.status(deadline=SECONDS).member_id
+        member.pin(unpinned_id)  # a pinned connection takes another route, and must accept the same certificates
         return member.status(deadline=SECONDS).member_id
 
 

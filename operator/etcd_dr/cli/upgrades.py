@@ -337,7 +337,9 @@ def _of_member(
 ) -> Rehearsal:
     assert row.seen is not None  # noqa: S101 - it was chosen for that
     status = status_of(row.seen)
-    write_database = write_own_snapshot(row.seen.endpoint, size_bytes=status.db_size_bytes, ports=look.ports)
+    write_database = write_own_snapshot(
+        row.seen.endpoint, member_id=row.member.id, size_bytes=status.db_size_bytes, ports=look.ports
+    )
     with open_member_files(look.target, look.context, node.node) as open_files:
         return rehearse_copy(
             coming,

@@ -103,7 +103,8 @@ class MemberStatus:
     """A member's answer to Maintenance.Status. Sizes are bytes; `None` means that this etcd does not say it.
 
     `leader_id` 0 means that the member knows no leader. `raft_index` is the committed index. `downgrade_to`: the minor
-    that a downgrade was enabled to; None also before etcd 3.6, which does not tell.
+    that a downgrade was enabled to; None also before etcd 3.6, which does not tell. `via_proxy`: a gRPC proxy selected the
+    member, and may select another member for the next request.
     """
 
     cluster_id: int
@@ -121,6 +122,7 @@ class MemberStatus:
     storage_version: str | None = None
     db_quota_bytes: int | None = None
     downgrade_to: str | None = None
+    via_proxy: bool = False
 
     @property
     def is_leader(self) -> bool:

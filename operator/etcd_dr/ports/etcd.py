@@ -93,12 +93,20 @@ class EtcdMember(Protocol):
     def endpoint(self) -> str:
         """The client URL as configured, for errors and reports."""
 
+    def pin(self, member_id: int | None) -> None:
+        """Send all later requests to this member only, even if the endpoint is a load balancer or the connection breaks.
+
+        Call this before any request that is meant for a specific member. It does no I/O. If the endpoint leads only to
+        other members, requests are not sent and raise MemberUnreachable with the reason `wrong-member`. If it is a gRPC
+        proxy, they raise EtcdError with the reason `proxy`. None removes the restriction.
+        """
+
     def status(self, *, deadline: float) -> MemberStatus:
         """Return the member's own status. Works without quorum and on learners."""
 
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         """Return the members in order of id; with `linearizable` through quorum (etcd 3.5+; 3.4 always answers
-        locally, whatever is asked)."""
+        locally, whatever is asked). Raises EtcdError with the reason `proxy` if a gRPC proxy lists itself instead."""
 
     def alarms(self, *, deadline: float) -> tuple[Alarm, ...]:
         """Return all active alarms of the cluster. Needs quorum: without it, MemberTimeout."""
@@ -167,6 +175,9 @@ class EtcdAdmin(Protocol):
 
     @property
     def endpoint(self) -> str: ...
+
+    def pin(self, member_id: int | None) -> None:
+        """Send all later requests to this member only. See `EtcdMember.pin`."""
 
     def add_learner(self, peer_urls: Sequence[str], *, deadline: float) -> Member:
         """Add a learner (etcd 3.4+) and return it; its name is empty until it starts.

@@ -43,7 +43,13 @@ from etcd_dr.adapters.etcd.connection import (
     MemberConnection,
     Metadata,
 )
-from etcd_dr.adapters.etcd.failures import broken_stream, is_connection_failure, is_for_voters, is_out_of_time
+from etcd_dr.adapters.etcd.failures import (
+    behind_proxy,
+    broken_stream,
+    is_connection_failure,
+    is_for_voters,
+    is_out_of_time,
+)
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.target import Discovery
@@ -81,6 +87,9 @@ class _Client:
     def endpoint(self) -> str:
         return self._connection.endpoint
 
+    def pin(self, member_id: int | None) -> None:
+        self._connection.pin(member_id)
+
     def close(self) -> None:
         self._connection.close()
 
@@ -110,11 +119,15 @@ class GrpcEtcdMember(_Client):
             storage_version=answer.storageVersion or None,
             db_quota_bytes=answer.dbSizeQuota or None,
             downgrade_to=answer.downgradeInfo.targetVersion if answer.downgradeInfo.enabled else None,
+            via_proxy=self._connection.is_proxy,
         )
 
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         request = rpc_pb2.MemberListRequest(linearizable=linearizable)
         answer: rpc_pb2.MemberListResponse = self._ask("MemberList", request, deadline)
+        if any(not row.ID for row in answer.members):
+            # With --advertise-client-url, the proxy lists itself or its peers, without IDs (grpcproxy/cluster.go).
+            raise behind_proxy(self.endpoint, call="MemberList")
         rows = sorted((_member(row) for row in answer.members), key=lambda member: member.id)
         return MemberList(cluster_id=answer.header.cluster_id, members=tuple(rows))
 

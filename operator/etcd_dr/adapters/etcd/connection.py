@@ -19,6 +19,12 @@ to a socket of this process, and the standard library's `ssl` does the rest of t
 - Our client certificate speaks for whoever gets in there, so only this process does.
 - gRPC takes no connection that is open already, either. So the same relay leads into a tunnel, with TLS or without.
 
+A connection can be pinned to one member, for requests that must not reach another member:
+- gRPC reconnects silently, and the responses to Defragment and Snapshot contain no member ID. Therefore each channel of a
+  pinned connection goes through its own socket of the relay, which accepts only one connection.
+- Status is requested on each new channel before any other request. If another member responds, the channel is replaced.
+- A gRPC proxy selects a member for each request, so no connection through it can be pinned.
+
 What every call has in common:
 - Nothing is retried, with two exceptions that no caller could make, both within the same deadline: a call that was
   refused because its token went stale logs in again, and a question whose connection broke is asked over a new one. An
@@ -33,13 +39,16 @@ What every call has in common:
 from __future__ import annotations
 
 import asyncio
+import itertools
 import os
 import socket
 import ssl
 import struct
 import threading
 from asyncio import StreamReader, StreamWriter
+from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any
@@ -59,23 +68,30 @@ from etcd_dr.adapters.connections import (
     trusting_context,
 )
 from etcd_dr.adapters.etcd.failures import (
+    behind_proxy,
     explain_connection,
     is_auth_off,
     is_connection_failure,
     is_for_voters,
+    is_from_grpc_proxy,
     is_out_of_time,
     is_stale_token,
     is_tls_failure,
     translate,
+    wrong_member,
 )
 from etcd_dr.adapters.etcd.proto import rpc_pb2
-from etcd_dr.adapters.loop_thread import LoopThread
+from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.text import host_and_port
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError
 from etcd_dr.ports.context import Clock
 
 _CONNECTIONS = 3
+# A load balancer that selects one of five members at random misses a given member 32 times in 0.08% of all cases.
+_PINNING_ATTEMPTS = 32
+# A service mesh can balance the requests of one connection. It shows only if consecutive responses differ.
+_IDENTITY_CHECKS = 4
 _PIECE_BYTES = 256 << 10
 _CREDENTIALS = struct.Struct("3i")  # unix(7), SO_PEERCRED: the other side's process, user and group
 Metadata = tuple[tuple[str, str], ...]
@@ -128,6 +144,8 @@ class MemberChannel:
     def __init__(self, channel: grpc.Channel) -> None:
         self.greet = channel.unary_unary("/grpc.health.v1.Health/Check")
         self.close = channel.close
+        self.is_proxy = False
+        self.verified_member_id: int | None = None
         self.calls: dict[str, Any] = {}
         for service in rpc_pb2.DESCRIPTOR.services_by_name.values():
             for method in service.methods:
@@ -163,6 +181,7 @@ class Dialler:
                 if is_out_of_time(failure):
                     return self._race(channel, seconds)
                 if not is_connection_failure(failure):
+                    channel.is_proxy = is_from_grpc_proxy(failure)
                     return channel
                 self.drop(channel)
                 first_failure = first_failure or failure
@@ -224,6 +243,7 @@ class Dialler:
             if call.code() is grpc.StatusCode.OK or not (is_connection_failure(call) or is_out_of_time(call)):
                 for other in running:
                     self.drop(other)
+                channel.is_proxy = is_from_grpc_proxy(call)
                 return channel
             if channel is silent:
                 for other in (channel, *running):
@@ -233,7 +253,7 @@ class Dialler:
 
 
 class TlsRelay:
-    """Listens from when it is made until `close`, and connects to the member for each connection that comes in.
+    """Connects to the member for each connection that comes in on one of its sockets, until `close`.
 
     `context` None: without TLS. `name` is looked for in the certificate in place of the host.
     """
@@ -245,36 +265,70 @@ class TlsRelay:
         self._name = (name or endpoint.host) if context is not None else None
         self._context = context
         self._dial_seconds = dial_seconds
-        self._listener = socket.socket(socket.AF_UNIX)
-        self._listener.bind("")
-        self._listener.listen()
-        self.target = f"unix-abstract:{self._listener.getsockname()[1:].decode()}"
-        """Where gRPC finds it."""
+        self._listeners: list[socket.socket] = []
+        self._connection_numbers = itertools.count()
         self._loop = LoopThread(f"relay {endpoint.address}")
-        self._loop.submit(self._listen())
+
+    def listen(self, *, is_single_use: bool = False) -> str:
+        """Open a socket and return its gRPC target. A single-use socket rejects every connection after the first.
+
+        Raises ValueError after `close`, as gRPC does.
+        """
+        listener = socket.socket(socket.AF_UNIX)
+        listener.bind("")
+        listener.listen()
+        target = f"unix-abstract:{listener.getsockname()[1:].decode()}"
+        self._listeners.append(listener)
+        try:
+            self._loop.submit(self._serve(listener, is_single_use=is_single_use))
+        except LoopClosed as error:
+            listener.close()
+            raise ValueError("the relay was closed") from error
+        return target
 
     def close(self) -> None:
         """End every connection. Safe to call twice."""
         self._loop.stop()
-        self._listener.close()
+        for listener in self._listeners:
+            listener.close()
 
-    async def _listen(self) -> None:
-        await asyncio.start_unix_server(self._carry, sock=self._listener)
+    async def _serve(self, listener: socket.socket, *, is_single_use: bool) -> None:
+        is_used = False
+
+        async def accept(near: StreamReader, to_near: StreamWriter) -> None:
+            nonlocal is_used
+            peer = to_near.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+            if _CREDENTIALS.unpack(peer)[0] != os.getpid() or (is_single_use and is_used):
+                to_near.transport.abort()
+                return
+            is_used = True
+            await self._carry(near, to_near)
+
+        await asyncio.start_unix_server(accept, sock=listener)
+
+    async def _connect(self) -> tuple[StreamReader, StreamWriter]:
+        """Connect to the endpoint. If its name has several addresses, each connection starts with the next address."""
+        place = self._endpoint
+        connect = partial(asyncio.open_connection, ssl=self._context, server_hostname=self._name, limit=_PIECE_BYTES)
+        if place.tunnel is not None:
+            tunnel_socket = place.tunnel.open(self._dial_seconds)
+            return await asyncio.wait_for(connect(sock=tunnel_socket), self._dial_seconds)
+        async with asyncio.timeout(self._dial_seconds):
+            loop = asyncio.get_running_loop()
+            records = await loop.getaddrinfo(place.alias or place.host, place.port, type=socket.SOCK_STREAM)
+            addresses = deque(sorted({record[4][0] for record in records}))
+            addresses.rotate(-next(self._connection_numbers))
+            while len(addresses) > 1:
+                with suppress(OSError):
+                    return await connect(addresses.popleft(), place.port)
+            return await connect(addresses[0], place.port)
 
     async def _carry(self, near: StreamReader, to_near: StreamWriter) -> None:
         """Carry one connection until a side ends it; why it failed is found out by `why_not`."""
         to_far: StreamWriter | None = None
         ways: list[asyncio.Future[None]] = []
         try:
-            peer = to_near.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-            if _CREDENTIALS.unpack(peer)[0] != os.getpid():
-                return
-            place = self._endpoint
-            way: dict[str, Any] = {"host": place.alias or place.host, "port": place.port}
-            if place.tunnel is not None:
-                way = {"sock": place.tunnel.open(self._dial_seconds)}
-            async with asyncio.timeout(self._dial_seconds):
-                far, to_far = await asyncio.open_connection(**way, ssl=self._context, server_hostname=self._name)
+            far, to_far = await self._connect()
             ways += [asyncio.ensure_future(_copy(near, to_far)), asyncio.ensure_future(_copy(far, to_near))]
             await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
             to_near.close()
@@ -295,35 +349,41 @@ async def _copy(source: StreamReader, target: StreamWriter) -> None:
         await target.drain()
 
 
+def _needs_relay(endpoint: Endpoint, material: TlsMaterial | None) -> bool:
+    """Return whether gRPC cannot make the connection itself. In that case the relay also handles TLS."""
+    return endpoint.tunnel is not None or (material is not None and material.trusts_anyone)
+
+
 def open_channel(
     endpoint: Endpoint,
     material: TlsMaterial | None,
-    relay: TlsRelay | None,
+    relay_target: str | None,
     dial_seconds: float,
     max_message_bytes: int,
 ) -> grpc.Channel:
     """Return a channel that connects on its first call. `material` is None for a plain `http://` endpoint.
 
-    `relay`, where there is one, does the TLS. The caller closes both.
+    If `relay_target` is set, the channel connects to that socket instead of the endpoint. The caller closes the channel.
     """
-    target = f"dns:///{host_and_port(endpoint.alias or endpoint.host, endpoint.port)}"
+    target = relay_target or f"dns:///{host_and_port(endpoint.alias or endpoint.host, endpoint.port)}"
     # In gRPC this is also the longest time that one attempt to connect may take; it is a C int.
     options = [
         *_OPTIONS,
         ("grpc.min_reconnect_backoff_ms", min(round(1000 * dial_seconds), 2**31 - 1)),
         ("grpc.max_receive_message_length", max_message_bytes),
     ]
-    if relay is not None:
+    if relay_target is not None and (material is None or _needs_relay(endpoint, material)):
         # What gRPC says over TLS: Go's HTTP/2 server forgets the client certificate of a request whose scheme is http
         # (golang.org/x/net/http2, server.go, newWriterAndRequestNoBody).
         said = [
             ("grpc.http2_scheme", "http" if material is None else "https"),
             ("grpc.default_authority", endpoint.address),
         ]
-        return grpc.insecure_channel(relay.target, options=[*options, *said])
+        return grpc.insecure_channel(target, options=[*options, *said])
     if material is None:
         return grpc.insecure_channel(target, options=options)
-    identity, name = material.identity, material.expected_name or (endpoint.host if endpoint.alias else None)
+    identity = material.identity
+    name = material.expected_name or (endpoint.host if endpoint.alias or relay_target else None)
     credentials = grpc.ssl_channel_credentials(
         root_certificates=material.ca_pem,
         private_key=None if identity is None else identity.key_pem,
@@ -382,41 +442,120 @@ class MemberConnection:
             self._login = rpc_pb2.AuthenticateRequest(name=section.username, password=password_of(section))
         self._log_in_elsewhere = log_in_elsewhere
         self._dial_seconds = dial_seconds = section.dial_timeout.total_seconds()
-        self._relay = None
-        if self._place.tunnel is not None or (material is not None and material.trusts_anyone):
-            context = None if material is None else trusting_context(material, protocols=("h2",))
-            self._relay = TlsRelay(self._place, context, name=section.server_name, dial_seconds=dial_seconds)
-        open_one = partial(open_channel, self._place, material, self._relay, dial_seconds, max_message_bytes)
-        self._dialler = Dialler(open_one, dial_seconds=dial_seconds, monotonic=self.monotonic)
+        self._max_message_bytes = max_message_bytes
+        context = None
+        if material is not None and _needs_relay(self._place, material):
+            context = trusting_context(material, protocols=("h2",))
+        self._relay = TlsRelay(self._place, context, name=section.server_name, dial_seconds=dial_seconds)
+        self._dialler = Dialler(self._open_channel, dial_seconds=dial_seconds, monotonic=self.monotonic)
+        self._pinned_member_id: int | None = None
+        self._pinning = threading.Lock()
         self._dialling = threading.Lock()
         self._channel: MemberChannel | None = None
         self._failures: list[grpc.RpcError] = []
         self._metadata: Metadata | None = None
         self._lock = threading.Lock()
 
+    @property
+    def is_proxy(self) -> bool:
+        """Whether the current channel leads to etcd's gRPC proxy."""
+        channel = self._channel
+        return channel is not None and channel.is_proxy
+
+    def pin(self, member_id: int | None) -> None:
+        """Send all later requests to this member only, or to any member for None. A change cancels running requests."""
+        with self._dialling:
+            if self._pinned_member_id == member_id:
+                return
+            self._pinned_member_id = member_id
+            channel, self._channel = self._channel, None
+        if channel is not None:
+            self._dialler.drop(channel)
+
     def ask(self, call: str, request: Any, deadline_seconds: float) -> Any:
         """Return the answer to one call, which errors name; all of them are ours."""
         deadline = Deadline(deadline_seconds, monotonic=self.monotonic)
         try:
-            rpc = self.call(call, deadline)
-            metadata = self.metadata(deadline)
-            try:
-                return rpc(request, timeout=deadline.left, metadata=metadata)
-            except grpc.RpcError as error:
-                if not (self.can_renew(error, metadata) or (call in _QUESTIONS and self._has_lost(rpc, error))):
-                    raise
-            return self.call(call, deadline)(request, timeout=deadline.left, metadata=self.metadata(deadline))
+            response = self._send(call, request, deadline)
         except grpc.RpcError as error:
             raise self.explain(error, call=call, deadline=deadline) from error
         except ValueError as error:
             # What gRPC raises for a closed channel; requests are built and checked before they come here.
             raise self.closed(call) from error
+        if call in _QUESTIONS and self._pinned_member_id not in (None, response.header.member_id):
+            raise behind_proxy(self.endpoint, call=call)
+        return response
+
+    def _send(self, call: str, request: Any, deadline: Deadline) -> Any:
+        rpc = self.call(call, deadline)
+        metadata = self.metadata(deadline)
+        try:
+            return rpc(request, timeout=deadline.left, metadata=metadata)
+        except grpc.RpcError as error:
+            if not (self.can_renew(error, metadata) or (self._has_lost(rpc, error) and call in _QUESTIONS)):
+                raise
+        return self.call(call, deadline)(request, timeout=deadline.left, metadata=self.metadata(deadline))
 
     def call(self, name: str, deadline: Deadline) -> Any:
-        """Return one of etcd's calls over a connection that a member answers on. Raises grpc.RpcError, ValueError.
+        """Return one of etcd's calls over a connection that a member answers on.
 
-        Threads that come meanwhile wait for the same connection, and for the same failure.
+        Raises grpc.RpcError, ValueError, and EtcdError if the pinned member cannot be reached.
         """
+        # Status can require a token, and a token is valid on every member.
+        if self._pinned_member_id is None or name == "Authenticate":
+            return self._connect(deadline).calls[name]
+        if not self._pinning.acquire(timeout=deadline.left):
+            raise _Waited
+        try:
+            return self._connect_to_member(self._pinned_member_id, name, deadline).calls[name]
+        finally:
+            self._pinning.release()
+
+    def _connect_to_member(self, member_id: int, call: str, deadline: Deadline) -> MemberChannel:
+        """Return a channel on which this member has identified itself."""
+        other_ids: set[int] = set()
+        for _ in range(_PINNING_ATTEMPTS):
+            try:
+                channel = self._connect(deadline)
+                if channel.verified_member_id == member_id:
+                    return channel
+                responder_id = self._identify(channel, call, deadline)
+            except grpc.RpcError as error:
+                if other_ids and is_out_of_time(error):
+                    break
+                raise
+            if responder_id == member_id:
+                channel.verified_member_id = member_id
+                return channel
+            other_ids.add(responder_id)
+            self._discard(channel)
+        raise wrong_member(self.endpoint, call=call, member_id=member_id, other_ids=other_ids)
+
+    def _identify(self, channel: MemberChannel, call: str, deadline: Deadline) -> int:
+        """Return the ID of the member on a channel. Raises EtcdError if a proxy distributes the channel's requests."""
+        if channel.is_proxy:
+            raise behind_proxy(self.endpoint, call=call)
+        member_ids = {self._request_member_id(channel, deadline) for _ in range(_IDENTITY_CHECKS)}
+        if len(member_ids) > 1:
+            raise behind_proxy(self.endpoint, call=call)
+        return member_ids.pop()
+
+    def _request_member_id(self, channel: MemberChannel, deadline: Deadline) -> int:
+        status = partial(channel.calls["Status"], rpc_pb2.StatusRequest())
+        metadata: Metadata = ()
+        try:
+            metadata = self.metadata(deadline)
+            response = status(timeout=deadline.left, metadata=metadata)
+        except grpc.RpcError as error:
+            if is_connection_failure(error):
+                self._discard(channel)
+            if not self.can_renew(error, metadata):
+                raise
+            response = status(timeout=deadline.left, metadata=self.metadata(deadline))
+        return int(response.header.member_id)
+
+    def _connect(self, deadline: Deadline) -> MemberChannel:
+        """Return the current channel, or a new one. Concurrent callers share the result, including a failure."""
         known_failures = len(self._failures)
         if not self._dialling.acquire(timeout=deadline.left):
             raise _Waited
@@ -429,18 +568,30 @@ class MemberConnection:
                 except grpc.RpcError as failure:
                     self._failures.append(failure)
                     raise
-            return self._channel.calls[name]
+            return self._channel
         finally:
             self._dialling.release()
+
+    def _open_channel(self) -> grpc.Channel:
+        is_pinned = self._pinned_member_id is not None
+        relay_target = None
+        if is_pinned or _needs_relay(self._place, self._material):
+            relay_target = self._relay.listen(is_single_use=is_pinned)
+        return open_channel(self._place, self._material, relay_target, self._dial_seconds, self._max_message_bytes)
+
+    def _discard(self, channel: MemberChannel) -> None:
+        with self._dialling:
+            if self._channel is channel:
+                self._channel = None
+        self._dialler.drop(channel)
 
     def _has_lost(self, rpc: Any, error: grpc.RpcError) -> bool:
         """Tell whether the connection broke; if so, the next call looks for another one."""
         if self.is_closed or not is_connection_failure(error):
             return False
-        with self._dialling:
-            if self._channel is not None and rpc in self._channel.calls.values():  # else another thread was faster
-                self._dialler.drop(self._channel)
-                self._channel = None
+        channel = self._channel
+        if channel is not None and rpc in channel.calls.values():  # else another thread was faster
+            self._discard(channel)
         return True
 
     def metadata(self, deadline: Deadline) -> Metadata:
@@ -511,5 +662,4 @@ class MemberConnection:
         """End the connection and every call on it. Safe to call twice."""
         self.is_closed = True
         self._dialler.close()
-        if self._relay is not None:
-            self._relay.close()
+        self._relay.close()

@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import re
 import ssl
+from collections.abc import Collection
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -31,6 +32,7 @@ from etcd_dr.adapters.connections import (
     trusting_context,
     why_not,
 )
+from etcd_dr.domain.cluster import id_text
 from etcd_dr.errors import (
     AccessDenied,
     ConfigError,
@@ -47,6 +49,7 @@ if TYPE_CHECKING:
 
 _Code = grpc.StatusCode
 _DETAIL_LIMIT = 300
+_SPECIFY_MEMBERS = "Specify the client URL of each member instead of a proxy or load balancer: --endpoints URL,URL,URL"
 _AT_A_GLANCE = "all members at a glance: etcd-dr health"
 
 _ANSWERS: tuple[tuple[str, type[EtcdError], str], ...] = (
@@ -125,6 +128,37 @@ def is_out_of_time(error: grpc.RpcError) -> bool:
 def is_too_large(error: grpc.RpcError) -> bool:
     """Tell whether an answer was larger than the channel takes."""
     return error.code() is _Code.RESOURCE_EXHAUSTED and "larger than max" in detail_of(error)
+
+
+def is_from_grpc_proxy(health_check_error: grpc.RpcError) -> bool:
+    """Return whether a failed gRPC health check identifies `etcd grpc-proxy`.
+
+    Every member serves the health service (v3rpc/grpc.go), and the proxy does not (etcdmain/grpc_proxy.go). Unlike the
+    proxy's member list, this does not depend on its flags.
+    """
+    is_unimplemented = health_check_error.code() is _Code.UNIMPLEMENTED
+    return is_unimplemented and detail_of(health_check_error).startswith("unknown service")
+
+
+def behind_proxy(endpoint: str, *, call: str) -> EtcdError:
+    """Return the error for a request that requires a specific member, or the real member list."""
+    return EtcdError(
+        f"{call}: the endpoint is a gRPC proxy, which hides the individual members",
+        subject=endpoint,
+        next_step=_SPECIFY_MEMBERS,
+        context={"call": call, "reason": "proxy"},
+    )
+
+
+def wrong_member(endpoint: str, *, call: str, member_id: int, other_ids: Collection[int]) -> EtcdError:
+    """Return the error for a request that was not sent because only other members responded."""
+    others = ", ".join(sorted(map(id_text, other_ids)))
+    return MemberUnreachable(
+        f"{call}: the request for member {id_text(member_id)} was not sent, because the endpoint leads to {others}",
+        subject=endpoint,
+        next_step=_SPECIFY_MEMBERS,
+        context={"call": call, "reason": "wrong-member"},
+    )
 
 
 def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float) -> EtcdError:

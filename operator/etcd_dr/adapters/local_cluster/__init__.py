@@ -91,11 +91,11 @@ class LocalAuthority:
         `common_name` is what etcd takes for the user where authentication is on; it defaults to `name`. `organization`
         is what Kubernetes takes for the user's group. With `serves` the certificate is good for servers and clients
         alike, as etcd's own servers need: they are clients of themselves (gRPC gateway) and of their peers. `addresses`
-        are where it serves beside loopback. Validity defaults to the authority's own.
+        are where it serves beside loopback. Validity defaults to the authority's own. An empty `common_name` is omitted.
         """
         key = ec.generate_private_key(ec.SECP256R1())
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH, *([ExtendedKeyUsageOID.SERVER_AUTH] if serves else [])]
-        names = [x509.NameAttribute(NameOID.COMMON_NAME, common_name or name)]
+        names = [] if common_name == "" else [x509.NameAttribute(NameOID.COMMON_NAME, common_name or name)]
         if organization is not None:
             names.append(x509.NameAttribute(NameOID.ORGANIZATION_NAME, organization))
         subject = x509.Name(names)

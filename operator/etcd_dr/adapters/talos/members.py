@@ -321,6 +321,9 @@ class TalosMember:
     scratch: ScratchSpace | None = None
     is_lenient: bool = False
 
+    def pin(self, member_id: int | None) -> None:
+        """Do nothing, because the endpoint is the address of one node."""
+
     def status(self, *, deadline: float) -> MemberStatus:
         try:
             status = self.node.etcd_status(deadline=deadline)

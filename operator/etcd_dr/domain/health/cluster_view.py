@@ -13,6 +13,7 @@
   node of a member that does not answer. Where that can be one member only, it is that one's: a member that is down is
   one row, and one finding. Of members that answer nothing is guessed: a silent endpoint beside them is one too many,
   and is shown as such.
+- A gRPC proxy represents the member that responded through it only if that member was not reached directly.
 - Faults of this machine say nothing about the members: files that cannot be used, a Kubernetes API that does not lead
   to their pods, and a client certificate of ours that is not valid at this time, which every member refuses.
 - The alarm list needs quorum; without it a member's status still names the alarms.
@@ -324,9 +325,9 @@ def _one_per_member(
 ) -> tuple[list[EndpointObservation], list[tuple[EndpointObservation, EndpointObservation]]]:
     first: dict[int, EndpointObservation] = {}
     duplicates = []
-    for endpoint in ours:
+    for endpoint in sorted(ours, key=lambda endpoint: endpoint.is_proxy):
         speaker = first.setdefault(status_of(endpoint).member_id, endpoint)
-        if speaker is not endpoint:
+        if speaker is not endpoint and not endpoint.is_proxy:
             duplicates.append((speaker, endpoint))
     return list(first.values()), duplicates
 

@@ -263,6 +263,8 @@ class EndpointObservation:
         first, again, metrics = self.status.value, self.status_again.value, self.http.metrics.value
         if first is None or not first.member_id:
             return self
+        if first.via_proxy:  # each response may come from another member, and the HTTP pages from the proxy itself
+            return replace(self, status_again=NOT_ASKED, http=HttpProbe(self.http.certificate))
         kept, others = self, dict.fromkeys(self.other_members)
         if again is not None and again.member_id != first.member_id:
             kept, others = replace(kept, status_again=NOT_ASKED), others | {again.member_id: None}
@@ -273,6 +275,11 @@ class EndpointObservation:
     @property
     def latest_status(self) -> MemberStatus | None:
         return self.status_again.value or self.status.value
+
+    @property
+    def is_proxy(self) -> bool:
+        """Whether the endpoint is etcd's gRPC proxy, which selects a member for each request."""
+        return self.status.value is not None and self.status.value.via_proxy
 
     @property
     def is_settled(self) -> bool:

@@ -8,6 +8,7 @@ For the snapshot, in order:
    leader, because the load of a snapshot hurts least there; equal ones in the configured order.
 3. Without quorum: the member that has applied most, whatever its role, and the choice says so.
 4. A member that the user named is taken although 2 and 3 speak against it; the choice says that they do.
+5. A gRPC proxy selects the member itself. It is the last choice, and its snapshot has no known source.
 
 For HashKV, which holds up reads and writes of the member while it runs (etcd's mvcc, hashByRev): voters only, because a
 learner refuses it; other followers first, because another replica proves most, then the source unless it leads; the
@@ -18,7 +19,7 @@ else.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 
 from etcd_dr.domain.cluster import EtcdVersion, Member, MemberStatus, id_text
@@ -75,6 +76,15 @@ class ObservedMember:
     def version(self) -> EtcdVersion | None:
         return EtcdVersion.parse(self.status.version) if self.status else None
 
+    @property
+    def is_proxy(self) -> bool:
+        return self.status is not None and self.status.via_proxy
+
+    def as_proxy(self) -> ObservedMember:
+        """Return a copy without the member's identity, which does not apply to the next request through a proxy."""
+        status = replace(self.status, member_id=0, is_learner=False, via_proxy=True) if self.status else None
+        return replace(self, status=status, member=None)
+
 
 @dataclass(frozen=True, slots=True)
 class RankedMember:
@@ -125,10 +135,10 @@ def choose_member(
         else:
             candidates.append(_candidate(observed, quorum_revision, behind))
 
-    def order(candidate: RankedMember) -> tuple[int, int]:
+    def order(candidate: RankedMember) -> tuple[bool, int, int]:
         if quorum_revision is not None:
-            return candidate.observed.role, 0
-        return -candidate.status.raft_applied_index, -candidate.observed.revision
+            return candidate.observed.is_proxy, candidate.observed.role, 0
+        return candidate.observed.is_proxy, -candidate.status.raft_applied_index, -candidate.observed.revision
 
     return MemberChoice(tuple(sorted(candidates, key=order)), tuple(refused), quorum_revision)
 
@@ -145,6 +155,8 @@ def _objection(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
         return f"is a learner of etcd {version}, which serves no snapshots (3.4.28 and 3.5.0 do)"
     # Every member reports the alarms of all.
     alarmed = {int(found) for text in status.errors for found in _CORRUPT_ALARM.findall(text)}
+    if alarmed and observed.is_proxy:
+        return "is a gRPC proxy, and may select a member that has a CORRUPT alarm"
     return "has a CORRUPT alarm" if status.member_id in alarmed else ""
 
 
@@ -165,6 +177,15 @@ def _behind(observed: ObservedMember, quorum_revision: int | None, max_applied_l
         return f"is at revision {observed.revision}, the quorum was at {quorum_revision}"
     lag = status.raft_index - status.raft_applied_index
     return f"has {lag} raft entries still to apply" if lag > max_applied_lag else ""
+
+
+def proxy_candidate(observed: ObservedMember) -> RankedMember:
+    """Return the candidate for an endpoint that distributes its requests among the members."""
+    warning = (
+        f"{observed.endpoint} is a gRPC proxy, so the member that sent the snapshot is unknown. "
+        "Specify the client URL of each member instead: --endpoints URL,URL,URL"
+    )
+    return RankedMember(observed.as_proxy(), "gRPC proxy, source member unknown", (warning,))
 
 
 def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: str) -> RankedMember:
@@ -188,6 +209,9 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: st
         reason = f"{observed.role.word}, has applied {_progress(observed)}, no quorum"
     else:
         reason = f"{observed.role.word}, caught up at {_progress(observed)}"
+    if observed.is_proxy:
+        proxy = proxy_candidate(observed)
+        return replace(proxy, warnings=(*proxy.warnings, *warnings))
     return RankedMember(observed, reason, tuple(warnings))
 
 
@@ -251,7 +275,7 @@ def _distinct_voters(members: tuple[ObservedMember, ...], cluster_id: int) -> tu
     found: dict[int, ObservedMember] = {}
     for member in members:
         status = member.status
-        if status is not None and not status.is_learner and status.cluster_id == cluster_id:
+        if status is not None and not (status.is_learner or status.via_proxy) and status.cluster_id == cluster_id:
             found.setdefault(status.member_id, member)
     return tuple(found.values())
 

@@ -331,12 +331,13 @@ class ClusterObserver:
         return probes
 
     def _unconfigured(self, seen: Observation) -> list[str]:
-        """Return one reachable client URL for each listed member that no endpoint leads to."""
+        """Return one reachable client URL for each listed member that no endpoint leads to, other than a gRPC proxy."""
         if not self.options.asks_unconfigured:
             return []
         asked = [e.endpoint for e in seen.endpoints]
         listed = ClusterView.of(seen).listed
-        unseen = [row for row in listed if row.seen is None and not row.is_out_of_reach and not _was_tried(row)]
+        indirect = [row for row in listed if row.seen is None or row.seen.is_proxy]
+        unseen = [row for row in indirect if not row.is_out_of_reach and not _was_tried(row)]
         urls = [reachable_url(row.member, asked) for row in unseen]
         return [url for url in urls if url is not None][:_MAX_UNCONFIGURED]
 

@@ -127,8 +127,19 @@ def _ask(endpoint: str, member: EtcdMember, *, deadline: float) -> _Answer:
     except EtcdError:  # no quorum, no leader, a learner: status tells more
         pass
     status = member.status(deadline=deadline)
+    observed = ObservedMember(endpoint, status, revision=max(status.revision, read or 0))
+    if status.via_proxy:
+        return _Answer(observed.as_proxy(), _list_through_proxy(member, deadline=deadline), read)
     listed = None if status.is_learner else member.member_list(linearizable=False, deadline=deadline)
-    return _Answer(ObservedMember(endpoint, status, revision=max(status.revision, read or 0)), listed, read)
+    return _Answer(observed, listed, read)
+
+
+def _list_through_proxy(proxy: EtcdMember, *, deadline: float) -> MemberList | None:
+    """Return the member list if the proxy forwards it, which it does only with an empty --advertise-client-url."""
+    try:
+        return proxy.member_list(linearizable=False, deadline=deadline)
+    except EtcdError:
+        return None
 
 
 def _caught_up(
@@ -143,7 +154,7 @@ def _caught_up(
         except EtcdError as error:
             return ObservedMember(observed.endpoint, failure=Failure.of(error), is_configured=observed.is_configured)
         observed = replace(observed, status=status, revision=max(observed.revision, status.revision))
-    return observed
+    return observed.as_proxy() if observed.is_proxy else observed
 
 
 def _undiscovered(member_list: MemberList | None, answers: Sequence[_Answer]) -> Iterator[str]:

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from importlib import import_module
 from pathlib import Path
 
@@ -21,11 +21,12 @@ from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, Manifest
-from etcd_dr.domain.snapshots.member_choice import ObservedMember, RankedMember, choose_witnesses
+from etcd_dr.domain.snapshots.member_choice import ObservedMember, RankedMember, choose_witnesses, proxy_candidate
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.stream import CheckedStream
-from etcd_dr.errors import Busy, Cancelled, FileUnreadable, SnapshotDamaged, StoreError
+from etcd_dr.errors import Busy, Cancelled, EtcdError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.ports.context import Phase
+from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.machine import ScratchFile
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.changes.compare import ChangeDigests
@@ -245,9 +246,7 @@ class Attempt:
             relay.append(block)
 
         with self.ports.context.phase("receiving", total_bytes=database_bytes, among=self._phases) as phase:
-            status = connection.status(deadline=limits.call_deadline)
-            self._note_source(status)
-            revision = status.revision
+            revision = self._pin_source(connection).revision
             with connection.snapshot(
                 stall_deadline=limits.stall_deadline, total_deadline=limits.stream_deadline(database_bytes)
             ) as stream:
@@ -262,12 +261,19 @@ class Attempt:
             phase.count_bytes = checked.file_bytes
         return checked
 
-    def _note_source(self, status: MemberStatus) -> None:
-        """A connection that broke since the choice may lead to another member now, behind a balanced address."""
-        observed, listed = self.candidate.observed, self.live.member_list
-        if status.member_id != self.candidate.status.member_id:
-            member = listed.by_id(status.member_id) if listed is not None else None
-            self.candidate = replace(self.candidate, observed=replace(observed, status=status, member=member))
+    def _pin_source(self, connection: EtcdMember) -> MemberStatus:
+        """Pin the connection to the chosen member and return its status. Through a proxy, accept any member."""
+        deadline = self.ports.limits.call_deadline
+        if not self.candidate.observed.is_proxy:
+            connection.pin(self.candidate.status.member_id)
+            try:
+                return connection.status(deadline=deadline)
+            except EtcdError as error:
+                if error.context.get("reason") != "proxy":
+                    raise
+            self.candidate = proxy_candidate(self.candidate.observed)  # a service mesh is detected only by pinning
+            connection.pin(None)
+        return connection.status(deadline=deadline)
 
     def _begin_early(self, pool: ThreadPoolExecutor, revision: int) -> None:
         """Ask a witness while the stream runs, at a revision that the file is sure to hold.
@@ -292,6 +298,8 @@ class Attempt:
         limits, source = self.ports.limits, self.candidate.status
         if not limits.hash_live_members or limits.hashed_by == "copy":
             return None  # a copy made after the snapshot answers for the snapshot's revision anyway
+        if source.via_proxy:
+            return None  # the proxy may have reported the revision of a member other than the source
         witnesses = choose_witnesses(
             self.live.members,
             cluster_id=source.cluster_id,

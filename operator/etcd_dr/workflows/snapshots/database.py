@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from etcd_dr import __version__, boltdb
@@ -38,6 +38,7 @@ from etcd_dr.ports.machine import RunningMember
 from etcd_dr.workflows.health.observe_members import LiveCluster, read_with_quorum
 
 _MOST_FINDINGS = 50
+_UNKNOWN_SOURCE = 0
 _NEWEST = 0  # etcd's own word for "the current revision" (rpc.proto, HashKVRequest)
 _KEY_BUCKET = b"key"
 _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
@@ -119,6 +120,7 @@ def ask_hash(
 
     With `catch_up_first` it has then applied all that any member had applied when it was asked. That needs quorum.
     """
+    connection.pin(observed.id)
     try:
         if catch_up_first:
             read_with_quorum(connection, deadline=call_deadline)
@@ -129,18 +131,9 @@ def ask_hash(
                 raise
             read_with_quorum(connection, deadline=call_deadline)
             answer = connection.hash_kv(revision=revision, deadline=deadline)
-        return LiveHash(_who_answers(connection, observed, deadline=call_deadline), answer)
+        return LiveHash(observed, answer)
     except EtcdError as error:
         return LiveHash(observed, problem=f"{observed.label}: {error.message} ({error.code})")
-
-
-def _who_answers(connection: EtcdMember, observed: ObservedMember, *, deadline: float) -> ObservedMember:
-    """Return the member at the other end now: a connection that broke may lead to another one behind the same address."""
-    try:
-        status = connection.status(deadline=deadline)
-    except EtcdError:  # its hash counts all the same
-        return observed
-    return observed if status.member_id == observed.id else replace(observed, status=status, member=None)
 
 
 def prove_consistent(
@@ -156,7 +149,7 @@ def prove_consistent(
 ) -> Proof:
     """Compare an intact file with live members and return the proof; members that fail are part of its detail.
 
-    `source_id` is the member that the file came from; `early` waits for an answer that was asked for while the stream
+    `source_id` is the member that the file came from, or 0 if that is unknown; `early` waits for an answer that was asked for while the stream
     ran. Members of another cluster than `cluster_id` are not asked. Raises SnapshotDamaged and FileUnreadable when the
     file cannot be hashed, Cancelled.
     """
@@ -222,6 +215,8 @@ class _Comparison:
         return bool(self.answers) and (not self.witnesses.needs_another or self._has_another_than_source())
 
     def _has_another_than_source(self) -> bool:
+        if self.source_id == _UNKNOWN_SOURCE:  # any one member may be the source
+            return len({member.id for member in self.compared}) > 1
         return any(member.id != self.source_id for member in self.compared)
 
     def _ask(self, observed: ObservedMember) -> None:
@@ -288,7 +283,8 @@ class _Comparison:
             )
 
     def verdict(self) -> tuple[ProofResult, str]:
-        problems = [*self.problems, *self._spared()]
+        proxies = [f"{member.endpoint} is a gRPC proxy" for member in self.live.members if member.is_proxy]
+        problems = [*self.problems, *self._spared(), *proxies]
         unusable = f" ({'; '.join(problems)})" if problems else ""
         others = [w for w in self.answers if w.live_hash != w.file_hash]
         if others:
@@ -298,7 +294,10 @@ class _Comparison:
             return ProofResult.INCONCLUSIVE, f"no member could be compared with{unusable}"
         named = ", ".join(f"{w.member} at {_place(w)}" for w in self.answers)
         if self.witnesses.needs_another and not self._has_another_than_source():
-            detail = f"equal to its source {named}, and no other member could be asked{unusable}"
+            compared = (
+                f"{named}, which may be its source" if self.source_id == _UNKNOWN_SOURCE else f"its source {named}"
+            )
+            detail = f"equal to {compared}, and no other member could be asked{unusable}"
             return ProofResult.INCONCLUSIVE, detail
         return ProofResult.PASSED, f"same hash as {named}"
 

@@ -193,6 +193,7 @@ class _Run:
                 else:
                     self._compare_members(received, live)
                     self._warn_of_downgrade(received)
+                    self._warn_if_stale(received, live)
                     return choice, live.member_list, received
 
     def _seconds_since(self, begun: float) -> float:
@@ -300,6 +301,15 @@ class _Run:
         for advice in advise(self.misrecorded, owner=source.observed.label, version=version, commands=commands):
             if not advice.is_note:
                 self.warnings.append(f"{advice.summary}. {advice.next_step}")
+
+    def _warn_if_stale(self, received: Received, live: LiveCluster) -> None:
+        """Warn if a proxy selected a lagging member. Other sources are checked before they send a snapshot."""
+        revision = received.status.current_revision
+        if received.source.observed.is_proxy and revision < (live.quorum_revision or 0):
+            self.warnings.append(
+                f"the proxy selected a lagging member: the snapshot is at revision {revision}, but the cluster had "
+                f"reached revision {live.quorum_revision}. Take another snapshot: etcd-dr snapshot save"
+            )
 
     def _warn_of_downgrade(self, received: Received) -> None:
         """An etcd 3.5 that is restored from this snapshot does not start."""

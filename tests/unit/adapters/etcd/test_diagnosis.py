@@ -177,7 +177,7 @@ def test_relay_to_an_unchecked_member_lets_no_other_process_in() -> None:
         member.setblocking(False)
         endpoint = parse_endpoint(f"https://127.0.0.1:{member.getsockname()[1]}")
         with closing(TlsRelay(endpoint, accepting_context(), dial_seconds=30)) as relay:
-            assert subprocess.check_output([sys.executable, "-c", COME_IN, relay.target.partition(":")[2]]) == b"0\n"
+            assert subprocess.check_output([sys.executable, "-c", COME_IN, relay.listen().partition(":")[2]]) == b"0\n"
 
         with pytest.raises(BlockingIOError):
             member.accept()

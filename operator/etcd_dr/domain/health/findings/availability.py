@@ -103,6 +103,8 @@ def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
                    "Look at the network between here and the members."))  # fmt: skip
 def view_partial(seen: ClusterRound) -> Iterator[Found]:
     quorum, out_of_reach = seen.quorum, sum(row.is_out_of_reach for row in seen.view.listed)
+    if seen.view.members is None and any(endpoint.is_proxy for endpoint in seen.view.answering):
+        return  # endpoint.proxy reports the cause
     if quorum.view_is_partial and (quorum.needed is None or quorum.answering + out_of_reach < quorum.needed):
         yield Found(
             f"quorum is held, but this machine sees too little of it: {seen.quorum.reason}",
@@ -280,6 +282,31 @@ def balanced(seen: ClusterRound) -> Iterator[Found]:
                 "Configure each member's own URL, so that none goes unwatched: etcd-dr members",
                 member=endpoint.endpoint,
                 evidence={"members": behind, "heard": heard, "listed": len(seen.view.listed)},
+            )
+
+
+@rule.cluster(
+    Code(
+        "endpoint.proxy",
+        "warning, info",
+        "The endpoint is etcd's gRPC proxy, which hides the members. `info` if every member is also reached directly.",
+        "Configure the client URL of each member.",
+    )
+)
+def proxy(seen: ClusterRound) -> Iterator[Found]:
+    rows = seen.view.listed
+    are_all_reached = bool(rows) and all(row.seen is not None and not row.seen.is_proxy for row in rows)
+    for endpoint in seen.observation.endpoints:
+        if endpoint.is_proxy:
+            yield Found(
+                "is a gRPC proxy; every member was also checked directly"
+                if are_all_reached
+                else "is a gRPC proxy, so the individual members cannot be checked through it",
+                "Specify the client URL of each member, as in the proxy's --endpoints flag: "
+                "etcd-dr health --endpoints URL,URL,URL",
+                member=endpoint.endpoint,
+                evidence={"endpoint": endpoint.endpoint},
+                severity=Severity.INFO if are_all_reached else Severity.WARNING,
             )
 
 

@@ -1,0 +1,37 @@
+"""Connections for requests that are meant for one specific member."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+from etcd_dr.domain.cluster import id_text
+from etcd_dr.errors import EtcdError
+from etcd_dr.ports.etcd import EtcdConnector, EtcdMember
+
+
+@contextmanager
+def connect_to_member(connector: EtcdConnector, endpoint: str, member_id: int) -> Iterator[EtcdMember]:
+    """Yield a connection whose requests reach only this member. See `EtcdMember.pin` for the errors."""
+    with closing(connector.connect(endpoint)) as connection:
+        connection.pin(member_id)
+        yield connection
+
+
+def pin_by_name(connection: EtcdMember, name: str, *, deadline: float) -> int | None:
+    """Pin a connection to the member with this name in a recovery plan, and return the member's ID.
+
+    A plan stores no IDs, because a restore changes them. It appends the ID only to a name that two members share. Returns
+    None without pinning if the name is not in the member list, or if the endpoint is a learner, which serves no list.
+    """
+    try:
+        members = connection.member_list(linearizable=False, deadline=deadline).members
+    except EtcdError as error:
+        if error.context.get("reason") != "learner":
+            raise
+        return None
+    matches = [member for member in members if name in (member.label, f"{member.name}-{id_text(member.id)}")]
+    if len(matches) != 1:
+        return None
+    connection.pin(matches[0].id)
+    return matches[0].id

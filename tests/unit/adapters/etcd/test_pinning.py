@@ -1,0 +1,45 @@
+"""A pinned connection through a proxy that balances requests but is not etcd's own, as in a service mesh."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+
+import pytest
+
+from etcd_dr.errors import EtcdError
+from fakes.etcd import FakeCluster
+from fakes.etcd_section import connected
+from fakes.served_etcd import served
+
+SECONDS = 120.0
+
+
+@pytest.fixture
+def mesh() -> Iterator[FakeCluster]:
+    """Serve a cluster in which the first endpoint responds as a different member each time."""
+    cluster = FakeCluster.of_three()
+    member_ids = itertools.cycle([member.id for member in cluster.members])
+    cluster.on_call = lambda *_: setattr(cluster["m1"], "id", next(member_ids))
+    with served(cluster):
+        yield cluster
+
+
+def test_request_is_not_sent_if_responses_on_one_connection_come_from_several_members(mesh: FakeCluster) -> None:
+    with connected(mesh["m1"].endpoint) as connection:
+        connection.pin(mesh["m2"].id)
+        with pytest.raises(EtcdError) as raised:
+            connection.hash_kv(revision=0, deadline=SECONDS)
+
+    assert raised.value.context["reason"] == "proxy"
+    assert {method for _, method in mesh.calls} == {"status"}
+
+
+def test_unpinned_connection_accepts_any_member_again(mesh: FakeCluster) -> None:
+    with connected(mesh["m1"].endpoint) as connection:
+        connection.pin(mesh["m2"].id)
+        connection.pin(None)
+
+        member_ids = {connection.status(deadline=SECONDS).member_id for _ in range(3)}
+
+    assert len(member_ids) == 3
