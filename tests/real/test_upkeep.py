@@ -16,10 +16,12 @@ from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from fakes.etcd_section import etcd_section
 from fakes.until import settled
 from real.etcd_command_line import command_line
+from real.full_database import has_room
 from real.operator_process import OperatorUnderTest, operator_settings
 from real.peers.local_cluster import LocalCluster
 from real.peers.talos import TalosDouble
 from real.talos_site import Site
+from scenarios.command_line import Done
 from scenarios.documented_json import differences, examples
 
 FormCluster, MakeDouble = Callable[..., LocalCluster], Callable[..., TalosDouble]
@@ -80,6 +82,35 @@ def test_command_spares_a_snapshot_and_a_client_goes_on_writing(fresh_cluster: F
     assert int(counted["count"]) == writer.result() > 0
     assert cli("health", "-o", "json").document["defragmented"] == done.document["defragmented"]
     assert cli("health").out.count("MB freed") == 3
+
+
+@pytest.mark.every_etcd
+def test_nospace_alarm_is_reported_until_it_is_disarmed(fresh_cluster: FormCluster, tmp_path: Path) -> None:
+    cluster = fresh_cluster(quota_bytes=16 << 20)
+    cli = command_line(cluster, tmp_path)
+
+    def defragment_when_needed() -> Done:
+        return settled(lambda: cli(*DEFRAGMENT, "--when-needed", "--yes"), lambda done: done.status != 75)
+
+    with cluster.gateway() as gateway:
+        while has_room(gateway, b"/again", os.urandom(500_000)):
+            pass
+        full = defragment_when_needed()
+        revision = gateway.call_through("/v3/kv/range", {"key": "AA=="})["header"]["revision"]
+        gateway.call_through("/v3/kv/compaction", {"revision": revision, "physical": True})
+        freed = settled(lambda: cli(*DEFRAGMENT, "--yes"), lambda done: done.status != 75)
+        idle = defragment_when_needed()
+        text = cli("members", "defragment", "--when-needed")
+        for alarm in gateway.call_through("/v3/maintenance/alarm", {"action": "GET"})["alarms"]:
+            gateway.call_through("/v3/maintenance/alarm", {**alarm, "action": "DEACTIVATE"})
+        disarmed = settled(defragment_when_needed, lambda done: done.status == 0)
+
+    assert (full.status, full.document["alarm"]["kind"]) == (1, "NOSPACE")
+    assert (freed.status, freed.document["alarm"]["kind"]) == (1, "NOSPACE")
+    assert "Compact" not in freed.document["alarm"]["next_step"]
+    assert (idle.status, idle.document["defragmented"]) == (1, [])
+    assert "alarm disarm" in text.out
+    assert (disarmed.status, disarmed.document["alarm"]) == (0, None)
 
 
 def test_talos_nodes_are_defragmented_through_the_machine_api(talos_double: MakeDouble, tmp_path: Path) -> None:

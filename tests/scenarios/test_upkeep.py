@@ -15,8 +15,9 @@ from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.observation import MemberMetrics
 from etcd_dr.domain.health.report import Thresholds
 from etcd_dr.domain.recovery.journal import RecoveryLock
+from etcd_dr.domain.upkeep.plan import NodeLimits
 from etcd_dr.domain.upkeep.record import Defragmentation, UpkeepRecord
-from etcd_dr.errors import Cancelled, MemberTimeout, StoreUnreachable
+from etcd_dr.errors import Cancelled, MemberTimeout, MemberUnreachable, StoreUnreachable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Term
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
@@ -39,7 +40,7 @@ DAY = 24 * 3600
 class UpkeepWorld(OperatorWorld):
     """Each member has 1,000 of 10,000 bytes in use, and keeps `shrinks_to`. `during` and `in_pause` happen meanwhile."""
 
-    shrinks_to, free_bytes = 1_000, None
+    shrinks_to, free_bytes, liveness_seconds = 1_000, None, None
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory, keys=20)
@@ -60,7 +61,7 @@ class UpkeepWorld(OperatorWorld):
             look=lambda: ClusterRound(observer.observe(looks_at_peers=False), thresholds=LIMITS),
             connector=self.connector,
             administer=partial(_Admin, self),
-            free_bytes=lambda *_: self.free_bytes,
+            node_limits=lambda *_: NodeLimits(self.free_bytes, self.liveness_seconds),
         )
 
     def _pause(self, seconds: float) -> None:
@@ -99,8 +100,9 @@ class UpkeepWorld(OperatorWorld):
 
 
 class _Admin:
-    def __init__(self, world: UpkeepWorld, endpoint: str) -> None:
+    def __init__(self, world: UpkeepWorld, endpoint: str, member_id: int) -> None:
         self.world, self.member = world, next(each for each in world.cluster.members if each.endpoint == endpoint)
+        assert self.member.id == member_id
 
     def defragment(self, *, deadline: float) -> None:
         self.world.order.append(self.member.name)
@@ -128,6 +130,7 @@ FORBIDDEN: dict[str, tuple[Bend, str]] = {
     "etcd found corruption": (lambda w: w.cluster.raise_alarm("m2", "CORRUPT"), "data"),
     "members diverged": (lambda w: w.set("m3", revision=5), "data"),
     "no room for the new file": (lambda w: setattr(w, "free_bytes", 1 << 20), "disk"),
+    "the liveness probe would restart the member": (lambda w: setattr(w, "liveness_seconds", 0), "liveness-probe"),
     "a recovery holds the lock": (UpkeepWorld.lock, "recovery"),
     "a replica has claimed a slot": (UpkeepWorld.claim, "snapshot"),
     "a snapshot is uploaded": (UpkeepWorld.upload, "snapshot"),
@@ -194,6 +197,42 @@ def test_operator_takes_one_member_at_a_look_and_shows_what_it_brought(world: Up
     world.operate()
     assert [each.freed_bytes for each in world.scope.state.report.defragmented] == [9_000, 9_000]
     assert world.metric("last_defragmentation_freed_bytes member=m1") == 9_000
+
+
+def test_operator_reports_the_alarm_once_after_the_last_member(world: UpkeepWorld) -> None:
+    world.cluster.raise_alarm("m2", "NOSPACE")
+
+    assert world.operate(3) == ["m2", "m3", "m1"]
+    assert not world.events.of("defragmentation.alarm_active")
+    world.operate(2)
+
+    [event] = world.events.of("defragmentation.alarm_active")
+    assert "alarm disarm" in event.fields["next_step"]
+
+
+def test_alarm_overrides_the_daily_limit(world: UpkeepWorld) -> None:
+    world.operate(3)
+    world.fragment()
+    world.cluster.raise_alarm("m2", "NOSPACE")
+
+    assert world.operate(3) == ["m2", "m3", "m1"]
+
+
+def test_disarming_is_not_advised_if_it_would_clear_a_corrupt_alarm(world: UpkeepWorld) -> None:
+    world.cluster.raise_alarm("m2", "NOSPACE")
+    world.cluster.raise_alarm("m3", "CORRUPT")
+
+    assert "alarm disarm" not in world.work.plan().alarm.next_step
+
+
+def test_request_that_was_not_sent_is_not_recorded_as_a_failure(world: UpkeepWorld) -> None:
+    def reach_another_member() -> None:
+        raise MemberUnreachable("another member responds", context={"call": "Defragment", "reason": "wrong-member"})
+
+    world.during = reach_another_member
+
+    assert world.work.defragment_next().reason == "endpoint"
+    assert read_upkeep(world.archive) == UpkeepRecord()
 
 
 def test_replica_that_does_not_lead_does_nothing(world: UpkeepWorld) -> None:

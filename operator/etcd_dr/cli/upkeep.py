@@ -2,6 +2,7 @@
 
 - The plan is shown before the question. It is made anew before each member, so a leader that changed still comes last.
 - What forbids it is part of the answer, beside what was done until then.
+- An active NOSPACE alarm is always reported, because the cluster rejects writes even after a successful run.
 """
 
 from __future__ import annotations
@@ -18,12 +19,15 @@ from etcd_dr.domain.documents import exact_document
 from etcd_dr.domain.health.findings.rule import listing
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
 from etcd_dr.domain.text import count, plain, size
+from etcd_dr.domain.upkeep.alarm import SpaceAlarm
 from etcd_dr.domain.upkeep.plan import Obstacle, UpkeepPlan
 from etcd_dr.domain.upkeep.record import Defragmentation
 from etcd_dr.errors import Busy, Cancelled, EtcdError
 from etcd_dr.wiring.members import check_members
 from etcd_dr.wiring.upkeep import upkeep_ports
 from etcd_dr.workflows.upkeep.defragment import Defragmenter
+
+_WRITES_BLOCKED_EXIT_STATUS = 1
 
 
 def defragment(run: Run, options: MembersDefragment) -> int:
@@ -66,6 +70,9 @@ def defragment(run: Run, options: MembersDefragment) -> int:
                     raise
     if obstacle is not None:
         obstacle = replace(obstacle, next_step=run.paste.completed(obstacle.next_step))
+    alarm = work.alarm
+    if alarm is not None:
+        alarm = replace(alarm, next_step=run.paste.completed(alarm.next_step))
     freed = sum(each.freed_bytes or 0 for each in work.done)
     document = {
         "cluster": cluster,
@@ -74,10 +81,12 @@ def defragment(run: Run, options: MembersDefragment) -> int:
         "defragmented": exact_document(work.done),
         "freed_bytes": freed,
         "obstacle": exact_document(obstacle),
+        "alarm": exact_document(alarm),
     }
-    run.answer(document, lambda: _ending(work, plan, obstacle, freed))
+    run.answer(document, lambda: _ending(work, plan, obstacle, alarm, freed))
     if obstacle is None:
-        return 0
+        can_proceed = options.dry_run and bool(plan.due)
+        return 0 if alarm is None or can_proceed else _WRITES_BLOCKED_EXIT_STATUS
     return EtcdError.exit_status if any(each.failure for each in work.done) else Busy.exit_status
 
 
@@ -98,7 +107,9 @@ def _plan_table(plan: UpkeepPlan) -> Table:
     return table(("MEMBER", "DB", "IN USE", "PLAN"), rows, right=("DB", "IN USE"), unknown="-")
 
 
-def _ending(work: Defragmenter, plan: UpkeepPlan, obstacle: Obstacle | None, freed: int) -> Page:
+def _ending(
+    work: Defragmenter, plan: UpkeepPlan, obstacle: Obstacle | None, alarm: SpaceAlarm | None, freed: int
+) -> Page:
     if obstacle is not None:
         word = "stopped" if work.done else "not now"
         yield facts([((word, "bad"), obstacle.summary), ("next", (obstacle.next_step, "whole"))])
@@ -106,3 +117,5 @@ def _ending(work: Defragmenter, plan: UpkeepPlan, obstacle: Obstacle | None, fre
         yield f"freed {size(freed)} on {count(len(work.done), 'member')}", "good"
     else:
         yield "nothing forbids it; nothing was changed" if plan.due else "no member needs it"
+    if alarm is not None:
+        yield facts([(("alarm", "bad"), alarm.summary), ("next", (alarm.next_step, "whole"))])

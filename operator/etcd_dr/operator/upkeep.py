@@ -4,12 +4,13 @@
 - No snapshot and no count of keys of this process is under way meanwhile: it holds `saving` and `counting`. It gives way
   to a snapshot that is under way, and one that falls due waits for one member.
 - What keeps it from being done is no failure: it is logged when it changes, and shown as a metric.
+- If the NOSPACE alarm is still active when no member needs defragmentation, that is logged once as an error.
 """
 
 from __future__ import annotations
 
 from etcd_dr.domain.documents import chosen_document
-from etcd_dr.domain.upkeep.plan import Obstacle, Reason, plan_upkeep, snapshot_under_way
+from etcd_dr.domain.upkeep.plan import Obstacle, Reason, UpkeepPlan, plan_upkeep, snapshot_under_way
 from etcd_dr.domain.upkeep.record import Defragmentation
 from etcd_dr.errors import EtcdError
 from etcd_dr.operator.jobs import held
@@ -19,7 +20,7 @@ from etcd_dr.ports.operator import Term
 from etcd_dr.workflows.upkeep.defragment import Defragmenter
 from etcd_dr.workflows.upkeep.record import read_upkeep
 
-_DISK_AGAIN_SECONDS = 3600.0  # nodes are not visited every minute
+_NODE_RECHECK_SECONDS = 3600.0  # nodes are not visited every minute
 
 
 class UpkeepRuns:
@@ -28,22 +29,34 @@ class UpkeepRuns:
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope
         self._rests_until = 0.0
+        self._has_reported_alarm = False
 
     def look(self) -> None:
         """Defragment the next member that needs it, unless something forbids it."""
         scope = self._scope
         with scope.term() as term:
-            if term is None or not self._is_needed():
+            plan = self._plan_from_last_round() if term is not None else None
+            if plan is not None:
+                self._report_alarm(plan)
+            if term is None or plan is None or not plan.due:
                 self._show(None)
             elif scope.context.clock.monotonic() >= self._rests_until:
                 with scope.job("upkeep"):
                     self._note(self._defragment_next(term))
 
-    def _is_needed(self) -> bool:
+    def _plan_from_last_round(self) -> UpkeepPlan | None:
         seen, state = self._scope.watch.last_round, self._scope.state
         if seen is None or not state.store_was_asked:
-            return False
-        return bool(plan_upkeep(seen, state.upkeep, when_needed=True).due)
+            return None
+        return plan_upkeep(seen, state.upkeep, when_needed=True)
+
+    def _report_alarm(self, plan: UpkeepPlan) -> None:
+        if plan.alarm is None or plan.due:
+            self._has_reported_alarm = False
+        elif not self._has_reported_alarm:
+            self._has_reported_alarm = True
+            fields = chosen_document(plan.alarm, "kind summary next_step")
+            self._scope.archive.emit("defragmentation.alarm_active", level="error", **fields)
 
     def _defragment_next(self, term: Term) -> Defragmentation | Obstacle | None:
         scope = self._scope
@@ -62,8 +75,8 @@ class UpkeepRuns:
         scope = self._scope
         self._show(outcome if isinstance(outcome, Obstacle) else None)
         if isinstance(outcome, Obstacle):
-            if outcome.reason is Reason.DISK:
-                self._rests_until = scope.context.clock.monotonic() + _DISK_AGAIN_SECONDS
+            if outcome.reason in (Reason.DISK, Reason.LIVENESS_PROBE):
+                self._rests_until = scope.context.clock.monotonic() + _NODE_RECHECK_SECONDS
             return
         scope.update(upkeep=read_upkeep(scope.archive))
         if outcome is None:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
 from functools import partial
 
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config import Target
+from etcd_dr.config.connections import PodsSection
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.report import Thresholds
+from etcd_dr.domain.nodes.probes import member_liveness_seconds
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.snapshots.facts import SnapshotFacts
-from etcd_dr.domain.upkeep.plan import PlannedMember
-from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
+from etcd_dr.domain.upkeep.plan import NodeLimits, PlannedMember
+from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, KubernetesError, UsageError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import (
     cluster_observer,
@@ -23,7 +26,7 @@ from etcd_dr.wiring.members import (
     talos_nodes,
 )
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.upkeep.defragment import UpkeepPorts
+from etcd_dr.workflows.upkeep.defragment import Defragments, UpkeepPorts
 
 _NODES_SECONDS = 30.0
 
@@ -44,14 +47,42 @@ def upkeep_ports(
         archive=archive,
         look=look,
         connector=connect_members(target, context),
-        administer=talos_nodes(target.talos, context).open
-        if target.talos is not None
-        else connect_etcd(target.need_etcd(), context).administer,
-        free_bytes=partial(_free_bytes, target, context),
+        administer=partial(_administer, target, context),
+        node_limits=partial(_node_limits, target, context),
     )
 
 
-def _free_bytes(target: Target, context: Context, seen: ClusterRound, member: PlannedMember) -> int | None:
+def _administer(target: Target, context: Context, endpoint: str, member_id: int) -> Defragments:
+    if target.talos is not None:
+        return talos_nodes(target.talos, context).open(endpoint)
+    admin = connect_etcd(target.need_etcd(), context).administer(endpoint)
+    admin.pin(member_id)
+    return admin
+
+
+def _node_limits(target: Target, context: Context, seen: ClusterRound, member: PlannedMember) -> NodeLimits:
+    nodes = _inspect_nodes(target, context, seen, member)
+    free_bytes = next((node.disk.free_bytes for node in nodes if node.disk is not None), None)
+    pods = target.control_plane.in_pods if target.control_plane is not None else None
+    if pods is not None:
+        return NodeLimits(free_bytes, _pod_liveness_seconds(pods, context, member))
+    return NodeLimits(free_bytes, next((node.etcd.liveness_seconds for node in nodes if node.etcd is not None), None))
+
+
+def _pod_liveness_seconds(section: PodsSection, context: Context, member: PlannedMember) -> int | None:
+    """Read the probe from the Kubernetes API, which works without the permission to inspect a volume."""
+    from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
+
+    try:
+        with closing(open_statefulset(section)) as pods:
+            report = pods.report(with_volumes=False)
+    except (ConfigError, KubernetesError) as error:
+        context.events.emit("nodes.unread", level="warning", error_code=error.code, error=str(error))
+        return None
+    return member_liveness_seconds(report, member.member)
+
+
+def _inspect_nodes(target: Target, context: Context, seen: ClusterRound, member: PlannedMember) -> list[NodeReport]:
     """Nodes that cannot be read are no error: a pod often has the configuration and not the keys."""
     nodes: list[NodeReport] = []
     try:
@@ -72,4 +103,4 @@ def _free_bytes(target: Target, context: Context, seen: ClusterRound, member: Pl
         raise
     except EtcdDrError as error:
         context.events.emit("nodes.unread", level="warning", error_code=error.code, error=str(error))
-    return next((each.disk.free_bytes for each in nodes if each.disk is not None), None)
+    return nodes

@@ -20,6 +20,7 @@ import yaml
 
 from etcd_dr.adapters.platforms.settings import ConfigFile, EtcdSettings
 from etcd_dr.domain.nodes.etcd import ConfigFault, Launch, parse_flags
+from etcd_dr.domain.nodes.probes import liveness_seconds
 from etcd_dr.domain.nodes.report import PodManifest
 from etcd_dr.domain.yaml_text import yaml_text
 
@@ -74,7 +75,7 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
         files=files,
     )
     return EtcdManifest(
-        launch=replace(launch, liveness_seconds=_liveness_seconds(container)),
+        launch=replace(launch, liveness_seconds=liveness_seconds(container)),
         signature=settings.signature,
         program=PurePosixPath(command[0]).name,
         container=str(container.get("name", "etcd")),
@@ -178,15 +179,6 @@ def _environment(container: dict[str, Any]) -> dict[str, str]:
         for entry in entries
         if isinstance(entry, dict) and "name" in entry and "value" in entry
     }
-
-
-def _liveness_seconds(container: dict[str, Any]) -> int | None:
-    """Return how long the kubelet lets its liveness probe fail before it ends it (Kubernetes, Probe)."""
-    probe = container.get("livenessProbe")
-    if not isinstance(probe, dict):
-        return None
-    times, period = probe.get("failureThreshold", 3), probe.get("periodSeconds", 10)
-    return times * period if isinstance(times, int) and isinstance(period, int) else None
 
 
 def _on_host(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:

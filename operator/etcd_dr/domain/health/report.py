@@ -28,6 +28,7 @@ from etcd_dr.domain.upkeep.record import Defragmentation
 from etcd_dr.errors import AccessDenied, ConfigError, Failure
 
 OUT_OF_REACH = "not asked: each answers on its own machine only"
+_RECLAIMABLE_QUOTA_SHARE = 0.1
 EvidenceValue = str | int | float | bool | None
 
 
@@ -416,7 +417,7 @@ class Thresholds:
     """The quota where neither status nor metrics tell it; 0: unknown, and the rule stays silent."""
     fragmented_ratio: float = 0.5
     fragmented_min_bytes: float = 100 * 1024.0 * 1024.0
-    """Less than this share of the file in use, above this much in use (etcd-mixin)."""
+    """Less than this share of the file is in use, and at least this much can be reclaimed. See `is_fragmented`."""
     growth_horizon_seconds: float = 4 * 3600.0
     growth_min_history_seconds: float = 1800.0
     """The database will reach its quota within the horizon at the pace of the history (etcd-mixin)."""
@@ -454,10 +455,20 @@ class Thresholds:
     version_mix_seconds: float = 3600.0
     """Mixed minor versions are an upgrade under way for this long, and worth a warning afterwards."""
 
-    def is_fragmented(self, status: MemberStatus) -> bool:
-        """Tell whether so much of a member's file is free that defragmenting it is worth while."""
-        in_use = status.db_in_use_bytes
-        return in_use is not None and self.fragmented_min_bytes <= in_use < self.fragmented_ratio * status.db_size_bytes
+    def is_fragmented(self, status: MemberStatus, *, quota: float | None) -> bool:
+        """Return whether defragmenting a member reclaims enough space to justify blocking it.
+
+        That is the case if most of the file is free, or if the file is close to the quota. `quota` is in bytes.
+        """
+        if status.db_in_use_bytes is None:
+            return False
+        reclaimable_bytes = status.db_size_bytes - status.db_in_use_bytes
+        is_mostly_free = status.db_in_use_bytes < self.fragmented_ratio * status.db_size_bytes
+        if is_mostly_free and reclaimable_bytes >= self.fragmented_min_bytes:
+            return True
+        if not quota or reclaimable_bytes < _RECLAIMABLE_QUOTA_SHARE * quota:
+            return False
+        return is_mostly_free or status.db_size_bytes >= self.quota_warning_ratio * quota
 
     def with_overrides(self, overrides: Mapping[str, float]) -> Self:
         """Return these with single values replaced. Raises ConfigError for an unknown name or a negative value."""

@@ -2,31 +2,37 @@
 
 - A member answers nothing while it is defragmented. So every voter must answer and be up to date, and the others must
   hold the quorum without it. The leader comes last.
-- It is needed where `db.fragmented` is found: both ask `Thresholds.is_fragmented`.
+- `needs_defragmentation` decides whether it is needed, as it does for the finding `db.fragmented`.
 - What is done only when needed cannot go on for ever: a member once a day at most, none for a day after a failure, and
-  where it brought next to nothing not before much more of the file is free.
+  where it brought next to nothing not before much more of the file is free. The daily limit for a member does not apply
+  while the NOSPACE alarm blocks writes.
 - What other processes do, and the room on a disk, is asked for by workflows/upkeep/defragment.py.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Container, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 
 from etcd_dr.domain.cluster import FEWEST_WITH_TOLERANCE, EtcdVersion, MemberStatus, id_text
-from etcd_dr.domain.health.cluster_view import ListedMember
+from etcd_dr.domain.health.cluster_view import ListedMember, raised_alarms
+from etcd_dr.domain.health.findings.disk import needs_defragmentation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.findings.rule import ClusterRound, listing
 from etcd_dr.domain.text import ago, count, size, time_since
 from etcd_dr.domain.upgrades.releases import minor_of
+from etcd_dr.domain.upkeep.alarm import SpaceAlarm, find_space_alarm
 from etcd_dr.domain.upkeep.record import Defragmentation, UpkeepRecord
 
 _REST = timedelta(days=1)
 _WORTH_SHARE = 0.1  # of the file
 _MUCH_MORE = 1.5
 _ROOM_TO_WRITE = 256 << 20  # four files of the WAL
+_CAUTIOUS_BYTES_PER_SECOND = 25 << 20  # a busy network disk
+SPECIFY_MEMBERS = "Specify the client URL of each member instead of a proxy or load balancer: --endpoints URL,URL,URL"
 _SEE_HEALTH = "See what is wrong: etcd-dr health"
 
 
@@ -40,6 +46,7 @@ class Reason(StrEnum):
     RELEASE = "release"
     ENDPOINT = "endpoint"
     DISK = "disk"
+    LIVENESS_PROBE = "liveness-probe"
     SNAPSHOT = "snapshot"
     RECOVERY = "recovery"
     DEFRAGMENTATION = "defragmentation"
@@ -80,6 +87,14 @@ class PlannedMember:
 
 
 @dataclass(frozen=True, slots=True)
+class NodeLimits:
+    """The free disk space on a member's node, and how long its liveness probe may fail. None means unknown, or no probe."""
+
+    free_bytes: int | None = None
+    liveness_seconds: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class UpkeepPlan:
     """The members that answer, in their order. With an `obstacle` none of them is defragmented."""
 
@@ -87,6 +102,7 @@ class UpkeepPlan:
     obstacle: Obstacle | None = None
     free_bytes: int | None = None
     """On the disk of the member that is next; None: not known."""
+    alarm: SpaceAlarm | None = None
 
     @property
     def due(self) -> tuple[PlannedMember, ...]:
@@ -113,10 +129,11 @@ def plan_upkeep(
         if (status := row.status) is not None
     ]
     plan = UpkeepPlan(tuple(sorted(members, key=lambda each: (each.is_leader, each.member))))
+    plan = replace(plan, alarm=find_space_alarm(seen, due_ids={member.member_id for member in plan.due}))
     if members and not plan.due:
         return plan
     obstacle = next(_obstacles(seen, plan), None)
-    return UpkeepPlan(plan.members, obstacle or (_recent_failure(record, seen.now) if when_needed else None))
+    return replace(plan, obstacle=obstacle or (_recent_failure(record, seen.now) if when_needed else None))
 
 
 def lack_of_room(member: PlannedMember, *, free_bytes: int | None) -> Obstacle | None:
@@ -131,14 +148,29 @@ def lack_of_room(member: PlannedMember, *, free_bytes: int | None) -> Obstacle |
     )
 
 
+def short_liveness_probe(member: PlannedMember, *, liveness_seconds: int | None) -> Obstacle | None:
+    """Return an obstacle if the kubelet might restart the member: /livez and /health block during a defragmentation."""
+    copied_bytes = member.db_in_use_bytes or member.db_size_bytes
+    expected_seconds = math.ceil(copied_bytes / _CAUTIOUS_BYTES_PER_SECOND)
+    if liveness_seconds is None or expected_seconds <= liveness_seconds:
+        return None
+    return Obstacle(
+        Reason.LIVENESS_PROBE,
+        f"defragmenting {size(copied_bytes)} on {member.member} can take {expected_seconds} s, but the kubelet restarts "
+        f"the member after its liveness probe has failed for {liveness_seconds} s",
+        f"Raise failureThreshold in etcd's livenessProbe until failureThreshold times periodSeconds is at least "
+        f"{expected_seconds}. For details, see: etcd-dr docs upkeep",
+    )
+
+
 def _own_endpoint(seen: ClusterRound, row: ListedMember) -> str:
-    """Return a URL that leads to this member alone, at best one that it advertises; empty: there is none."""
-    own = [
-        each.endpoint
-        for each in seen.observation.endpoints
-        if (status := each.latest_status) is not None and status.member_id == row.member.id and not each.other_members
+    """Return a URL at which the member responded, preferably one that it advertises. Empty if there is only a proxy."""
+    urls = [
+        endpoint.endpoint
+        for endpoint in seen.observation.endpoints
+        if (status := endpoint.latest_status) is not None and status.member_id == row.member.id and not status.via_proxy
     ]
-    return min(own, key=lambda url: url not in row.member.client_urls, default="")
+    return min(urls, key=lambda url: url not in row.member.client_urls, default="")
 
 
 def _why_skipped(
@@ -148,12 +180,13 @@ def _why_skipped(
         return "etcd defragments no learner"
     if not when_needed:
         return ""
-    if not seen.thresholds.is_fragmented(status):
+    if row.seen is None or not needs_defragmentation(seen, row.seen, status):
         return "not needed"
     last = record.last_of(id_text(row.member.id))
     if last is None or last.freed_bytes is None:
         return ""
-    if _is_recent(last, seen.now):
+    are_writes_blocked = any(alarm.kind == "NOSPACE" for alarm in raised_alarms(seen.view))
+    if _is_recent(last, seen.now) and not are_writes_blocked:
         return f"defragmented {ago(last.begun_at, now=seen.now)}"
     free_then, free_now = (
         last.before_bytes - (last.in_use_bytes or 0),
@@ -183,6 +216,9 @@ def _recent_failure(record: UpkeepRecord, now: datetime) -> Obstacle | None:
 
 def _obstacles(seen: ClusterRound, plan: UpkeepPlan) -> Iterator[Obstacle]:
     """Yield what forbids it, what explains most first."""
+    if proxies := listing(endpoint.endpoint for endpoint in seen.view.answering if endpoint.is_proxy):
+        summary = f"{proxies} is a gRPC proxy, which cannot send a request to a specific member"
+        yield Obstacle(Reason.ENDPOINT, summary, SPECIFY_MEMBERS)
     yield from _of_quorum(seen, plan)
     for finding in evaluate(seen):
         if (reason := _FORBIDDING_FINDINGS.get(finding.code)) is not None:
@@ -190,12 +226,6 @@ def _obstacles(seen: ClusterRound, plan: UpkeepPlan) -> Iterator[Obstacle]:
                 reason, f"{finding.member}: {finding.summary}" if finding.member else finding.summary, _SEE_HEALTH
             )
     yield from _of_versions(seen)
-    if hidden := listing(each.member for each in plan.due if not each.endpoint):
-        yield Obstacle(
-            Reason.ENDPOINT,
-            f"no endpoint leads to {hidden} alone, so another member might be the one that stands still",
-            "Name each member's own URL, and no load balancer: --endpoints URL,URL,URL",
-        )
     for endpoint in seen.view.answering:
         metrics = endpoint.http.metrics.value
         if metrics is not None and metrics.open_snapshot_streams:

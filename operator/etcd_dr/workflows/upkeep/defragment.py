@@ -1,7 +1,7 @@
 """Defragment the member that is next, where nothing forbids it (domain/upkeep/plan.py).
 
-1. Look at the members and at the store, and then at the disk of the member that is next.
-2. Wait until a compaction has ended there.
+1. Look at the members and at the store, and then at the disk and the liveness probe of the member that is next.
+2. Find an endpoint that leads to that member, and wait until a compaction has ended there.
 3. Write into the store that it is under way, and look at members and store once more. A recovery or a scheduled snapshot
    writes its lock or claim first and reads our record then, so of two that begin at once at least one sees the other.
 4. Defragment, and write what came of it. Where the call timed out, the member may still be at it, and others go on waiting.
@@ -20,13 +20,17 @@ from typing import Protocol
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.text import ago
+from etcd_dr.domain.upkeep.alarm import SpaceAlarm
 from etcd_dr.domain.upkeep.plan import (
+    SPECIFY_MEMBERS,
+    NodeLimits,
     Obstacle,
     PlannedMember,
     Reason,
     UpkeepPlan,
     lack_of_room,
     plan_upkeep,
+    short_liveness_probe,
     snapshot_under_way,
 )
 from etcd_dr.domain.upkeep.record import Defragmentation, UpkeepRecord
@@ -34,6 +38,8 @@ from etcd_dr.errors import EtcdError, MemberTimeout, StoreDenied, StoreError
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.health.observe_cluster import reachable_url
+from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.member_steps import await_compaction
 from etcd_dr.workflows.recovery.status import read_lock
 from etcd_dr.workflows.recovery.work import RecoveryLimits
@@ -44,6 +50,7 @@ _LIMITS = RecoveryLimits()
 _UPLOAD_LIVES = timedelta(minutes=15)  # an older one is taken for what an interrupted run left
 _REST_SECONDS = 3.0
 _MOST_RESTS = 40
+_ENDPOINT_REASONS = ("wrong-member", "proxy")
 
 
 class Defragments(Protocol):
@@ -56,16 +63,16 @@ class Defragments(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class UpkeepPorts:
-    """`look` makes a new round of all members. `free_bytes` is what the disk of a member has free, None where that is
-    not known. `archive` None: there is no store, so nothing is known of other processes, and nothing is recorded."""
+    """`look` makes a new round of all members. `administer` takes an endpoint and a member ID, and returns a connection
+    that reaches only that member. `archive` None: there is no store, so nothing is known of other processes, and nothing is recorded."""
 
     context: Context
     pause: Pause
     archive: Archive | None
     look: Callable[[], ClusterRound]
     connector: EtcdConnector
-    administer: Callable[[str], Defragments]
-    free_bytes: Callable[[ClusterRound, PlannedMember], int | None]
+    administer: Callable[[str, int], Defragments]
+    node_limits: Callable[[ClusterRound, PlannedMember], NodeLimits]
 
 
 @dataclass(slots=True)
@@ -76,14 +83,23 @@ class Defragmenter:
     by: str
     when_needed: bool
     done: list[Defragmentation] = field(default_factory=list)
+    alarm: SpaceAlarm | None = None
+    """The NOSPACE alarm, as of the latest check of the members."""
 
     def plan(self) -> UpkeepPlan:
         """Return what would be done now. Nothing is changed."""
-        seen, plan = self._look()  # 1
+        return self._check_node(*self._look())
+
+    def _check_node(self, seen: ClusterRound, plan: UpkeepPlan) -> UpkeepPlan:
+        """Return the plan with any obstacle on the node of the next member."""
         if plan.obstacle is not None or not plan.due:
             return plan
-        free = self.ports.free_bytes(seen, plan.due[0])
-        return replace(plan, obstacle=lack_of_room(plan.due[0], free_bytes=free), free_bytes=free)
+        member = plan.due[0]
+        limits = self.ports.node_limits(seen, member)
+        obstacle = lack_of_room(member, free_bytes=limits.free_bytes) or short_liveness_probe(
+            member, liveness_seconds=limits.liveness_seconds
+        )
+        return replace(plan, obstacle=obstacle, free_bytes=limits.free_bytes)
 
     def defragment_all(self, on_done: Callable[[Defragmentation], object]) -> Obstacle | None:
         """Defragment one after the other, and return what ended that early. What may pass is waited for, two minutes or so."""
@@ -106,15 +122,17 @@ class Defragmenter:
 
     def defragment_next(self) -> Defragmentation | Obstacle | None:
         """Defragment one member, and return what came of it, or why not; None: none is due."""
-        plan = self.plan()
+        seen, plan = self._look()  # 1
+        plan = self._check_node(seen, plan)
         if plan.obstacle is not None or not plan.due:
             return plan.obstacle
         member = plan.due[0]
         try:
-            with closing(self.ports.connector.connect(member.endpoint)) as asked:
-                await_compaction(asked.status, self.ports.pause, _LIMITS)  # 2
+            endpoint = self._find_endpoint(seen, member)  # 2
+            with connect_to_member(self.ports.connector, endpoint, member.member_id) as connection:
+                await_compaction(connection.status, self.ports.pause, _LIMITS)
         except EtcdError as error:
-            return Obstacle(Reason.QUORUM, f"{member.member}: {error.message}", "See what is wrong: etcd-dr health")
+            return _unreachable(member, error)
         begun = Defragmentation(
             member=member.member,
             member_id=id_text(member.member_id),
@@ -137,19 +155,38 @@ class Defragmenter:
         except BaseException:
             self._withdraw(begun)
             raise
-        return self._defragment(plan.due[0], begun, listed={id_text(row.member.id) for row in seen.view.listed})  # 4
+        listed = {id_text(row.member.id) for row in seen.view.listed}
+        return self._defragment(replace(plan.due[0], endpoint=endpoint), begun, listed=listed)  # 4
 
-    def _defragment(self, member: PlannedMember, begun: Defragmentation, *, listed: Collection[str]) -> Defragmentation:
+    def _find_endpoint(self, seen: ClusterRound, member: PlannedMember) -> str:
+        """Return the planned endpoint, or the member's advertised URL if that endpoint now leads to other members."""
+        try:
+            with connect_to_member(self.ports.connector, member.endpoint, member.member_id) as connection:
+                connection.status(deadline=_LIMITS.call_deadline)
+        except EtcdError as error:
+            row = next(row for row in seen.view.listed if row.member.id == member.member_id)
+            advertised_url = reachable_url(row.member, [member.endpoint])
+            if error.context.get("reason") not in _ENDPOINT_REASONS or advertised_url is None:
+                raise
+            return advertised_url
+        return member.endpoint
+
+    def _defragment(
+        self, member: PlannedMember, begun: Defragmentation, *, listed: Collection[str]
+    ) -> Defragmentation | Obstacle:
         clock, may_go_on = self.ports.context.clock, False
         since = clock.monotonic()
         done = begun.but(before_bytes=member.db_size_bytes, in_use_bytes=member.db_in_use_bytes)
         try:
-            with closing(self.ports.administer(member.endpoint)) as admin:
+            with closing(self.ports.administer(member.endpoint, member.member_id)) as admin:
                 admin.defragment(deadline=begun.seconds)
             done = done.but(seconds=round(clock.monotonic() - since, 3))
-            with closing(self.ports.connector.connect(member.endpoint)) as asked:
-                done = done.but(after_bytes=asked.status(deadline=_LIMITS.change_deadline).db_size_bytes)
+            with connect_to_member(self.ports.connector, member.endpoint, member.member_id) as connection:
+                done = done.but(after_bytes=connection.status(deadline=_LIMITS.change_deadline).db_size_bytes)
         except EtcdError as error:
+            if error.context.get("call") == "Defragment" and error.context.get("reason") in _ENDPOINT_REASONS:
+                self._withdraw(begun)  # the request was not sent
+                return _unreachable(member, error)
             done = done.but(seconds=round(clock.monotonic() - since, 3), failure=error.message)
             may_go_on = isinstance(error, MemberTimeout)
         self.done.append(done)
@@ -164,6 +201,7 @@ class Defragmenter:
         seen, record = self.ports.look(), self._record()
         finished = [int(each.member_id, 16) for each in self.done]
         plan = plan_upkeep(seen, record, when_needed=self.when_needed, finished=finished)
+        self.alarm = plan.alarm
         if plan.members and not plan.due:
             return seen, plan
         return seen, replace(plan, obstacle=next(self._work_of_others(record, own), plan.obstacle))
@@ -200,3 +238,10 @@ class Defragmenter:
     def _write(self, record: UpkeepRecord) -> None:
         if self.ports.archive is not None:
             write_upkeep(self.ports.archive, record)
+
+
+def _unreachable(member: PlannedMember, error: EtcdError) -> Obstacle:
+    summary = f"{member.member}: {error.message}"
+    if error.context.get("reason") in _ENDPOINT_REASONS:
+        return Obstacle(Reason.ENDPOINT, summary, SPECIFY_MEMBERS)
+    return Obstacle(Reason.QUORUM, summary, "See what is wrong: etcd-dr health")

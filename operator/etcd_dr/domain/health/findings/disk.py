@@ -188,11 +188,22 @@ def growing(seen: ClusterRound, endpoint: EndpointObservation, status: MemberSta
         )
 
 
-@rule.member(Code("db.fragmented", "warning", "Less than half of the file is in use, and more than 100 MiB.",
+def needs_defragmentation(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> bool:
+    """Return whether a member is fragmented. If the quota is unknown, a NOSPACE alarm shows that the file has reached it."""
+    quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
+    if not quota and any(alarm.kind == "NOSPACE" for alarm in raised_alarms(seen.view)):
+        quota = status.db_size_bytes
+    return seen.thresholds.is_fragmented(status, quota=quota)
+
+
+@rule.member(Code("db.fragmented", "warning",
+                  "Less than half of the file is in use, and at least 100 MiB or a tenth of the quota can be reclaimed.",
                   "Defragment one member after the other: etcd-dr docs upkeep"))  # fmt: skip
 def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     in_use, size = status.db_in_use_bytes, status.db_size_bytes
-    if in_use is not None and seen.thresholds.is_fragmented(status):
+    if in_use is None or in_use >= seen.thresholds.fragmented_ratio * size:
+        return  # if such a file needs defragmentation, db.near_quota reports it
+    if needs_defragmentation(seen, endpoint, status):
         yield Found(
             f"only {in_use / size:.0%} of the database file is in use",
             "Defragment one member after the other, the leader last, and not while a snapshot is taken; each one "

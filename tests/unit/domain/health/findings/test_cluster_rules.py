@@ -65,6 +65,7 @@ MEMBERSHIP: Cases = {
         "{endpoint m1 other_members=(0x102,)|}",
         {"members": "m1, m2", "heard": 3, "listed": 3},
     ),
+    f"warning endpoint.proxy {M1}": ("status m1 via_proxy={True|False}", {"endpoint": M1}),
     "warning members.lists_differ m3": (
         "status m3 applied=1990; lists m3 m1 {|m2} m3",
         {"missing_here": "m2 (voter, https://m2.example:2380)", "only_here": ""},
@@ -177,7 +178,9 @@ DATA: Cases = {
     "critical db.near_quota m2: the quota of its status": ("size m2 90 quota={100|200}", {}),
     "warning db.growing m2": ("wait 120; size m2 {1224|210}", {"grown_bytes": 1 << 30, "within_seconds": 7200}),
     "warning db.growing m2: a burst is not extrapolated": ("wait {31|29}; size m2 1024", {}),
-    "warning db.fragmented m2": ("size m2 250 used={101|99}", {}),
+    "warning db.fragmented m2": ("size m2 250 used={124|126}", {}),
+    "warning db.fragmented m2: little live data": ("size m2 {103|101} used=2", {}),
+    "warning db.fragmented m2: small quota": ("size m2 {13|11} used=2 quota=100", {}),
     "critical disk.slow_fsync m2": (
         "disk m2 0 0 seconds=1.024; wait 1; disk m2 {10 990|1000 0} seconds=1.024",
         {"p99_at_most_seconds": 1.024, "window_seconds": 60.0},

@@ -510,7 +510,7 @@ OF_THE_ROUND: dict[str, Callable[[], TalosObservation]] = {
     "member.applied_lag": lambda: third(status=status(3, raft_index=9000)),
     "members.lists_differ": lambda: third(members=Answer(MEMBERS[:2])),
     "alarm.nospace": lambda: third(alarms=Answer((Alarm(3, "NOSPACE"),))),
-    "db.near_quota": lambda: third(status=status(3, db_size_bytes=1900 << 20)),
+    "db.near_quota": lambda: third(status=status(3, db_size_bytes=1900 << 20, db_in_use_bytes=1800 << 20)),
     "certificate.expiring": lambda: seen(own=talosconfig(ends=timedelta(days=3))),
     "certificate.expired": lambda: seen(own=talosconfig(ends=timedelta(hours=-1))),
 }

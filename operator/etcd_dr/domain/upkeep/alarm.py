@@ -1,0 +1,61 @@
+"""The NOSPACE alarm, which blocks writes until it is disarmed. Defragmentation frees space but does not disarm it."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from dataclasses import dataclass
+
+from etcd_dr.domain.cluster import NEARLY_FULL
+from etcd_dr.domain.health.cluster_view import raised_alarms
+from etcd_dr.domain.health.findings.rule import ClusterRound
+from etcd_dr.domain.health.report import quota_bytes
+
+_RUNBOOK = "etcd-dr docs runbooks/space"
+
+
+@dataclass(frozen=True, slots=True)
+class SpaceAlarm:
+    """An active NOSPACE alarm. `members` are the members that raised it."""
+
+    kind: str
+    members: tuple[str, ...]
+    summary: str
+    next_step: str
+
+
+def find_space_alarm(seen: ClusterRound, *, due_ids: Container[int]) -> SpaceAlarm | None:
+    """Return the alarm if it is active. The advice assumes that the members in `due_ids` are defragmented first."""
+    members = sorted(seen.view.label(alarm.member_id) for alarm in raised_alarms(seen.view) if alarm.kind == "NOSPACE")
+    if not members:
+        return None
+    summary = "the NOSPACE alarm is active, and etcd rejects writes until it is disarmed"
+    return SpaceAlarm("NOSPACE", tuple(members), summary, _next_step(seen, due_ids))
+
+
+def _next_step(seen: ClusterRound, due_ids: Container[int]) -> str:
+    if any(alarm.kind != "NOSPACE" for alarm in raised_alarms(seen.view)):
+        return "Do not disarm it yet, because that also clears another active alarm. Check the cluster: etcd-dr health"
+    statuses = seen.view.statuses
+    endpoint = next((endpoint for endpoint, status in statuses if not status.is_learner), statuses[0][0]).endpoint
+    disarm = seen.commands.etcdctl(endpoint, "alarm", "disarm")
+    if full_members := ", ".join(_full_members(seen, due_ids)):
+        return (
+            f"The database is still at its quota on {full_members}, so the alarm would return. Compact the history or "
+            f"delete keys, and defragment again: {_RUNBOOK}. Then disarm the alarm: {disarm}"
+        )
+    if any(status.member_id in due_ids for _, status in statuses):
+        return f"After all members are defragmented, disarm the alarm: {disarm}"
+    return f"Disarm the alarm: {disarm}. If it returns, free more space: {_RUNBOOK}"
+
+
+def _full_members(seen: ClusterRound, due_ids: Container[int]) -> list[str]:
+    """Return the members that are known to remain at their quota after the planned defragmentations."""
+    members = []
+    for endpoint, status in seen.view.statuses:
+        quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
+        size_bytes = status.db_size_bytes
+        if status.member_id in due_ids and status.db_in_use_bytes is not None:
+            size_bytes = status.db_in_use_bytes
+        if quota and size_bytes >= NEARLY_FULL * quota:
+            members.append(seen.view.label_of(endpoint))
+    return sorted(members)
