@@ -41,6 +41,8 @@ class Traits:
     """Lists in order of the whole key, as S3 promises; weed walks a tree, so `a/b` comes before `a-b`."""
     forgets_folders_at_once: bool = True
     """A folder is gone with its last object; weed takes a few seconds."""
+    keeps_folders_of_aborted_uploads: bool = False
+    """rclone creates the directories when an upload starts, and does not remove them."""
     can_plant: bool = True
     """Other programs can put names there that are no keys of ours."""
     has_dates_of_now: bool = True
@@ -90,7 +92,11 @@ _SUBJECTS = {
     "fake-without-conditions": partial(_fake, put_if_absent=False),
     "directory": _directory,
     "weed": partial(_s3, fixture="s3_server", traits=Traits(orders_by_key=False, forgets_folders_at_once=False)),
-    "rclone": partial(_s3, fixture="lying_s3_server", traits=Traits(put_if_absent=False, can_plant=False)),
+    "rclone": partial(
+        _s3,
+        fixture="lying_s3_server",
+        traits=Traits(put_if_absent=False, can_plant=False, keeps_folders_of_aborted_uploads=True),
+    ),
     "particular": _particular,
 }
 _SLOW = {"weed", "rclone", "particular"}
@@ -192,7 +198,8 @@ def test_write_check_leaves_no_object_and_no_upload(subject: Subject) -> None:
     subject.store.check_writable("v1/prod/snapshots/new/data")
 
     assert keys(subject.store) == []
-    assert list(subject.store.list_folders("")) == []
+    if not subject.traits.keeps_folders_of_aborted_uploads:
+        assert list(subject.store.list_folders("")) == []
     assert list(subject.store.unfinished_uploads("v1/")) == []
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from etcd_dr.domain.changes.recording import RecordingState
 from etcd_dr.domain.leader_status import LeaderStatus, VanishedObjects
 from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
 from etcd_dr.domain.snapshots.proof import ProofLevel
@@ -54,6 +55,22 @@ def test_standby_reports_a_new_snapshot_and_the_next_one(world: ReplicaWorld) ->
     assert status_of(world["b"])["recoverable"] == "yes-but"
     metrics = ["recoverable answer=no", "restorable_points", "next_run_timestamp_seconds"]
     assert scrape(world["b"].scope, metrics) == scrape(world["a"].scope, metrics)
+
+
+def test_standby_reports_how_far_the_leader_has_recorded_changes(world: ReplicaWorld) -> None:
+    world["a"].look()
+    world.pass_seconds(60)
+    [snapshot] = world.catalogue.snapshots
+    until = world.clock.now()
+    world["a"].scope.update(
+        recording=RecordingState(until, snapshot.manifest.database.revision + 9, stretch=snapshot.id)
+    )
+
+    world.pass_seconds(TWO_RENEWALS_SECONDS)
+
+    leader, standby = (world[name].scope.state.known_changes(world.clock.now()) for name in "ab")
+    assert (standby.covered_until, standby.age) == (until, leader.age)
+    assert (leader.is_received, standby.is_received) == (True, False)
 
 
 def test_standby_reports_a_drill(world: ReplicaWorld) -> None:

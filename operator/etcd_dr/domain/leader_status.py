@@ -10,8 +10,10 @@ import json
 from datetime import datetime
 from hashlib import sha256
 
-from pydantic import AwareDatetime, BaseModel, ConfigDict, NonNegativeInt, ValidationError
+from pydantic import AwareDatetime, BaseModel, ConfigDict, NonNegativeInt, ValidationError, field_validator
 
+from etcd_dr.domain.changes.recording import RecordingState
+from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.errors import Failure
@@ -57,6 +59,30 @@ class VanishedObjects(BaseModel):
         return self.model_copy(update={"vanished": rows})
 
 
+class RecordedProgress(BaseModel):
+    """How far the leader has stored the change log. The fields are those of `RecordingState`."""
+
+    model_config = ConfigDict(frozen=True)
+
+    stretch: str
+    covered_until: AwareDatetime
+    revision: NonNegativeInt
+
+    @field_validator("stretch")
+    @classmethod
+    def _validate_stretch(cls, text: str) -> str:
+        return str(SnapshotId.parse(text))
+
+    @classmethod
+    def summarize(cls, state: RecordingState | None) -> RecordedProgress | None:
+        if state is None or state.stretch is None or state.covered_until is None:
+            return None
+        return cls(stretch=str(state.stretch), covered_until=state.covered_until, revision=state.revision)
+
+    def as_state(self) -> RecordingState:
+        return RecordingState(self.covered_until, self.revision, stretch=SnapshotId.parse(self.stretch))
+
+
 class LeaderStatus(BaseModel):
     """Unknown fields are ignored, so replicas of different releases can run side by side."""
 
@@ -69,6 +95,7 @@ class LeaderStatus(BaseModel):
     failures: NonNegativeInt = 0
     last_failure: Failure | None = None
     objects: VanishedObjects | None = None
+    recording: RecordedProgress | None = None
 
     def encode(self) -> str:
         """Return the status as JSON of bounded size."""

@@ -445,7 +445,7 @@ GAUGES = (
         Row(
             "changes_behind_seconds",
             "age",
-            "how old that end is; another replica than the one that records knows it as of its last reading of the store",
+            "the age of the end of the change log; a standby replica uses the progress that the leader publishes",
         ),
         Row(
             "changes_behind_limit_seconds",

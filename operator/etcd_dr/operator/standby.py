@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import inf
 
-from etcd_dr.domain.leader_status import LeaderStatus
+from etcd_dr.domain.leader_status import LeaderStatus, RecordedProgress
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Clock
 
@@ -28,6 +28,8 @@ class StatusExchange:
     def publish(self, cluster: str) -> str:
         """Return the status of a cluster that this replica leads."""
         state = self._board.of(cluster)
+        if state.leader_recording is not None:
+            self._board.update(cluster, leader_recording=None)
         status = LeaderStatus(
             store_digest=state.store_digest,
             can_read_store=state.store_failure is None,
@@ -35,6 +37,7 @@ class StatusExchange:
             failures=state.failures,
             last_failure=state.last_failure,
             objects=state.vanished_objects,
+            recording=RecordedProgress.summarize(state.recording),
         )
         return status.encode()
 
@@ -44,7 +47,7 @@ class StatusExchange:
         state = self._board.of(cluster)
         if status is None:
             if state.follows_leader:
-                self._board.update(cluster, follows_leader=False)
+                self._board.update(cluster, follows_leader=False, leader_recording=None)
             return
         changes = {
             "follows_leader": True,
@@ -52,6 +55,7 @@ class StatusExchange:
             "failures": status.failures,
             "last_failure": status.last_failure,
             "leader_objects": status.objects or state.leader_objects,
+            "leader_recording": status.recording.as_state() if status.recording is not None else None,
         }
         if any(getattr(state, name) != value for name, value in changes.items()):
             self._board.update(cluster, **changes)

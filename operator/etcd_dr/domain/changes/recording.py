@@ -277,20 +277,26 @@ def known_changes(
     seen_at: datetime | None,
     now: datetime,
     recording: RecordingState | None = None,
+    leader_recording: RecordingState | None = None,
     unread: Failure | None = None,
 ) -> KnownChanges | None:
-    """Return what is known; None: nothing is recorded, nor was it. `seen_at`: when the store was read."""
+    """Return the state of the change log, or None if changes were never recorded.
+
+    `seen_at` is when the store was read. `recording` is the progress of this process since then, and
+    `leader_recording` is the progress that another replica has published.
+    """
     if catalogue is None or seen_at is None:
         return None
-    if not terms.is_enabled and recording is None and (log is None or not log.spans):
+    progress = recording or leader_recording
+    if not terms.is_enabled and progress is None and (log is None or not log.spans):
         return None
     proven = [snapshot for snapshot in catalogue.snapshots if snapshot.is_proven]
     compared = [snapshot for snapshot in catalogue.snapshots if snapshot.manifest.changes is not None]
-    is_ours = recording is not None and recording.stretch is not None
+    is_current = progress is not None and progress.stretch is not None
     return KnownChanges(
         terms,
-        now if is_ours else seen_at,
-        covered_times(log or ChangeLog(), catalogue.snapshots, recording=recording),
+        now if is_current else seen_at,
+        covered_times(log or ChangeLog(), catalogue.snapshots, recording=progress),
         recording,
         compared[-1] if compared else None,
         compared_times(map(compared_snapshot, proven)),
