@@ -123,12 +123,15 @@ def test_member_list_of_a_grpc_proxy_is_ignored(
     with GrpcProxy(tmp_path / "proxy", etcd_binaries, shared_cluster, resolver_prefix=resolver_prefix) as proxy:
         cli = command_line_for(proxy.url, shared_cluster, tmp_path)
         health = settled(lambda: cli("health", "-o", "json"), lambda done: done.status == 1).document
+        upgrade = cli("upgrade", "check", "--to", "3.7")
         saved = cli("snapshot", "save", "-o", "json")
         defragmented = cli(*DEFRAGMENT)
 
     warnings = {finding["code"] for finding in health["findings"] if finding["severity"] != "info"}
     assert (health["quorum"]["verdict"], warnings - {"member.slow"}) == ("held", {"endpoint.proxy"})
     assert (saved.status, passed_levels(saved)) == (0, ["stored", "intact"])
+    assert upgrade.status != 0
+    assert "hides the members" in " ".join(upgrade.out.split())
     manifest = json.loads(next((tmp_path / "store").rglob("manifest.json")).read_text())
     assert manifest["source"].get("member_id") is None
     assert len(manifest["topology"]) == 3

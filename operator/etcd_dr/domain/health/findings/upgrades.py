@@ -56,9 +56,11 @@ def cluster_unwell(seen: UpgradeSurvey) -> Iterator[Found]:
     quorum, view = seen.cluster.quorum, seen.cluster.view
     alarms = {alarm.kind for each in view.answering for alarm in each.alarms.value or ()}
     silent = [row.label for row in view.listed if row.seen is None and row.member.id not in seen.removed_ids]
+    proxies = [endpoint.endpoint for endpoint in view.answering if endpoint.is_proxy]
     problems = [
         *([f"the quorum is {quorum.verdict}: {quorum.reason}"] if not quorum.verdict.is_held else []),
         *([f"no answer from {listing(silent)}"] if silent else []),
+        *([f"the gRPC proxy {listing(proxies)} hides the members"] if proxies else []),
         *([f"raised alarms: {listing(sorted(alarms))}"] if alarms else []),
     ]
     if problems:
