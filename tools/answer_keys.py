@@ -274,6 +274,7 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "plan": "as it was before the first member; `skipped` says why one is left out",
         "obstacle": "what [forbids it](upkeep.md#what-forbids-it), or ended it early; else null",
         "obstacle.reason": Reason,
+        "alarm": "the [NOSPACE alarm](upkeep.md#the-nospace-alarm) if it is still active, with the step that clears it; else null",
     },
     "doctor": {
         "has_quorum": "null: no member could be asked",

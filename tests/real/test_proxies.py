@@ -126,7 +126,10 @@ def test_member_list_of_a_grpc_proxy_is_ignored(
         upgrade = cli("upgrade", "check", "--to", "3.7")
         saved = cli("snapshot", "save", "-o", "json")
         defragmented = cli(*DEFRAGMENT)
+        assessment = cli("recover", "assess", "-o", "json").document
 
+    assert not any(candidate["is_recommended"] for candidate in assessment["candidates"])
+    assert "down" not in {member["verdict"] for member in assessment["members"]}
     warnings = {finding["code"] for finding in health["findings"] if finding["severity"] != "info"}
     assert (health["quorum"]["verdict"], warnings - {"member.slow"}) == ("held", {"endpoint.proxy"})
     assert (saved.status, passed_levels(saved)) == (0, ["stored", "intact"])

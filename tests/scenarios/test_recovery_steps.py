@@ -10,7 +10,15 @@ import pytest
 
 from etcd_dr.domain.cluster import Alarm, id_text
 from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryState
-from etcd_dr.domain.recovery.steps import AddLearner, CompactHistory, DisarmAlarms, PromoteLearner, RemoveMember, Step
+from etcd_dr.domain.recovery.steps import (
+    AddLearner,
+    CompactHistory,
+    DefragmentMember,
+    DisarmAlarms,
+    PromoteLearner,
+    RemoveMember,
+    Step,
+)
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
@@ -256,6 +264,16 @@ def test_learner_is_promoted_by_the_leader_where_etcd_has_users(world: RecoveryW
     carry_out(PROMOTE, work)
 
     assert (learners(world), len(world.cluster.members)) == ([], 4)
+
+
+def test_member_is_not_defragmented_in_place_of_another(world: RecoveryWorld, work: Work) -> None:
+    world.cluster.raise_alarm("m2", "NOSPACE")
+    step = DefragmentMember(id="defragment-m2", phase=1, member="m2", endpoint=world.cluster["m1"].endpoint, **WORDS)
+
+    with pytest.raises(EtcdError):
+        carry_out(step, work)
+
+    assert "defragment" not in {call for _, call in world.cluster.calls}
 
 
 def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryWorld, work: Work) -> None:

@@ -218,7 +218,7 @@ class UpkeepSection(Section):
     """What the operator does to keep the members' databases small (docs/upkeep.md)."""
 
     defragment: Literal["never", "when-needed"] = "never"
-    """`when-needed`: members of which health finds `db.fragmented`, one after the other, while one can be spared."""
+    """`when-needed`: members with enough reclaimable space, one after the other, while one can be spared."""
 
 
 class TripwireSection(Section):

@@ -65,7 +65,10 @@ def assess(gathered: Gathered) -> Assessment:
     _check_statements(gathered, table)
     cluster, held_because = _gather_evidence(gathered, view, cluster_id)
     members = tuple(_settled(judge_member(row, cluster), cluster) for row in table.rows)
-    blinded = _blinded(gathered, is_held=cluster.is_held)
+    hidden_by_proxy = _hidden_by_proxy(view)
+    if hidden_by_proxy:
+        members = tuple(map(_unknown_if_not_reached, members))
+    blinded = hidden_by_proxy or _blinded(gathered, is_held=cluster.is_held)
     if blinded:
         members = tuple(map(_without_guessed_cause, members))
     verdict = judge_voters(members, is_held=cluster.is_held, held_because=held_because, blinded=blinded)
@@ -469,6 +472,25 @@ def _expired_own(gathered: Gathered) -> Iterator[str]:
                 f"our own client certificate ({certificate.source}) expired at {exact_time_document(certificate.not_after)}: "
                 "no member answers us until it is renewed, whatever its state"
             )
+
+
+def _hidden_by_proxy(view: ClusterView) -> str:
+    """Return why the members cannot be assessed if one of them was reached only through a gRPC proxy."""
+    proxy = next((endpoint.endpoint for endpoint in view.answering if endpoint.is_proxy), None)
+    if proxy is None:
+        return ""
+    return (
+        f"{proxy} is a gRPC proxy, which hides the individual members. "
+        "Specify the client URL of each member: etcd-dr recover assess --endpoints URL,URL,URL"
+    )
+
+
+def _unknown_if_not_reached(member: MemberAssessment) -> MemberAssessment:
+    """Return the member without the verdict `down` if no request was sent to it and its process may be running."""
+    node = member.node_state.value
+    if member.verdict is not MemberVerdict.DOWN or member.tried or (node is not None and node.is_running is False):
+        return member
+    return replace(member, verdict=MemberVerdict.UNKNOWN, evidence=("it cannot be checked through the gRPC proxy",))
 
 
 def _blinded(gathered: Gathered, *, is_held: bool) -> str:

@@ -39,6 +39,10 @@ WHY_SNAPSHOT_AFTER = "it shows that the cluster can be saved as it is now"
 
 def replacements(assessment: Assessment, rates: Rates, options: PlanOptions) -> Iterator[Candidate]:
     """Yield one option for each member that could be replaced, voters first; one with its obstacle where none could."""
+    if assessment.is_held and assessment.blinded:  # a member that cannot be checked may be healthy
+        summary = "replace failed members one by one"
+        yield Candidate(way=Way.REPLACE, summary=summary, obstacle=assessment.blinded, loss=NO_LOSS)
+        return
     ending = sorted(  # they serve from deleted files; the leader last, since it hands over when it is stopped
         (m for m in assessment.answering if m.cause is Cause.FILES_GONE),
         key=lambda m: (m.is_voter, m.is_leader, m.name),  # a learner first: nobody else can join beside it

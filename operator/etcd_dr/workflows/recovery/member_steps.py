@@ -25,6 +25,7 @@ from etcd_dr.errors import AccessDenied, EtcdError, NodeFault, RecoveryError, Ve
 from etcd_dr.ports.context import Pause
 from etcd_dr.ports.control_plane import TalosActor
 from etcd_dr.ports.etcd import EtcdMember
+from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.node_steps import has_ended, look_if_ended
 from etcd_dr.workflows.recovery.talos_steps import has_failed, is_serving, look_at_node, service_text
 from etcd_dr.workflows.recovery.work import NotYet, RecoveryLimits, Work
@@ -87,8 +88,13 @@ class _ByEtcd:
         with self.work.admin(self.place) as admin:
             admin.remove_member(member_id, deadline=self.work.limits.change_deadline)
 
-    def defragment(self, *, deadline: float) -> None:
+    def pin(self, name: str) -> int | None:
+        """Send all later requests to the member with this name, and return its ID."""
+        return pin_by_name(self.member, name, deadline=self.work.limits.call_deadline)
+
+    def defragment(self, member_id: int | None, *, deadline: float) -> None:
         with self.work.admin(self.place) as admin:
+            admin.pin(member_id)
             admin.defragment(deadline=deadline)
 
 
@@ -137,7 +143,10 @@ class _ByNode:
     def remove(self, member_id: int) -> None:
         self.node.remove_member(member_id, deadline=self.work.limits.change_deadline)
 
-    def defragment(self, *, deadline: float) -> None:
+    def pin(self, name: str) -> int | None:  # noqa: ARG002 - a node has only one member
+        return None
+
+    def defragment(self, member_id: int | None, *, deadline: float) -> None:  # noqa: ARG002 - as in `pin`
         self.node.defragment(deadline=deadline)
 
 
@@ -383,9 +392,10 @@ def defragment_member(step: steps.DefragmentMember, work: Work) -> Facts:
         with member_at(place, step, work) as member:
             if _has_room(member, work):
                 return dict(_NOT_FULL)
+            member_id = member.pin(step.member)
             await_compaction(member.status, work.ports.pause, limits)
             sizes.append(member.status(deadline=limits.call_deadline).db_size_bytes)
-            member.defragment(deadline=limits.defragment_deadline(sizes[-1]))
+            member.defragment(member_id, deadline=limits.defragment_deadline(sizes[-1]))
             after = member.status(deadline=limits.change_deadline).db_size_bytes
         return {"before_bytes": sizes[0], "after_bytes": after}
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from functools import partial
@@ -75,6 +75,7 @@ from etcd_dr.workflows.changes.behind import ChangesBehind
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, Lanes
+from etcd_dr.workflows.pinning import connect_to_member
 from etcd_dr.workflows.recovery.status import read_lock
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 
@@ -232,14 +233,14 @@ def _hashes(ports: AssessPorts, view: ClusterView, catalogue: Catalogue | None, 
         return ()
     deadline = ports.limits.hash_deadline(question.largest_bytes)
 
-    def ask(endpoint: str) -> HashKv:
-        with closing(connector.connect(endpoint)) as member:
+    def ask(endpoint: str, member_id: int) -> HashKv:
+        with connect_to_member(connector, endpoint, member_id) as member:
             return member.hash_kv(revision=question.revision, deadline=deadline)
 
     silence = Failure("etcd.timeout", "no answer in time")
     until = ports.context.clock.monotonic() + deadline
     asked = {
-        member_id: _ask(lanes, f"hash {member_id}", partial(ask, endpoint), silence=silence, until=until)
+        member_id: _ask(lanes, f"hash {member_id}", partial(ask, endpoint, member_id), silence=silence, until=until)
         for member_id, endpoint in question.endpoints.items()
     }
     answers = {member_id: answer().value for member_id, answer in asked.items()}

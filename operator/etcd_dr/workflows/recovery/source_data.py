@@ -61,6 +61,7 @@ from etcd_dr.ports.machine import FileSink, RestoreOrder
 from etcd_dr.ports.object_store import Download
 from etcd_dr.workflows.changes.build import fetch_moment
 from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.pinning import pin_by_name
 from etcd_dr.workflows.recovery.work import Work
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.expectations import find_user, judge_login, read_users
@@ -231,6 +232,7 @@ def _stream_survivor(step: FetchSurvivor, work: Work, path: Path) -> Digest | No
     """Stream from a member that serves; None where it does not answer any more and its node must be asked."""
     try:
         with work.member(step.endpoint) as member:
+            pin_by_name(member, step.member, deadline=work.limits.snapshot.call_deadline)
             size_bytes = member.status(deadline=work.limits.snapshot.call_deadline).db_size_bytes
             return save_snapshot(work, member, path, subject=step.endpoint, size_bytes=size_bytes)
     except EtcdError as error:
@@ -246,6 +248,7 @@ def _equals_live(step: FetchSurvivor, work: Work, path: Path, status: DatabaseSt
     deadline = work.limits.snapshot.hash_deadline(status.total_size_bytes)
     try:
         with work.member(step.endpoint) as member:
+            pin_by_name(member, step.member, deadline=work.limits.snapshot.call_deadline)
             live = member.hash_kv(revision=status.current_revision, deadline=deadline)
         mine = boltdb.hash_kv(path, revision=live.revision, compact_revision=live.compact_revision)
     except EtcdError as error:  # it went down meanwhile, or compacted: the pages were read all the same
