@@ -8,6 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
+from etcd_dr.domain.requests import recorded
+from fakes.catalogue import snapshot
 from real.kube_site import KubeSite, make_site
 from real.peers.kube_apiserver import KubeApiserver
 
@@ -31,3 +34,14 @@ def test_request_without_an_operator_is_pending_and_explains_why(site: KubeSite,
     assert (status["phase"], condition["reason"]) == ("Pending", "WaitingForOperator")
     assert "Pending" in site.kubectl("get", plural)
     assert "namespace" in condition["message"]
+
+
+def test_record_of_a_stored_snapshot_does_not_keep_the_default_status(site: KubeSite) -> None:
+    stored = snapshot("2026-08-20 03:00")
+    requests = KubernetesRequestApi(site.account, now=lambda: stored.taken_at, holder="test")
+
+    requests.put_record("prod", str(stored.id), recorded(stored, store="main"))
+
+    [record] = site.admin.get(site.path("etcdsnapshots"))["items"]
+    assert record["status"]["phase"] == "Completed"
+    assert "WaitingForOperator" not in [condition["reason"] for condition in record["status"]["conditions"]]
