@@ -35,7 +35,7 @@ _NEXT_STEPS: Mapping[str, str] = {
     **dict.fromkeys(("disk.full", "disk.inodes", "log.disk_full"), "Delete none of etcd's files. Enlarge its claim: {df}"),
     **dict.fromkeys(("etcd.flags", "etcd.config_file", "etcd.same_identity"), "See how the template starts etcd: {flags}"),
     **dict.fromkeys(("host.incomplete", "host.unreachable"), "See its pod: {describe}\nThen: etcd-dr doctor --timeout 2m"),
-    "host.denied": "The Role that a look at claims needs, and what may refuse its pod: etcd-dr docs pods",
+    "host.denied": "Check your Role, admission policies, and the user and SELinux level of the pods: etcd-dr docs pods",
     "etcd.versions_differ": "Let the rollout end before anything else is changed. See it: {flags}",
     "disk.kind": "etcd needs a block device that keeps what was synced. See the class of its claim: {claim}",
     "log.permission": "runAsUser and fsGroup of the template must fit the files in its claim. See them: {flags}",
