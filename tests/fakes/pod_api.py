@@ -77,6 +77,7 @@ class PodApi(ExitStack):
         container["volumeMounts"][0]["mountPath"] = str(self.volume)
         container["command"][2] = f"--data-dir={self.volume}/etcd"
         self.config_maps: dict[str, dict[str, str]] = {}
+        self.forbidden_kinds: set[str] = set()
         self.created: list[Document] = []
         self.utility_pods: dict[str, Document] = {}
         self.admits: Callable[[Document], bool] = lambda _: True
@@ -109,6 +110,8 @@ class PodApi(ExitStack):
 
     def _resource(self, request: Http, path: str, selector: str) -> tuple[int, Any]:
         kind, name = path.split("/")[-2:]
+        if kind in self.forbidden_kinds:
+            return 403, {"message": f"{kind} is forbidden"}
         if request.command == "POST":
             pod = json.loads(request.body)
             if not self.admits(pod):

@@ -69,6 +69,15 @@ def test_file_that_the_script_does_not_read_is_ignored(api, node):
     assert (launch.config_file, launch.data_dir) == ("", f"{api.volume}/from-variable")
 
 
+def test_variables_apply_if_the_config_map_is_forbidden_and_the_utility_pod_finds_no_file(api, node):
+    api.forbidden_kinds = {"configmaps"}
+
+    launch = node.look(deadline=DEADLINE).etcd
+
+    assert (launch.config_file, launch.data_dir) == ("", f"{api.volume}/from-variable")
+    assert len(api.created) == 1
+
+
 def test_file_is_read_for_a_member_whose_pvc_is_lost(api, node):
     api.documents.lose_claim("etcd-1")
 
