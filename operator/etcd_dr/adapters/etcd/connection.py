@@ -316,7 +316,7 @@ class TlsRelay:
         async with asyncio.timeout(self._dial_seconds):
             loop = asyncio.get_running_loop()
             records = await loop.getaddrinfo(place.alias or place.host, place.port, type=socket.SOCK_STREAM)
-            addresses = deque(sorted({record[4][0] for record in records}))
+            addresses = deque(sorted({str(record[4][0]) for record in records}))
             addresses.rotate(-next(self._connection_numbers))
             while len(addresses) > 1:
                 with suppress(OSError):
