@@ -102,6 +102,10 @@ class PodApi(ExitStack):
             request.reply(414, {}, b"<title>414 Request-URI Too Large</title>")
         elif path.endswith("/exec") and self.exec_status == 101:
             self._exec(ServerStream(request), parse_qs(query)["command"])
+        elif path.endswith("/portforward") and "portforward" not in self.forbidden_kinds:
+            ServerStream(request).receive()
+        elif path.endswith("/portforward"):
+            request.reply(403, {}, json.dumps({"message": "pods/portforward is forbidden"}).encode())
         elif path.endswith("/exec"):
             request.reply(self.exec_status, {}, b"")
         else:

@@ -219,6 +219,26 @@ def test_set_is_restored_without_a_configuration_or_a_recipient(story, command):
 
 
 @pytest.mark.matrix
+def test_restore_without_permission_to_port_forward_fails_in_the_preflight(story):
+    """No member runs, so the assessment opens no port-forward. Only the verification at the end would need one."""
+    lost = story("stop; lose etcd-0 etcd-1 etcd-2")
+    etcd = lost.etcd
+    role = f"role/{etcd.namespace}-etcd-dr-recovery"
+    remove_port_forward = [{"op": "replace", "path": "/rules/2/resources", "value": ["pods/exec"]}]
+    etcd.kubectl("patch", role, "--type=json", "-p", json.dumps(remove_port_forward))
+    plan = lost.plan("restore")
+
+    result = etcd.run("recover", "run", "--plan", "plan.json", "--yes")
+
+    assert result.returncode != 0
+    assert "preflight" in result.stderr
+    assert "pods/portforward" in result.stderr
+    assert etcd.get("persistentvolumeclaims")["items"] == []
+    etcd.grant()
+    lost.is_whole(lost.dr("recover", "resume", plan["recovery_id"], "--yes"))
+
+
+@pytest.mark.matrix
 def test_killed_pods_need_nothing_and_a_restore_that_is_killed_is_aborted(story: Callable[..., Story]) -> None:
     """They come back by themselves. Who restores all the same has what came after the snapshot again, after the abort."""
     told = story("kubectl delete pods --all --grace-period=1; ready; is_whole")

@@ -26,12 +26,14 @@ from etcd_dr.errors import (
     NodeFault,
     RecoveryError,
     SnapshotDamaged,
+    StepFailed,
     VerificationFailed,
 )
+from etcd_dr.workflows.recovery import cluster_steps
 from etcd_dr.workflows.recovery.journal import Recorder
 from etcd_dr.workflows.recovery.run import PROCEDURES
 from etcd_dr.workflows.recovery.work import Work
-from fakes.etcd import FakeMember
+from fakes.etcd import FakeEtcdMember, FakeMember
 from scenarios.recovery_world import ALICE, RecoveryWorld
 
 URLS = ("https://m9.example:2380",)
@@ -206,6 +208,22 @@ def test_cluster_is_verified_though_an_election_cuts_the_write_off(world: Recove
     assert not world.admins.cut_off
     before, after = asked
     assert after - before == len(world.cluster.members)
+
+
+def test_hash_of_one_member_is_not_accepted_for_another(world: RecoveryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A load balancer sends the hash request for m2 to m1."""
+    hash_kv, cluster = FakeEtcdMember.hash_kv, world.cluster
+
+    def hash_through_balancer(connection, **options):
+        with monkeypatch.context() as patch:
+            patch.setattr(cluster, "at", lambda _: cluster.members[0])
+            return hash_kv(connection, **options)
+
+    monkeypatch.setattr(cluster_steps, "_side_by_side", lambda ask, places: {place: ask(place) for place in places})
+    monkeypatch.setattr(FakeEtcdMember, "hash_kv", hash_through_balancer)
+
+    with pytest.raises(StepFailed, match="verify-cluster"):
+        world.run()
 
 
 # Steps that change a living cluster

@@ -247,7 +247,14 @@ def open_control_plane(target: Target, context: Context) -> ControlPlane:
     """
     from etcd_dr.adapters.platforms import open_nodes
 
-    return open_nodes(target.need_control_plane(), context.cancellation)
+    section = target.need_control_plane()
+    if section.in_pods is None:
+        return open_nodes(section, context.cancellation)
+    from etcd_dr.adapters.platforms import pods
+
+    plane = pods.open_nodes(section, context.cancellation)
+    plane.uses_port_forward = lambda: (members := _in_pods(target)) is not None and members.uses_port_forward()
+    return plane
 
 
 def node_access(target: Target, context: Context, *, starts_pods: bool = False) -> tuple[NodeAccess, ...]:

@@ -20,7 +20,7 @@ from datetime import timedelta
 from functools import cache, cached_property
 from queue import Empty, SimpleQueue
 
-from etcd_dr.adapters.connections import Endpoint
+from etcd_dr.adapters.connections import Endpoint, parse_endpoint
 from etcd_dr.adapters.kubernetes.port_forward import PortForward
 from etcd_dr.adapters.kubernetes.secrets import ClientFiles
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi, open_statefulset
@@ -84,6 +84,11 @@ class SetMembers:
     def is_forwarded(self) -> bool:
         """Whether connections go through the API server, or would if the members were known."""
         return not self._is_near
+
+    def uses_port_forward(self) -> bool:
+        """Return whether any member is reached through a port-forward."""
+        urls = self._known().section.endpoints
+        return any(self.locate(parse_endpoint(url)).tunnel is not None for url in urls)
 
     def need_set(self) -> None:
         """Raise ConfigError or MemberNotAsked where not even the members' names are known."""

@@ -22,6 +22,7 @@ from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, Stream
 from etcd_dr.domain.nodes.statefulset import Document, container_status
 from etcd_dr.errors import ApiDenied, EtcdError, KubernetesError, MemberNotAsked, MemberUnreachable, ResourceMissing
 
+_PROTOCOL = "v4.channel.k8s.io"
 _DATA = b"\0"
 _PIECE_BYTES = 64 << 10
 _STALL_SECONDS = 60.0  # within a frame; between frames the connection's owner has the deadlines
@@ -94,7 +95,7 @@ class PortForward:
         )
         try:
             far = self._api.api.websocket(
-                f"{path}/portforward", [("ports", str(self._port))], protocol="v4.channel.k8s.io", seconds=seconds
+                f"{path}/portforward", [("ports", str(self._port))], protocol=_PROTOCOL, seconds=seconds
             )
         except KubernetesError as error:
             is_node = "backend" in error.message or "Timeout" in str(error.context.get("kind"))
@@ -153,6 +154,20 @@ class PortForward:
         elif isinstance(error, ApiDenied):
             next_step = f"It takes get on pods, and get and create on pods/portforward. See yours: {self._kubectl} auth can-i --list"
         return MemberNotAsked(f"no way through the Kubernetes API: {why}", subject=self._url, next_step=next_step)
+
+
+def raise_if_forward_is_denied(api: StatefulSetApi, pod: str, *, seconds: float) -> None:
+    """Open and close a port-forward to a running pod. Raises ApiDenied.
+
+    Other failures are ignored: the pod has no open port, and `exec` already tests the rest of the connection.
+    """
+    path = f"{api.path_of('pods', pod)}/portforward"
+    try:
+        api.api.websocket(path, [("ports", "2379")], protocol=_PROTOCOL, seconds=seconds).close()
+    except ApiDenied:
+        raise
+    except KubernetesError:
+        return
 
 
 def _why_not_running(pod: Document, container: str) -> str:

@@ -20,6 +20,7 @@ from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Any
 
+from etcd_dr.adapters.kubernetes.port_forward import raise_if_forward_is_denied
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.stream import Stream
 from etcd_dr.adapters.platforms.pod_exec import ExecInterrupted, ExecSession, open_exec
@@ -277,29 +278,33 @@ class KeeperShell:
             ) from error
         return self._run_script(stream, script, arguments, until=until, feed=feed, write=write)
 
-    def check_transport(self, *, deadline: float, mounts_volumes: bool) -> None:
+    def check_transport(self, *, deadline: float, mounts_volumes: bool, with_port_forward: bool) -> None:
         """Verify that a utility pod starts, has the required programs, and receives streamed data intact.
+
+        `with_port_forward` also verifies that port-forwards are allowed.
 
         If the member's volumes cannot be mounted now, set `mounts_volumes` to False to use a temporary pod without them.
         Raises NodeError.
         """
         if mounts_volumes:
-            self._stream_test_data(deadline)
+            self._test_transport(deadline, with_port_forward=with_port_forward)
             return
         shell = KeeperShell(
             self._pods, self.node, image=self._image, cancellation=self._cancellation, mounts_volumes=False
         )
         with closing(shell):
-            shell._stream_test_data(deadline)
+            shell._test_transport(deadline, with_port_forward=with_port_forward)
 
     def close(self) -> None:
         """Delete the utility pod. The next script gets a new, read-only pod."""
         self.writes = False
         self._delete()
 
-    def _stream_test_data(self, deadline: float) -> None:
+    def _test_transport(self, deadline: float, *, with_port_forward: bool) -> None:
         with as_node_errors(self.node):
-            self._ready(time.monotonic() + deadline)
+            pod = self._ready(time.monotonic() + deadline)
+            if with_port_forward:
+                raise_if_forward_is_denied(self._pods, pod, seconds=min(deadline, _CHECK_SECONDS))
         data = secrets.token_bytes(_CHECK_BYTES)
         result = self.run(_CHECK_TRANSPORT, deadline=min(deadline, _CHECK_SECONDS), feed=lambda write: write(data))
         if not result.output.startswith(hashlib.sha256(data).hexdigest().encode()):

@@ -46,6 +46,7 @@ from etcd_dr.adapters.platforms.settings import READ_CONFIG, ConfigFile, EtcdSet
 from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
 from etcd_dr.config.connections import ControlPlaneSection, PodsSection
 from etcd_dr.domain.nodes.etcd import DataState, Launch, parse_flags, refuse_forced
+from etcd_dr.domain.nodes.probes import member_liveness_seconds
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import (
     GATE,
@@ -96,6 +97,8 @@ class Pods:
     def __init__(self, pods: StatefulSetApi, section: PodsSection, cancellation: Cancellation) -> None:
         self.api = pods
         self.gate = Gate(pods, cancellation)
+        self.uses_port_forward: Callable[[], bool] = lambda: False
+        """Returns whether the members are reached through port-forwards, which a preflight then has to test."""
         self._section = section
         self._cancellation = cancellation
 
@@ -106,7 +109,10 @@ class Pods:
         with as_node_errors(str(self.api)):
             members = self.api.report().members
         shells = (KeeperShell(self.api, name, image=image, cancellation=self._cancellation) for name in members)
-        return [PodNode(shell, self.gate, self._section, CancellablePause(self._cancellation)) for shell in shells]
+        return [
+            PodNode(shell, self.gate, self._section, CancellablePause(self._cancellation), self.uses_port_forward)
+            for shell in shells
+        ]
 
     def hold(self, *, stops_failing: bool = False, deadline: float) -> bool:
         until = time.monotonic() + deadline
@@ -138,11 +144,14 @@ class Pods:
 class PodNode(FetchingPod):
     """One pod with its claims."""
 
-    def __init__(self, keeper: KeeperShell, gate: Gate, section: PodsSection, pause: Pause) -> None:
+    def __init__(
+        self, keeper: KeeperShell, gate: Gate, section: PodsSection, pause: Pause, uses_port_forward: Callable[[], bool]
+    ) -> None:
         serve = partial(PodService, keeper=keeper, gate=gate)
         super().__init__(keeper, serve, pods=gate.pods, section=section, keeper=keeper.twin, pause=pause)
         self.keeper = keeper
         self._gate = gate
+        self._uses_port_forward = uses_port_forward
 
     def service(self, deadline: float, recovery_id: str | None = None) -> PodService:
         return PodService(Visit.begin(self.keeper, deadline=deadline, recovery_id=recovery_id), self.keeper, self._gate)
@@ -153,7 +162,9 @@ class PodNode(FetchingPod):
         with as_node_errors(self.name):
             service.refuse_loss()
             is_mountable = not service.is_empty and not service.why_unseen
-        self.keeper.check_transport(deadline=deadline, mounts_volumes=is_mountable)
+        self.keeper.check_transport(
+            deadline=deadline, mounts_volumes=is_mountable, with_port_forward=self._uses_port_forward()
+        )
         return super().room(deadline=deadline) if is_mountable else None
 
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
@@ -305,7 +316,7 @@ class PodService(EtcdService):
             settings = replace(settings, config=config)
         if not settings.knows_data_dir:
             return settings, None
-        launch = settings.launch()
+        launch = replace(settings.launch(), liveness_seconds=member_liveness_seconds(self.report, self._name))
         if launch.forces_new_cluster:
             launch = replace(launch, forces_new_cluster=f"the template of StatefulSet {self.report}")
         if settings.config_file:

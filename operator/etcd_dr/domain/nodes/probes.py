@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Any
 
@@ -9,6 +10,12 @@ from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 
 # etcd serves these pages without reading its database.
 _STATIC_PATHS = ("/version", "/metrics")
+_CAUTIOUS_BYTES_PER_SECOND = 25 << 20
+
+
+def cautious_defragmentation_seconds(size_bytes: int) -> int:
+    """Return how long a busy network disk may need to rewrite this many bytes."""
+    return math.ceil(size_bytes / _CAUTIOUS_BYTES_PER_SECOND)
 
 
 def liveness_seconds(container: Mapping[str, Any]) -> int | None:

@@ -23,6 +23,7 @@ from etcd_dr.domain.cluster import id_text, quorum_size
 from etcd_dr.domain.health.faults import FAULTS, ONLY_LOG, has_only_its_log
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, Terms, Way
@@ -238,11 +239,13 @@ def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
     obstacle = "" if is_held else "an alarm can only be disarmed through the quorum, which is not held"
     if "NOSPACE" in assessment.alarms:
         size = sum(m.database_bytes or 0 for m in answering)
+        warnings = _probe_warnings(answering)
         yield Candidate(
             way=Way.REPAIR,
             target=Cause.NO_SPACE.value,
             summary="make room: compact, defragment one member after the other, disarm the alarm NOSPACE",
-            reasons=("the database reached its quota, and every write is refused",),
+            reasons=("the database reached its quota, and every write is refused", *warnings),
+            warnings=warnings,
             obstacle=obstacle,
             loss=_ONLY_HISTORY,
             expected_seconds=size / rates.defragment_bytes_per_second + rates.election_seconds,
@@ -262,6 +265,24 @@ def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
             loss=NO_LOSS,
             expected_seconds=rates.election_seconds,
         )
+
+
+def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
+    """Return a warning if a liveness probe could interrupt a defragmentation.
+
+    This is not an obstacle, because the compaction may leave far less data to rewrite, and writes are blocked anyway.
+    """
+    for member in members:
+        allowed_seconds = member.launch.liveness_seconds if member.launch is not None else None
+        needed_seconds = cautious_defragmentation_seconds(member.database_bytes or 0)
+        if allowed_seconds is not None and needed_seconds > allowed_seconds:
+            warning = (
+                f"defragmenting {member.name} can take up to {needed_seconds} s, but the kubelet restarts it after its "
+                f"liveness probe has failed for {allowed_seconds} s. If that happens, raise the probe's "
+                "failureThreshold and resume the recovery"
+            )
+            return (warning,)
+    return ()
 
 
 def _moved(assessment: Assessment) -> list[MemberAssessment]:

@@ -11,7 +11,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Container, Iterator
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -22,6 +21,7 @@ from etcd_dr.domain.health.cluster_view import ListedMember, raised_alarms
 from etcd_dr.domain.health.findings.disk import needs_defragmentation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.findings.rule import ClusterRound, listing
+from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.text import ago, count, size, time_since
 from etcd_dr.domain.upgrades.releases import minor_of
 from etcd_dr.domain.upkeep.alarm import SpaceAlarm, find_space_alarm
@@ -31,7 +31,6 @@ _REST = timedelta(days=1)
 _WORTH_SHARE = 0.1  # of the file
 _MUCH_MORE = 1.5
 _ROOM_TO_WRITE = 256 << 20  # four files of the WAL
-_CAUTIOUS_BYTES_PER_SECOND = 25 << 20  # a busy network disk
 SPECIFY_MEMBERS = "Specify the client URL of each member instead of a proxy or load balancer: --endpoints URL,URL,URL"
 _SEE_HEALTH = "See what is wrong: etcd-dr health"
 
@@ -151,7 +150,7 @@ def lack_of_room(member: PlannedMember, *, free_bytes: int | None) -> Obstacle |
 def short_liveness_probe(member: PlannedMember, *, liveness_seconds: int | None) -> Obstacle | None:
     """Return an obstacle if the kubelet might restart the member: /livez and /health block during a defragmentation."""
     copied_bytes = member.db_in_use_bytes or member.db_size_bytes
-    expected_seconds = math.ceil(copied_bytes / _CAUTIOUS_BYTES_PER_SECOND)
+    expected_seconds = cautious_defragmentation_seconds(copied_bytes)
     if liveness_seconds is None or expected_seconds <= liveness_seconds:
         return None
     return Obstacle(

@@ -355,7 +355,8 @@ def _agreement(step: steps.VerifyCluster, work: Work, differing: set[str]) -> Fa
 def _compare_live(step: steps.VerifyCluster, work: Work, endpoints: Sequence[str]) -> Facts:
     """Compare by etcd's own API: hashes, revision and alarms, then a write and a read."""
     predicted = predicted_hash(work)
-    asked = work.retry(lambda: _ask_all(endpoints, work, revision=predicted.revision if predicted else None))
+    member_ids = work.retry(lambda: _identify_members(step, endpoints, work))
+    asked = work.retry(lambda: _ask_all(member_ids, work, revision=predicted.revision if predicted else None))
     facts = _compare_hashes(asked, predicted, work)
 
     def ask_first() -> tuple[int, Sequence[Alarm]]:
@@ -370,21 +371,40 @@ def _compare_live(step: steps.VerifyCluster, work: Work, endpoints: Sequence[str
     return facts | {"current_revision": revision, "written_at_revision": written_at}
 
 
-def _ask_all(endpoints: Sequence[str], work: Work, *, revision: int | None) -> dict[str, HashKv]:
+def _identify_members(step: steps.VerifyCluster, endpoints: Sequence[str], work: Work) -> dict[str, int]:
+    """Return the member ID for each endpoint. Raises NotYet if a load balancer led two endpoints to one member."""
+
+    def read_member_id(endpoint: str) -> int:
+        with work.member(endpoint) as member:
+            return member.status(deadline=work.limits.call_deadline).member_id
+
+    member_ids = _side_by_side(read_member_id, endpoints)
+    # A Talos node can have several configured endpoints. Its member was already identified through the node.
+    if not step.through_nodes and len(set(member_ids.values())) != len(member_ids):
+        raise NotYet("two endpoints lead to the same member")
+    return member_ids
+
+
+def _ask_all(member_ids: Mapping[str, int], work: Work, *, revision: int | None) -> dict[str, HashKv]:
     """Ask every member for its hash at one revision, that of the first one where none was predicted.
 
     A member that compacts between two questions answers at another compact revision: then all are asked again. At a
     revision that was just compacted some remember the hash of before the compaction (mvcc/hash.go, HashStorage): a
     write of our own leads to another one.
     """
+    endpoints = list(member_ids)
+
+    def ask(endpoint: str, revision: int | None) -> HashKv:
+        return _ask(endpoint, member_ids[endpoint], work, revision=revision)
+
     asked: dict[str, HashKv] = {}
     for _ in range(_TRIES):
         first, *others = endpoints
         if revision is None:
-            asked = {first: _ask(first, work, revision=None)}
-            asked |= _side_by_side(partial(_ask, work=work, revision=asked[first].revision), others)
+            asked = {first: ask(first, None)}
+            asked |= _side_by_side(partial(ask, revision=asked[first].revision), others)
         else:
-            asked = _side_by_side(partial(_ask, work=work, revision=revision), endpoints)
+            asked = _side_by_side(partial(ask, revision=revision), endpoints)
         if len({(answer.revision, answer.compact_revision) for answer in asked.values()}) == 1:
             return asked
         if revision is None:
@@ -404,9 +424,10 @@ def _side_by_side(ask: Callable[[str], Answer], places: Sequence[str]) -> dict[s
         return dict(zip(places, pool.map(ask, places), strict=True))
 
 
-def _ask(endpoint: str, work: Work, *, revision: int | None) -> HashKv:
+def _ask(endpoint: str, member_id: int, work: Work, *, revision: int | None) -> HashKv:
     limits = work.limits
     with work.member(endpoint) as member:
+        member.pin(member_id)
         status = member.status(deadline=limits.call_deadline)
         deadline = limits.snapshot.hash_deadline(status.db_size_bytes)
         member.read(linearizable=True, deadline=limits.call_deadline)  # it has applied what the others have

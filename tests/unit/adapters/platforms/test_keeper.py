@@ -16,7 +16,7 @@ from etcd_dr.adapters.platforms import keeper
 from etcd_dr.adapters.platforms.pods import PodNode, Pods
 from etcd_dr.adapters.platforms.selinux import Levels
 from etcd_dr.config.connections import PodsSection
-from etcd_dr.errors import NodeError
+from etcd_dr.errors import NodeDenied, NodeError
 from fakes.pod_api import PodApi
 
 DEADLINE = 120
@@ -233,3 +233,29 @@ def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volume
     assert free_bytes is None
     assert [pod["spec"]["volumes"] for pod in api.created] == [[]]
     assert api.utility_pods == {}
+
+
+@pytest.mark.parametrize("has_pvc", [True, False])
+def test_preflight_fails_if_the_members_need_a_port_forward_that_is_denied(api, has_pvc):
+    if not has_pvc:
+        api.documents.lose_claim("etcd-1")
+    with closing(Pods(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())) as pods:
+        pods.uses_port_forward = lambda: True
+        pods.nodes[1].room(deadline=DEADLINE)
+        api.forbidden_kinds.add("portforward")
+
+        with pytest.raises(NodeDenied, match="portforward"):
+            pods.nodes[1].room(deadline=DEADLINE)
+
+
+def test_preflight_needs_no_port_forward_if_the_members_are_reached_directly(api, node):
+    api.forbidden_kinds.add("portforward")
+
+    assert node.room(deadline=DEADLINE) > 0
+
+
+def test_inspection_reports_the_liveness_probe_of_the_running_pod(api, node):
+    probe = {"httpGet": {"path": "/livez", "port": 8080}, "failureThreshold": 5}
+    api.documents.pods["etcd-1"]["spec"]["containers"][0]["livenessProbe"] = probe
+
+    assert node.look(deadline=DEADLINE).etcd.liveness_seconds == 50
