@@ -221,7 +221,7 @@ def test_set_is_restored_without_a_configuration_or_a_recipient(story, command):
 @pytest.mark.matrix
 def test_restore_without_permission_to_port_forward_fails_in_the_preflight(story):
     """No member runs, so the assessment opens no port-forward. Only the verification at the end would need one."""
-    lost = story("stop; lose etcd-0 etcd-1 etcd-2")
+    lost = story("stop; lose etcd-0 etcd-1 etcd-2", reclaim="Delete")
     etcd = lost.etcd
     role = f"role/{etcd.namespace}-etcd-dr-recovery"
     remove_port_forward = [{"op": "replace", "path": "/rules/2/resources", "value": ["pods/exec"]}]
