@@ -220,13 +220,16 @@ def test_set_is_restored_without_a_configuration_or_a_recipient(story, command):
 
 @pytest.mark.matrix
 def test_restore_without_permission_to_port_forward_fails_in_the_preflight(story):
-    """No member runs, so the assessment opens no port-forward. Only the verification at the end would need one."""
-    lost = story("stop; lose etcd-0 etcd-1 etcd-2", reclaim="Delete")
+    """No member runs, so the assessment opens no port-forward. Only the verification at the end would need one.
+
+    The resumed restore also has to scale the set up, because its PVCs no longer exist.
+    """
+    lost = story("stop; lose etcd-0 etcd-1 etcd-2")
     etcd = lost.etcd
     role = f"role/{etcd.namespace}-etcd-dr-recovery"
     remove_port_forward = [{"op": "replace", "path": "/rules/2/resources", "value": ["pods/exec"]}]
     etcd.kubectl("patch", role, "--type=json", "-p", json.dumps(remove_port_forward))
-    plan = lost.plan("restore")
+    plan = lost.plan("reserve", "--way", "restore", "--roll-back")
 
     result = etcd.run("recover", "run", "--plan", "plan.json", "--yes")
 
@@ -235,7 +238,7 @@ def test_restore_without_permission_to_port_forward_fails_in_the_preflight(story
     assert "pods/portforward" in result.stderr
     assert etcd.get("persistentvolumeclaims")["items"] == []
     etcd.grant()
-    lost.is_whole(lost.dr("recover", "resume", plan["recovery_id"], "--yes"))
+    lost.is_whole(lost.dr("recover", "resume", plan["recovery_id"]))
 
 
 @pytest.mark.matrix

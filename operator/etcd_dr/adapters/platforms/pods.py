@@ -388,7 +388,19 @@ class PodService(EtcdService):
         directory = super().data()
         if self.visit.recovery_id:  # only the calls that change the directory belong to a recovery
             self._keeper.writes = True
+            self._create_missing_claims()
         return directory
+
+    def _create_missing_claims(self) -> None:
+        """Scale up a held set whose PVCs are gone. Its controller creates them, and the pods wait behind the gate."""
+        with as_node_errors(self._name):
+            statefulset = self.report.statefulset
+            if statefulset is None or not statefulset.is_held or all(self._claims.values()):
+                return
+            until = self.visit.until
+            report = self._pods.report(with_volumes=True)  # without pods and PVCs, only the volumes name the members
+            self._gate.hold(recovery_id=self.visit.recovery_id, report=report, scales_up=True, until=until)
+            self._gate.stop(self._name, until=until)
 
     def fence_writers(self) -> tuple[str, ...]:
         return ()
@@ -409,9 +421,8 @@ class PodService(EtcdService):
                 self.refuse_loss()
             held = self._gate.hold(recovery_id=self.visit.recovery_id, report=self.report, until=self.visit.until)
             self._gate.stop(self._name, until=self.visit.until)
-        self._keeper.writes = (
-            True  # a volume from an earlier installation may be readable only after fsGroup is applied
-        )
+        # A volume from an earlier installation may be readable only after fsGroup is applied.
+        self._keeper.writes = True
         return self._name in held.notes["ran"][self.visit.recovery_id]
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
