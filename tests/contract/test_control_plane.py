@@ -165,7 +165,9 @@ class RealRig:
 
     def arriving(self) -> set[Path]:
         """Return the directories in which data has begun to arrive."""
-        return {each.parents[1] for each in self.member.data_dir.parent.glob("*.partial-*/member/*")}
+        while True:
+            with contextlib.suppress(FileNotFoundError):  # a new transfer removes the previous partial directory
+                return {each.parents[1] for each in self.member.data_dir.parent.glob("*.partial-*/member/*")}
 
     def bring_back(self) -> None:
         self.node.lift_fence()
