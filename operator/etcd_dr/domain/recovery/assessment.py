@@ -90,18 +90,22 @@ class MemberVerdict(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class MemberAssessment:
-    """One member. `node` is the configured node it runs on, empty where none is known.
+    """The assessment of one member. `node` is its configured node, or empty if unknown.
 
-    `id` is None for a member that only the configuration knows. `revision`, `raft_term` and `applied_index` are the
-    newest that were seen of it, live or on its disk. `cause` names what keeps it down, where something does.
-    `can_be_source`: its database was seen, and nothing speaks against building a new cluster from it. `is_live`: it
-    answers, whatever its data is worth. `endpoint` is the client URL by which it is asked from here. `history` is the
-    id of the cluster that its data is of, where that is known; `began_anew`: it answers for a cluster that it began
-    without its data, under the old id; `is_outlived`: the others may have done so, and it has what was before. `refuses_us`: it runs, and may serve everybody else.
-    `predates_recovery` is true if a later recovery of this cluster superseded its data.
+    - `id` is None if the member appears only in the configuration.
+    - `revision`, `raft_term` and `applied_index` are the latest observed values, from the process or from its disk.
+    - `cause` is the reason why the member is down, if known.
+    - `can_be_source`: its database was inspected and is usable for a new cluster.
+    - `is_live`: it responds, regardless of the state of its data.
+    - `endpoint` is the client URL that this machine uses.
+    - `history` is the ID of the cluster that its data belongs to, if known.
+    - `began_anew`: it serves a cluster that was bootstrapped again empty under the old ID.
+    - `is_outlived`: the other members may have been bootstrapped again, and this member has the earlier data.
+    - `refuses_us`: it rejects our connections but may serve other clients.
+    - `predates_recovery`: a later recovery of this cluster superseded its data.
 
-    It is judged by these: `member` is it as it is listed, None: only the node is known, which `look` tells of. `seen`
-    answered as this member; `foreign` answered in its place as a member of another cluster; `tried` did not.
+    The evidence is `member` (its entry in the member list, or None) and `look` (the inspection of its node). `seen`
+    responded as this member, `foreign` responded as a member of another cluster, and `tried` did not respond.
     """
 
     name: str
@@ -233,20 +237,21 @@ class Setback:
 
 @dataclass(frozen=True, slots=True)
 class Assessment:
-    """The verdicts, members in order of name, and what they rest on.
+    """The verdicts for a cluster and their evidence. Members are sorted by name.
 
-    `cluster_id` is the old cluster's. `highest_revision_seen` is over live members, data directories and all
-    manifests; None when nothing says one. `last_alive_at` is the latest moment at which the cluster is known to have
-    served, None when unknown. `would_tell` are commands or looks that would turn `CANNOT_TELL` into a verdict.
-    `known_cluster_ids` are all ids that this cluster has had. `dispute` says that members' data differs and nothing
-    tells whose is right: then a person decides. `setback`: the cluster had more before, and may have begun anew
-    without it, which is a dispute, too. `statements` are what a person said, by member. `alarms` are the kinds of
-    alarm that are raised, also by members that are gone. `blinded` says why no live member could be asked for a
-    reason of our own: then nothing is done, because they may be alive. `own_revision` is the highest revision of the
-    members that have this history. `written`: which revisions the logs wrote that were seen, of members
-    and snapshots; the others were skipped by a recovery that raised them. `urgent` is what is to be done before
-    anything else, since data is about to vanish: sentences with commands. `server`: the members are of a distribution
-    that runs etcd itself, such as k3s.
+    - `cluster_id` is the old cluster's ID, and `known_cluster_ids` are all IDs that it has had.
+    - `highest_revision_seen` covers live members, data directories and manifests. It is None if unknown.
+    - `own_revision` is the highest revision among the members that have this cluster's history.
+    - `last_alive_at` is the last time at which the cluster is known to have served requests, or None.
+    - `would_tell` lists the commands or checks that would resolve `CANNOT_TELL`.
+    - `dispute` is set if the members' data differs and the correct copy cannot be determined. The user must decide.
+    - `setback` is set if the cluster had more data before and may have been bootstrapped again. It is also a dispute.
+    - `statements` are the user's declarations, by member.
+    - `alarms` are the active alarm types, including those of members that no longer exist.
+    - `blinded` is the local reason why no member could be queried. It blocks all methods, because members may be alive.
+    - `written` has the revisions that the members' and snapshots' logs wrote. A revision bump skipped the others.
+    - `urgent` lists the steps to take first, with commands, because data is about to be lost.
+    - `server` is set if a distribution such as k3s runs etcd itself.
     """
 
     cluster: str

@@ -111,11 +111,16 @@ class TimelineEntry(KeptRecord):
 
 
 class RecoveryReport(KeptRecord):
-    """`ended_at` is when it was finished or aborted, None before. `recovery_seconds` is None until the verification
-    passed. `kubernetes_seconds` is None where no new pod was seen to run: no kubelet runs the control plane, or it
-    could not be asked. `real_loss_revisions` is the number of revisions that the recovery discarded, or None if that
-    is unknown. `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
-    `still_out` are the members that a finished recovery did not bring back."""
+    """The report of a recovery.
+
+    - `ended_at` is None until the recovery has finished or was aborted.
+    - `recovery_seconds` is None until the verification has passed.
+    - `kubernetes_seconds` is None if no new pod was observed, because no kubelet runs the control plane or the API
+      could not be queried.
+    - `real_loss_revisions` is the number of discarded revisions, or None if it is unknown.
+    - `safety_snapshot` describes the snapshot of the discarded data, and is empty if none was taken.
+    - `still_out` lists the members that a finished recovery did not restore.
+    """
 
     version: Literal[1] = 1
     recovery_id: str

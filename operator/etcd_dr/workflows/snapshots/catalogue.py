@@ -74,14 +74,16 @@ def read_catalogue(
 ) -> Catalogue:
     """Return the catalogue of the cluster.
 
-    `newest` reads only so many of the newest committed snapshots, and looks for none that vanished; `choose` gets all
-    of them in order of time, and returns those to read. `with_proofs=False` leaves proofs out, so that nothing in it
-    counts as proven. `with_expired` also has those whose data another tool kept and removed in its own time;
-    `with_recoveries` also says when one was recovered from. `extends_index` is for a process that goes on reading: what it
-    read is kept as the index keeps it, in a tenth of the memory, and can be stored. `with_hidden=False` skips the
-    search for snapshots that delete markers hide.
+    - `newest` limits the read to the newest committed snapshots, and skips the search for vanished snapshots.
+    - `choose` receives all snapshot folders in chronological order and returns the folders to read.
+    - `with_proofs=False` omits verification results, so no snapshot counts as verified.
+    - `with_expired` includes external backups that their tool has deleted.
+    - `with_recoveries` includes the last recovery from a snapshot.
+    - `with_hidden=False` skips the search for snapshots that delete markers hide.
+    - `extends_index` adds the records to the index, which needs a tenth of the memory and can be stored. Use it in
+      long-running processes.
 
-    Raises StoreError when the store cannot be listed, or gives back nothing of what it listed.
+    Raises StoreError if the store cannot be listed, or returns none of the listed records.
     """
     now = archive.context.clock.now()
     folders, unreadable = list_folders(archive)

@@ -139,10 +139,10 @@ def _shown(name: str) -> str:
 
 
 class FolderEntry(NamedTuple):
-    """What came of one folder: nothing where it was deleted meanwhile. `refused` is the store's error, if any;
-    `is_unsure`: there is a manifest, and what it says is not known here.
+    """The result of reading one snapshot folder. It is empty if the folder was deleted during the read.
 
-    A snapshot without `manifest` is from the index, and judged already; `digest` is then that of its manifest.
+    `refused` is the store's error, if any. `is_unsure` is true if a manifest exists but its content is unknown.
+    A snapshot without `manifest` comes from the index and is already validated. `digest` is then its manifest's digest.
     `has_missing_proof` is true if the store listed a verification result but did not return it.
     """
 
