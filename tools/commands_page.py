@@ -13,7 +13,6 @@ from etcd_dr.cli.guide import ALIASES
 from etcd_dr.commands import ROOT, GlobalOptions
 from etcd_dr.config.layers import DISCOVERY_FIELDS, ETCDCTL_FIELDS
 from etcd_dr.grammar import Command, Option
-from etcd_dr.paste import split_commands
 
 from .reference import MANUAL, REFERENCE, linked
 
@@ -146,10 +145,7 @@ def _marked(text: str) -> str:
     """Return a text with its commands and options as code; what is code already stays."""
     parts = " ".join(text.split()).split("`")
     for number in range(0, len(parts), 2):
-        parts[number] = "".join(
-            f"`{piece}`" if is_command else _OPTION.sub(r"`\g<0>`", piece)
-            for piece, is_command in split_commands(parts[number])
-        )
+        parts[number] = _OPTION.sub(r"`\g<0>`", parts[number])
     return "`".join(parts)
 
 

@@ -1,9 +1,8 @@
-"""Commands of ours in texts: how they are found, and completed so that they can be pasted.
+"""Adds the options of the current run to the commands in a hint, so that the user can paste them.
 
-A next step names a command, and does not know how this call named etcd and the store. `Paste` gives each
-`etcd-dr COMMAND` of a text the options of this call that the command needs and the text does not have. Passwords are
-never among them; files that hold secrets are named as they were. An `etcdctl` for a member with TLS gets its
-certificates.
+The code that writes a hint does not know how the user specified the cluster and the store. `Paste` adds those options to
+each `etcd-dr` command that needs them and does not have them yet. It never adds a password. An `etcdctl` command for a
+member that uses TLS gets the certificate options. Sentences are never changed.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ from functools import cache
 from typing import Any
 
 from etcd_dr.commands import ROOT
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _BEYOND = {"version", "demo", "docs", "keygen", "completion"}
 _FILE_ONLY = {"operator", "notify test", "config check", "config show", "config unit"}
@@ -27,13 +27,12 @@ _DECODING = {
 }
 _CHANGES_THE_CLUSTER = {"restore", "recover run", "recover resume", "recover abort"}
 """What must know whom it talks to, and refuses --insecure-skip-tls-verify."""
-_ETCDCTL = re.compile(r"(?<= )(?<! -- )etcdctl --endpoints=(?P<url>\S+)")  # not one that kubectl runs in a pod
-_END_OF_COMMAND = re.compile(r"[;|)`\n]|\.(?:\s|$)|, (?:then|or|and|which)\b| \(|:\s")
+_ETCDCTL = re.compile(r"(?<!\S)(?<! -- )etcdctl --endpoints=(?P<url>\S+)")  # Not after `kubectl exec POD --`.
 
 
 @cache
 def _command() -> re.Pattern[str]:
-    """Return what finds any command in a text; compiled for the first text, because most commands print none."""
+    """Return the pattern that matches `etcd-dr` and a command name in a command line."""
     names = sorted((each.words for each in ROOT.every()), key=len, reverse=True)
     return re.compile(rf"\betcd-dr ({'|'.join(names)})\b")
 
@@ -52,10 +51,15 @@ class Paste:
     """Options that only some commands take, as they are typed, by the command."""
 
     def completed(self, text: str) -> str:
-        """Return the text with every command of ours in it ready to be pasted."""
-        text = _ETCDCTL.sub(self._etcdctl, text)
-        before, *found = _command().split(text)
-        return before + "".join(self._command(name, rest) for name, rest in zip(found[::2], found[1::2], strict=True))
+        """Return a hint with the missing options added to each of its commands."""
+        parts = hint_parts(text)
+        return hint(*(ShellCommand(self.command(p.text)) if isinstance(p, ShellCommand) else p for p in parts))
+
+    def command(self, line: str) -> str:
+        """Return a command line with the missing options added."""
+        line = _ETCDCTL.sub(self._etcdctl, line)
+        before, *calls = _command().split(line)
+        return before + "".join(self._call(name, rest) for name, rest in zip(calls[::2], calls[1::2], strict=True))
 
     def _etcdctl(self, found: re.Match[str]) -> str:
         options = f" {self.etcdctl}" if self.etcdctl and found["url"].startswith("https:") else ""
@@ -63,10 +67,9 @@ class Paste:
             return f"ETCDCTL_ENDPOINTS={found['url']} etcdctl{options}"
         return f"etcdctl{options} --endpoints={found['url']}"
 
-    def _command(self, name: str, rest: str) -> str:
-        end = _END_OF_COMMAND.search(rest)
-        said = (rest[: end.start()] if end else rest).split()
-        missing = [] if "--help" in said else [o for o in self._options_for(name) if o.split()[0] not in said]
+    def _call(self, name: str, rest: str) -> str:
+        words = rest.partition(" | ")[0].split()
+        missing = [] if "--help" in words else [o for o in self._options_for(name) if o.split()[0] not in words]
         return " ".join([f"etcd-dr {name}", *missing]) + rest
 
     def _options_for(self, command: str) -> Iterator[str]:
@@ -102,19 +105,3 @@ class Paste:
 
 def _option(name: str, value: object) -> str:
     return f"--{name.replace('_', '-')} {shlex.quote(str(value))}"
-
-
-def split_commands(text: str) -> Iterator[tuple[str, bool]]:
-    """Yield the text in pieces, each with whether it is a command of ours that can be pasted."""
-    place = 0
-    for found in _command().finditer(text):
-        if found.start() < place:
-            continue
-        end = _END_OF_COMMAND.search(text, found.end())
-        stop = end.start() if end else len(text)
-        if found.start() > place:
-            yield text[place : found.start()], False
-        yield text[found.start() : stop].rstrip(), True
-        place = found.start() + len(text[found.start() : stop].rstrip())
-    if place < len(text):
-        yield text[place:], False

@@ -13,8 +13,8 @@ A page has lines, tables, and names with their values (`Part`):
 - A terminal folds to its width, between words; a pipe gets every row in one line, whatever its length.
 - No word is broken: an id, a digest or a path that a fold has cut in two cannot be read aloud, searched for or pasted.
   Where the longest words of all columns do not fit beside each other, each row becomes a record, one line for each
-  heading. A word that no layout can hold stays whole, and the terminal folds it, which does not hurt a paste. So does a
-  line with a command.
+  heading. A word that no layout can hold stays whole, and the terminal folds it, which does not hurt a paste.
+- Each command of a hint has its own line and is never wrapped (`hint_block`, `hint_cell`).
 - No borders: what the user selects and pastes is the value, and 80 columns are few.
 - Every text is escaped (`plain`), because names come from buckets, members and files.
 """
@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, TextIO
 
 from etcd_dr.domain.text import duration, plain, rate, size
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull, NothingPossible
+from etcd_dr.hints import ShellCommand, hint_parts
 
 if TYPE_CHECKING:
     from etcd_dr.paste import Paste
@@ -63,7 +64,11 @@ _RECENT_CELLS = 64  # most are those of the row above
 _COMFORTABLE_COLUMNS = 16
 _BEARABLE_COLUMNS = 10
 _WORD = re.compile(r"\S+")
-_HAS_A_COMMAND = re.compile(r"etcd-dr |^ *next( \(.*\))?: ")
+_WORD_OR_CODE = re.compile(r"(?:`[^`]*`|\S)+")
+_LINE_PREFIX = re.compile(r" *(?:[-*] |\d+\. +)?")
+"""The indentation and list marker of a line. Wrapped lines are aligned with the text that follows it."""
+_COMMAND_INDENT = "  "
+_HINT = "hint"
 
 
 class ReaderGone(Exception):
@@ -304,12 +309,11 @@ class FailureReport:
         """Print an error and return the exit status. A standard error that was closed is no reason to fail."""
         if self.paste is not None:
             error.next_step = self.paste.completed(error.next_step)
-        lines = failure_lines(error, debug=self.debug)
-        if self.as_json:
-            lines = iter([json.dumps({"error": failure_document(error)}, ensure_ascii=False)])
         with contextlib.suppress(ReaderGone, LocalStorageFull, ValueError):
-            for line in lines:
-                Screen(self.stream).line(line)
+            if self.as_json:
+                Screen(self.stream).line(json.dumps({"error": failure_document(error)}, ensure_ascii=False))
+            else:
+                draw(Screen(self.stream), failure_page(error, debug=self.debug))
             if self.debug:
                 import traceback
 
@@ -330,13 +334,10 @@ def failure_document(error: EtcdDrError) -> dict[str, object]:
     }
 
 
-def failure_lines(error: EtcdDrError, *, debug: bool) -> Iterator[str]:
-    """Yield the error for a person; the evidence only with `debug`."""
-    yield f"error: {plain(str(error))}"
-    if error.next_step:
-        first, *more = error.next_step.splitlines()
-        yield f"  next: {plain(first)}"
-        yield from (f"        {plain(line)}" for line in more)
+def failure_page(error: EtcdDrError, *, debug: bool) -> Page:
+    """Yield an error and its hint. With `debug`, also yield its context."""
+    yield hint_block(plain(str(error)), label="error: ")
+    yield hint_block(error.next_step, label="  next: ")
     if debug:
         yield from (f"  {key}: {plain(str(value))}" for key, value in error.context.items())
 
@@ -376,9 +377,28 @@ class Table:
     right: Sequence[str] = ()
 
 
-Part = Cell | Table | Iterable["Part"]
-"""A line, a table, or a list of both; an empty text is an empty line."""
+@dataclass(frozen=True, slots=True)
+class HintBlock:
+    """A hint after a label. Sentences are wrapped and aligned after the label, and each command has its own line."""
+
+    text: str
+    label: str
+    style: str
+
+
+Part = Cell | Table | HintBlock | Iterable["Part"]
+"""A line, a table, a hint, or a list of them. An empty string is an empty line."""
 Page = Iterator[Part]
+
+
+def hint_block(text: str, *, label: str = "next: ", style: str = "") -> HintBlock:
+    """Return a hint (`etcd_dr.hints`) or a plain sentence as a part of a page. An empty hint prints nothing."""
+    return HintBlock(text, label, style)
+
+
+def hint_cell(text: str) -> Word:
+    """Return a hint as a value for `facts`."""
+    return text, _HINT
 
 
 def table(
@@ -407,7 +427,7 @@ def facts(pairs: Iterable[tuple[Cell, Cell]]) -> Table:
 
 def _word(cell: Cell) -> Word:
     text, style = cell if isinstance(cell, tuple) else ("" if cell is None else str(cell), "")
-    return plain(text), style
+    return (text if style == _HINT else plain(text)), style  # `_hint_lines` escapes each line of a hint.
 
 
 def draw(screen: Screen, *parts: Part, indent: int = 0) -> None:
@@ -440,21 +460,43 @@ def _lines(part: Part, room: int, *, folds_all: bool) -> Iterator[list[Word]]:
     """Yield the lines of a page, each as its words."""
     if isinstance(part, Table):
         yield from _table_lines(part, room) if part.headings else _pair_lines([*part.rows], room, folds_all=folds_all)
+    elif isinstance(part, HintBlock):
+        label = plain(part.label)
+        for number, line in enumerate(_hint_lines(part.text, room - _width(label), folds_all=folds_all)):
+            yield [((" " * _width(label) if number else label) + line, part.style)]
     elif part is None or isinstance(part, str | int | tuple):
         text, style = _word(part)
-        is_whole = not folds_all and (style == "whole" or _HAS_A_COMMAND.search(text) is not None)
-        yield from ([(piece, style)] for piece in ([text] if is_whole else folded(text, room)))
+        is_whole = style == "whole" and not folds_all
+        yield from ([(line, style)] for line in ([text] if is_whole else _wrapped(text, room)))
     else:
         for each in part:
             yield from _lines(each, room, folds_all=folds_all)
 
 
-def folded(text: str, width: int) -> list[str]:
-    """Return the lines of a text, folded between words; a longer word has a line of its own."""
+def _hint_lines(text: str, width: int, *, folds_all: bool) -> Iterator[str]:
+    """Yield the escaped lines of a hint."""
+    for part in hint_parts(text):
+        if isinstance(part, ShellCommand):
+            line = _COMMAND_INDENT + plain(part.text)
+            yield from _wrapped(line, width) if folds_all else [line]
+        else:
+            yield from _wrapped(plain(part), width)
+
+
+def _wrapped(text: str, width: int) -> list[str]:
+    """Return a line of prose wrapped to the width, keeping its indentation. Text in backticks stays on one line."""
+    match = _LINE_PREFIX.match(text)
+    prefix = match[0] if match else ""
+    first, *rest = folded(text.removeprefix(prefix), width - len(prefix), words=_WORD_OR_CODE)
+    return [prefix + first, *(" " * len(prefix) + line for line in rest)]
+
+
+def folded(text: str, width: int, *, words: re.Pattern[str] = _WORD) -> list[str]:
+    """Return the lines of a text, wrapped between words. A word that exceeds the width gets its own line."""
     if len(text) <= width:
         return [text.rstrip()]
     breaks = [0]
-    for word in _WORD.finditer(text):
+    for word in words.finditer(text):
         if word.end() - breaks[-1] > width and word.start() > breaks[-1]:
             breaks.append(word.start())
     return [text[begin:end].rstrip() for begin, end in pairwise([*breaks, len(text)])]
@@ -525,12 +567,16 @@ def _pair_lines(pairs: Sequence[Sequence[Word]], room: int, *, folds_all: bool =
     indent = max((_width(name) for (name, _), _ in pairs), default=0) + _GAP
     for name, (text, style) in pairs:
         is_whole = style == "whole" and not folds_all
-        longest = 0 if is_whole else max(map(_width, text.split()), default=0)
+        longest = 0 if is_whole or style == _HINT else max(map(_width, text.split()), default=0)
         is_below = longest > room - indent
         margin = _GAP if is_below else indent
         if is_below and name[0]:
             yield [name]
-        for number, piece in enumerate([text] if is_whole else folded(text, room - margin)):
+        if style == _HINT:
+            pieces = [*_hint_lines(text, room - margin, folds_all=folds_all)]
+        else:
+            pieces = [text] if is_whole else folded(text, room - margin)
+        for number, piece in enumerate(pieces):
             begin = name if number == 0 and not is_below else ("", "")
             yield [begin, (" " * (margin - _width(begin[0])), ""), (piece, style)]
 

@@ -116,6 +116,11 @@ def count(number: int, noun: str, plural: str = "") -> str:
     return f"{number} {noun if number == 1 else plural or noun + 's'}"
 
 
+def for_count(number: int, singular: str, plural: str) -> str:
+    """Return the word form that agrees with a number, such as `is` or `are`."""
+    return singular if number == 1 else plural
+
+
 def host_and_port(host: str, port: int | str) -> str:
     """Return `host:port`, with the brackets that an IPv6 address needs."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -11,7 +11,6 @@ of a monthly report.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -27,7 +26,8 @@ from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin
 from etcd_dr.domain.readiness.rpo_history import Stretch
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.domain.text import age, duration, is_ahead, long_duration, plain, size
-from etcd_dr.paste import Paste, split_commands
+from etcd_dr.hints import ShellCommand, hint_parts
+from etcd_dr.paste import Paste
 
 DASH = "\N{EN DASH}"
 _MOST_GAPS = 8
@@ -37,10 +37,6 @@ _TICKS = (1, 5, 10, 15, 20, 25, 30)
 _BAR_HEIGHT = 34
 _LEAST_WIDTH = 0.35
 """What lasts for minutes is still seen, in percent of the month."""
-_STOCK_CALL = re.compile(
-    r"\b(?:timeout \d+ )?(?:age-keygen|crictl|etcdctl|etcdutl|journalctl|kubectl|openssl|systemctl|talosctl) "
-    r"(?:-|[a-z])(?:(?![;|()\n]|\.(?:\s|$)|, ).)*"
-)
 
 
 @cache
@@ -64,21 +60,12 @@ def template(name: str) -> Template:
 
 
 def commands(text: str, cluster: str = "") -> list[tuple[str, str]]:
-    """Return a next step in pieces with their kinds: `command` is one of ours, completed with the cluster's name and
-    ready to be pasted; `stock` is a call of another program; empty is the sentence around them."""
-    completed = Paste({"cluster": cluster or None}).completed(text)
-    lines = [line.strip() for line in completed.splitlines() if line.strip()]
-    pieces = [piece for line in lines for piece in split_commands(f"{line} ")]
-    return [part for piece, is_ours in pieces for part in ([(piece, "command")] if is_ours else _stock_calls(piece))]
+    """Return the parts of a hint, each with its CSS class: `command`, or none for a sentence.
 
-
-def _stock_calls(text: str) -> Iterator[tuple[str, str]]:
-    place = 0
-    for found in _STOCK_CALL.finditer(text):
-        yield text[place : found.start()], ""
-        yield found[0].rstrip(), "stock"
-        place = found.start() + len(found[0].rstrip())
-    yield text[place:], ""
+    Commands get the `--cluster` option.
+    """
+    parts = hint_parts(Paste({"cluster": cluster or None}).completed(text))
+    return [(part.text, "command") if isinstance(part, ShellCommand) else (f"{part} ", "") for part in parts]
 
 
 def clock(moment: datetime | None) -> str:
