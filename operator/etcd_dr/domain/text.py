@@ -18,6 +18,8 @@ import re
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
+from etcd_dr.hints import ShellCommand, hint
+
 # as they are, and as Go's %q and JSON write them, which may hold one another
 _BREAKS = re.compile(r"(?:\s|\\+[nrt])+")
 _SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB")
@@ -28,7 +30,11 @@ IN_STEP = timedelta(seconds=3)
 """How far clocks may be apart that NTP keeps, with what is rounded to seconds."""
 _A_LEAP = timedelta(days=2)
 """Clocks drift by minutes, and are set wrong by hours and zones; what is further off was never set."""
-COMPARE_CLOCKS = "Compare the clocks, here and on the machine that wrote it, and set the wrong one: timedatectl"
+COMPARE_CLOCKS = hint(
+    "Compare the clock of this machine with the clock of the machine that wrote the record, and correct the wrong "
+    "one. Run this command on both machines:",
+    ShellCommand("timedatectl"),
+)
 
 
 def size(count_bytes: int) -> str:
@@ -86,7 +92,7 @@ def long_duration(length: timedelta) -> str:
 def exceeding_duration(length: timedelta, limit: timedelta) -> str:
     """Return `length` as `long_duration` does, but never in the same words as the `limit` that it exceeds."""
     words = long_duration(length)
-    return f"a little more than {words}" if length > limit and words == long_duration(limit) else words
+    return f"slightly more than {words}" if length > limit and words == long_duration(limit) else words
 
 
 def hours(length: timedelta) -> str:
@@ -186,16 +192,16 @@ def likely_wrong(recorded: datetime, *, others: datetime | None, now: datetime) 
     Where that is to come as well, it is this machine's; where only this one leaps far ahead, it is not.
     """
     if others is None or is_ahead(others, now=now):
-        return "this machine's clock is likely behind"
+        return "this machine's clock is probably slow"
     if recorded - now > _A_LEAP:
-        return "the clock by which it was written was likely wrong"
-    return "that clock was ahead, or this machine's is behind"
+        return "the clock of the machine that wrote it was probably wrong"
+    return "either the writer's clock was fast or this machine's clock is slow"
 
 
 def ago(recorded: datetime, *, now: datetime) -> str:
     """Return an age for people: `5m ago`; where it cannot be true, the time itself and that it is still to come."""
     if is_ahead(recorded, now=now):
-        return f"at {moment(recorded)}, which is still to come: a clock was or is wrong"
+        return f"at {moment(recorded)}, which is in the future (a clock is or was wrong)"
     return f"{age(min(recorded, now), now=now)} ago"
 
 
