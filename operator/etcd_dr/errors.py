@@ -49,30 +49,29 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import ClassVar
 
+from etcd_dr.hints import ShellCommand, hint
+
 STATUSES: Mapping[int, tuple[str, str]] = {
-    0: ("it was done, and every proof that was asked for passed", ""),
-    1: (
-        'the question was answered with "no": a proof failed',
-        "look at the answer: it names the proof and the finding",
-    ),
-    64: ("the command line does not fit together", "`etcd-dr COMMAND --help`"),
-    65: ("data is damaged, or of a format that is not known", "use another copy: `etcd-dr snapshot list`"),
-    66: ("a file or snapshot that was named is not there", ""),
-    69: ("a member, a store or a program cannot be reached", "try again, then look at it: `etcd-dr health`"),
-    70: ("a case that is not known: a bug", "run it again with `--log-level debug`, and report what it prints"),
-    73: ("something that must be new exists already", ""),
-    74: ("input or output failed: no room, a broken disk", ""),
-    75: ("try later: the same work is under way, or did not end in time", ""),
-    77: ("not permitted: credentials, certificates, keys, locks", ""),
-    78: ("the configuration cannot be used", "`etcd-dr config check`"),
-    130: ("stopped by a signal, or a question was answered with no; nothing half-done is visible", ""),
-    141: ("the program that read the answer went away (`| head`)", ""),
+    0: ("The command succeeded, and all requested verifications passed.", ""),
+    1: ("A verification or check failed.", "Read the output, which shows the failed check and the reason."),
+    64: ("The command line is invalid.", "See `etcd-dr COMMAND --help`."),
+    65: ("The data is damaged or has an unknown format.", "Choose another snapshot from `etcd-dr snapshot list`."),
+    66: ("A specified file or snapshot does not exist.", ""),
+    69: ("A member, store or program is unavailable.", "Retry. If the error persists, run `etcd-dr health`."),
+    70: ("An unexpected error occurred.", "Run the command again with `--log-level debug`, and report a bug."),
+    73: ("A file or object that the command must create already exists.", ""),
+    74: ("An I/O error occurred, such as a full or failing disk.", ""),
+    75: ("The operation is already in progress, or it timed out.", "Try again later."),
+    77: ("Permission was denied because of credentials, certificates, keys or locks.", ""),
+    78: ("The configuration is invalid.", "Run `etcd-dr config check`."),
+    130: ("The command was stopped by a signal or canceled at a prompt. No partial results are visible.", ""),
+    141: ("Standard output was closed, for example by `| head`.", ""),
 }
-"""What a command ends with, and what to do then; numbers follow sysexits.h where it has a word. Some commands say more."""
+"""The meaning of each exit status and the recommended action. The numbers follow sysexits.h where possible."""
 
 
 class EtcdDrError(Exception):
-    """Something that a person or a program must be told; see the module docstring for the fields."""
+    """An unexpected error occurred. This is also the base class of all etcd-dr errors."""
 
     code: ClassVar[str] = "internal"
     exit_status: ClassVar[int] = 70
@@ -97,67 +96,67 @@ class EtcdDrError(Exception):
 
 
 class UsageError(EtcdDrError):
-    """The command line asks for something that does not exist or does not fit together."""
+    """The command line is invalid, or it combines options that conflict."""
 
     code, exit_status = "usage", 64
 
 
 class TimeUnknown(UsageError):
-    """Nothing tells when an imported file was taken, or what does contradicts the snapshots there are: `--taken-at` says it."""
+    """The time of an imported backup is unknown or conflicts with the stored snapshots. Specify `--taken-at`."""
 
     code = "import.time_unknown"
 
 
 class ConfigError(EtcdDrError):
-    """The configuration (file, environment, secret files it names) cannot be used."""
+    """The configuration is invalid. The cause can be the file, the environment or a referenced secret file."""
 
     code, exit_status = "config", 78
 
 
 class FileUnreadable(EtcdDrError):
-    """A local file that was named cannot be read."""
+    """A specified local file cannot be read."""
 
     code, exit_status = "file.unreadable", 66
 
 
 class FileExists(EtcdDrError):
-    """A local file that would be written exists already, and replacing it was not asked for."""
+    """The output file already exists, and overwriting it was not requested."""
 
     code, exit_status = "file.exists", 73
 
 
 class LocalStorageFull(EtcdDrError):
-    """A local file system has no room for the scratch copy or the directory store."""
+    """There is not enough disk space for a temporary copy or for a directory store."""
 
     code, exit_status = "local.full", 74
 
 
 class ToolMissing(EtcdDrError):
-    """A program that this step needs (etcd, etcdutl) is not installed."""
+    """A required program, such as etcd or etcdutl, is not installed."""
 
     code, exit_status = "tool.missing", 69
 
 
 class ToolFailed(EtcdDrError):
-    """A program that we called ended with an error that is neither the file's nor the disk's fault."""
+    """An external program failed for a reason other than a damaged file or a full disk."""
 
     code, exit_status = "tool.failed", 70
 
 
 class SnapshotNotFound(EtcdDrError):
-    """A selector matches no committed snapshot."""
+    """No committed snapshot matches the selector."""
 
     code, exit_status = "snapshot.not_found", 66
 
 
 class SnapshotAmbiguous(SnapshotNotFound):
-    """A shortened id matches more than one snapshot."""
+    """An ID prefix matches more than one snapshot."""
 
     code = "snapshot.ambiguous"
 
 
 class RevisionAmbiguous(SnapshotAmbiguous):
-    """A revision was written twice, because a restore did not raise the revisions: two histories have it."""
+    """The revision exists in two histories, because the cluster was restored without a revision bump."""
 
     code = "revision.ambiguous"
 
@@ -168,169 +167,170 @@ class RevisionAmbiguous(SnapshotAmbiguous):
         self.repeat("etcd-dr snapshot fetch --to FILE")
 
     def repeat(self, command: str) -> None:
-        """Let the next step have this command for each way; it names no moment yet."""
-        lines = (f"{words}: {command} {option}" for words, option in self._ways)
-        self.next_step = "\n".join(("Name the moment that is meant:", *lines))
+        """Set the hint to one variant of `command` for each candidate. `command` must not specify a restore point."""
+        self.next_step = "The revision exists in more than one history. Select one of these restore points."
+        for description, option in self._ways:
+            self.next_step = hint(self.next_step, f"{description}:", ShellCommand(f"{command} {option}"))
 
 
 class SnapshotNotVouched(EtcdDrError):
-    """No trusted signer vouches for a snapshot whose content was to be used."""
+    """The snapshot has no trusted signature."""
 
     code, exit_status = "snapshot.not_vouched", 77
 
 
 class SnapshotDamaged(EtcdDrError):
-    """The bytes are not what they should be: digest, trailer, envelope or database structure."""
+    """The snapshot is damaged. Its digest, checksum, encoding or database structure is invalid."""
 
     code, exit_status = "snapshot.damaged", 65
 
 
 class UnsupportedFormat(EtcdDrError):
-    """A file is whole but is not something this version can read (other magic, other format)."""
+    """The file is intact, but this release cannot read its format."""
 
     code, exit_status = "snapshot.unsupported_format", 65
 
 
 class ManifestInvalid(EtcdDrError):
-    """A manifest, proof or marker object in the store does not parse or contradicts its place."""
+    """A record in the store cannot be parsed, or does not match its location."""
 
     code, exit_status = "manifest.invalid", 65
 
 
 class ManifestVersionUnknown(ManifestInvalid):
-    """A stored record was written by a newer etcd-dr with a format this one does not know."""
+    """A record in the store was written by a newer release in an unsupported format."""
 
     code = "manifest.version_unknown"
 
 
 class ProofFailed(EtcdDrError):
-    """A proof was carried out and its answer is no."""
+    """A verification ran and failed."""
 
     code, exit_status = "proof.failed", 1
 
 
 class DecryptionFailed(EtcdDrError):
-    """None of the identities at hand opens this object."""
+    """None of the available age identities can decrypt the object."""
 
     code, exit_status = "codec.wrong_identity", 77
 
 
 class IdentityMissing(EtcdDrError):
-    """The object is encrypted and no identity was given."""
+    """The object is encrypted, and no age identity was specified."""
 
     code, exit_status = "codec.identity_missing", 77
 
 
 class RecipientInvalid(ConfigError):
-    """An age recipient or identity string does not parse."""
+    """An age recipient or identity cannot be parsed."""
 
     code = "config.recipient_invalid"
 
 
 class EtcdError(EtcdDrError):
-    """Something between us and an etcd member; `subject` is the endpoint."""
+    """A request to an etcd member failed. `subject` is the endpoint."""
 
     code, exit_status = "etcd", 69
 
 
 class MemberUnreachable(EtcdError):
-    """No connection: refused, no route, name not found."""
+    """The connection was refused, the host is unreachable, or its name cannot be resolved."""
 
     code, retryable = "etcd.unreachable", True
 
 
 class MemberTimeout(EtcdError):
-    """The member did not answer within the deadline, or a stream stood still for longer than its stall deadline."""
+    """The member did not respond before the deadline, or a stream stalled."""
 
     code, retryable = "etcd.timeout", True
 
 
 class MemberNotAsked(EtcdError):
-    """The way to a member in a pod leads through the Kubernetes API, which is away or denies it. The member may be well."""
+    """The Kubernetes API is unavailable or denies access to the member's pod. The member may be healthy."""
 
     code, retryable = "etcd.not_asked", True
 
 
 class AccessDenied(EtcdError):
-    """etcd refused the call: authentication, or a role that is missing."""
+    """etcd denied the request because authentication failed or a role is missing."""
 
     code, exit_status = "etcd.denied", 77
 
 
 class TlsRefused(EtcdError):
-    """The TLS handshake failed: wrong CA, expired or unsuitable certificate, plain text against TLS."""
+    """The TLS handshake failed. The CA is wrong, a certificate is expired or unsuitable, or one side does not use TLS."""
 
     code, exit_status = "etcd.tls", 77
 
 
 class RevisionUnavailable(EtcdError):
-    """The asked revision was compacted away or does not exist yet (`context['reason']`: compacted or future)."""
+    """The revision was compacted or does not exist yet. `context['reason']` is `compacted` or `future`."""
 
     code = "etcd.revision_unavailable"
 
 
 class StreamBroken(EtcdError):
-    """A snapshot stream ended early, ran without end, or carried a wrong trailer. Nothing was published."""
+    """A snapshot stream was truncated, exceeded its size or had a wrong checksum. No snapshot was saved."""
 
     code, exit_status, retryable = "etcd.stream_broken", 65, True
 
 
 class ForeignCluster(EtcdError):
-    """The cluster id is not the one that this store prefix or configuration belongs to."""
+    """The etcd cluster ID does not match the ID recorded for this store prefix or configuration."""
 
     code, exit_status = "etcd.foreign_cluster", 78
 
 
 class NoUsableMember(EtcdError):
-    """No member is fit to serve a snapshot; `context` has the reason for each."""
+    """No member can serve a snapshot. `context` contains the reason for each member."""
 
     code, retryable = "etcd.no_usable_member", True
 
 
 class StoreError(EtcdDrError):
-    """Something between us and the object store; `subject` is the object's URL or the store's."""
+    """A request to the store failed. `subject` is the URL of the object or the store."""
 
     code, exit_status = "store", 74
 
 
 class StoreUnreachable(StoreError):
-    """No connection, a timeout, or a server error that retries did not cure."""
+    """The connection to the store failed or timed out, or a server error persisted after retries."""
 
     code, exit_status, retryable = "store.unreachable", 69, True
 
 
 class StoreDenied(StoreError):
-    """The credentials are missing, wrong, expired, or lack a right (`context['action']`)."""
+    """The credentials are missing, invalid or expired, or do not grant the permission in `context['action']`."""
 
     code, exit_status = "store.denied", 77
 
 
 class StoreMisconfigured(StoreError):
-    """The bucket does not exist, the region or endpoint is wrong, or a clock is too far off for signatures."""
+    """The bucket does not exist, the region or endpoint is wrong, or the clock skew is too large."""
 
     code, exit_status = "store.misconfigured", 78
 
 
 class StoreFull(StoreError):
-    """The store has no room or quota left."""
+    """The store is out of space or has exceeded its quota."""
 
     code = "store.full"
 
 
 class ObjectMissing(StoreError):
-    """The key does not exist."""
+    """The object does not exist."""
 
     code, exit_status = "store.object_missing", 66
 
 
 class ObjectExists(StoreError):
-    """Put-if-absent found the key taken."""
+    """A conditional write failed because the object already exists."""
 
     code, exit_status = "store.object_exists", 73
 
 
 class ObjectLocked(StoreError):
-    """The store refuses to delete or replace an object: retention, a legal hold, or a lock rule of the bucket."""
+    """The object cannot be deleted or replaced because of a retention period, legal hold or bucket lock."""
 
     code, exit_status = "store.object_locked", 77
 
@@ -342,37 +342,37 @@ class ObjectLocked(StoreError):
 
 
 class NodeError(EtcdDrError):
-    """Something between us and a control-plane node; `subject` is the node's name."""
+    """An operation on a control-plane node failed. `subject` is the node name."""
 
     code, exit_status = "node", 69
 
 
 class NodeUnreachable(NodeError):
-    """No way to the node: no connection, no login shell, or it vanished in the middle of a call."""
+    """The connection to the node failed or was interrupted, or no login shell is available."""
 
     code, retryable = "node.unreachable", True
 
 
 class NodeDenied(NodeError):
-    """The node refuses us: login, sudo, or the rights of a file."""
+    """The node denied the login, sudo, or access to a file."""
 
     code, exit_status = "node.denied", 77
 
 
 class NodeFault(NodeError):
-    """The node did what was asked and it did not work; `context` has the end of what it said."""
+    """A command failed on the node. `context` contains the end of its output."""
 
     code = "node.fault"
 
 
 class KubernetesError(EtcdDrError):
-    """Something between us and the Kubernetes API; `subject` is the API's address."""
+    """A request to the Kubernetes API failed. `subject` is the address of the API server."""
 
     code, exit_status = "kubernetes", 69
 
 
 class ApiUnreachable(KubernetesError):
-    """No connection to the API server, no answer in time, or a server error. Nothing that protects etcd waits for it."""
+    """The API server is unreachable, timed out or returned a server error. Scheduled snapshots continue."""
 
     code, retryable = "kubernetes.unreachable", True
 
@@ -383,8 +383,7 @@ class ApiUnreachable(KubernetesError):
 
 
 class ApiSlow(ApiUnreachable):
-    """The API server answers, and did not finish this one request in time, as when a webhook is slow. What it was to write
-    may have been written."""
+    """One request timed out, for example because of a slow webhook. The write may have been applied."""
 
     code = "kubernetes.slow"
 
@@ -394,55 +393,55 @@ class ApiSlow(ApiUnreachable):
 
 
 class ApiDenied(KubernetesError):
-    """The API server does not know us, or RBAC does not allow the call."""
+    """Authentication to the API server failed, or RBAC denied the request."""
 
     code, exit_status = "kubernetes.denied", 77
 
 
 class ResourceMissing(KubernetesError):
-    """The object, its namespace or its whole kind does not exist."""
+    """The object, its namespace or its resource type does not exist."""
 
     code, exit_status = "kubernetes.missing", 66
 
 
 class ResourceConflict(KubernetesError):
-    """The object was created or changed by another client since it was read (`context['reason']`: as the API says it)."""
+    """Another client created or modified the object after it was read. `context['reason']` is the API's reason."""
 
     code, exit_status, retryable = "kubernetes.conflict", 75, True
 
 
 class ResourceInvalid(KubernetesError):
-    """The API server refuses the object: its schema or an admission rule says why."""
+    """The API server rejected the object because of its schema or an admission rule."""
 
     code, exit_status = "kubernetes.invalid", 65
 
 
 class HistoryExpired(KubernetesError):
-    """A watch began at a version that the API server no longer has: list again."""
+    """The resource version of a watch is too old. The objects must be listed again."""
 
     code, retryable = "kubernetes.history_expired", True
 
 
 class RequestFailed(KubernetesError):
-    """The operator answered a request with a failure or a refusal; `context['code']` is its own."""
+    """The operator rejected the request or failed to complete it. `context['code']` is the operator's error code."""
 
     code, exit_status = "kubernetes.request_failed", 1
 
 
 class RecoveryError(EtcdDrError):
-    """A recovery cannot begin or go on as it was planned; `subject` is the recovery id or the cluster."""
+    """The recovery cannot start or continue as planned. `subject` is the recovery ID or the cluster."""
 
     code, exit_status = "recovery", 65
 
 
 class PlanStale(RecoveryError):
-    """What the plan was made from has changed; the message says what."""
+    """The cluster or the store changed after the plan was created. The message describes the change."""
 
     code = "recovery.plan_stale"
 
 
 class NothingPossible(RecoveryError):
-    """No way back is possible with what is known; the message says what each one lacks."""
+    """No recovery method is possible with the available information. The message gives the reason for each."""
 
     code, exit_status = "recovery.nothing_possible", 69
     ways: Sequence[Mapping[str, str]] = ()
@@ -450,67 +449,67 @@ class NothingPossible(RecoveryError):
 
 
 class VerificationFailed(RecoveryError):
-    """The recovered cluster is not what was predicted."""
+    """The recovered cluster does not match the state that the plan predicted."""
 
     code, exit_status = "recovery.verification_failed", 1
 
 
 class JournalDamaged(RecoveryError):
-    """A plan or a journal does not parse, has a gap, or contradicts its digest."""
+    """A plan or journal cannot be parsed, has missing entries, or does not match its digest."""
 
     code = "recovery.journal_damaged"
 
 
 class RecoveryNotVouched(RecoveryError):
-    """A plan or an entry is in the store alone, and no trusted signer vouches for it."""
+    """A plan or journal entry exists only in the store and has no trusted signature."""
 
     code, exit_status = "recovery.not_vouched", 77
 
 
 class RecoveryLocked(RecoveryError):
-    """Another recovery of this cluster is under way; `context` says by whom, where and since when."""
+    """Another recovery of this cluster is in progress. `context` shows who started it, where and when."""
 
     code, exit_status = "recovery.locked", 75
 
 
 class OwnerActive(RecoveryError):
-    """An operator, a GitOps tool or a start script would undo the recovery of a StatefulSet, and is not paused."""
+    """An operator, GitOps tool or startup script that would undo the recovery of a StatefulSet is not paused."""
 
     code, exit_status = "recovery.owner_active", 75
 
 
 class StepFailed(RecoveryError):
-    """A step of a plan failed; the cause is chained, and the journal can be resumed or aborted."""
+    """A step of the plan failed. The recovery can be resumed or aborted."""
 
     code, exit_status = "recovery.step_failed", 74
 
 
 class HandsNeeded(RecoveryError):
-    """The next step is one that only a person can do; the message says what, and how to go on."""
+    """The recovery requires a manual step. The message describes the step and how to resume."""
 
     code, exit_status = "recovery.hands_needed", 75
 
 
 class NotificationFailed(EtcdDrError):
-    """A receiver of messages could not be reached, or did not take one in time; `subject` is its name."""
+    """A notification receiver is unreachable or timed out. `subject` is its name."""
 
     code, exit_status, retryable = "notification.failed", 69, True
 
 
 class NotificationRefused(EtcdDrError):
-    """A receiver of messages will not take one: its address or token is wrong, or it does not understand the form."""
+    """A receiver rejected the notification because its URL, token or format is wrong."""
 
     code, exit_status = "notification.refused", 77
 
 
 class Busy(EtcdDrError):
-    """The same work is already under way."""
+    """The same operation is already in progress."""
 
     code, exit_status, retryable = "busy", 75, True
 
 
 class Cancelled(EtcdDrError):
-    """Work was stopped on request (signal, shutdown) and left nothing visible."""
+    """The operation was canceled by a signal or a shutdown, and left no partial results."""
 
     code, exit_status = "cancelled", 130
 
@@ -538,12 +537,12 @@ class Failure:
 
     @property
     def what_it_does(self) -> str:
-        """What the other side does, as the beginning of a sentence: that it does not answer is said of no other."""
+        """A predicate that describes the failure, to follow the name of a member or service."""
         if self.code == TlsRefused.code:
-            return "runs, and no secure connection to it comes about"
+            return "is running, but the TLS handshake failed"
         if self.code in (ConfigError.code, MemberNotAsked.code, EtcdError.code):
-            return "cannot be asked"  # for a reason of ours, or it speaks something else
-        return "runs, and refuses us" if self.is_refusal else "does not answer"
+            return "cannot be queried"  # The cause is local, or the endpoint uses another protocol.
+        return "is running, but denies access" if self.is_refusal else "is not responding"
 
 
 _REFUSALS = frozenset({AccessDenied.code, TlsRefused.code, NodeDenied.code, ApiDenied.code})

@@ -31,6 +31,7 @@ from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.notifications import ConditionChange, Item, Notification
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError, FileUnreadable, NotificationFailed, NotificationRefused
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
 
 _CONDITION = (
@@ -52,8 +53,8 @@ _TEAMS_RUN_CHARACTERS = 1000
 _TEAMS_COLORS = {Severity.CRITICAL: "attention", Severity.UNKNOWN: "attention", Severity.WARNING: "warning"}
 _MOST_ANSWER_BYTES = 200
 _LONGEST_PAUSE_SECONDS = 60
-_NO_URL = "its address is no URL that can be called"
-_TEST = "Send a message by hand: etcd-dr notify test"
+_NO_URL = "the webhook URL is invalid"
+_TEST = hint("Then send a test notification:", ShellCommand("etcd-dr notify test"))
 _HEADER = re.compile(r"[\w-]+\s*:[\x20-\x7e\t]*", re.ASCII)
 """A name and a value that HTTP takes: neither typographic quotes nor `-H` of curl."""
 _ROUTING_KEY = re.compile(r"[\x21-\x7e]+", re.ASCII)
@@ -92,14 +93,14 @@ def slack_body(notification: Notification) -> dict[str, Any]:
 
 
 def _rest(count: int) -> str:
-    return f"\n… and {count} more: `etcd-dr health`"
+    return f"\n… and {count} more. Run `etcd-dr health` to see all of them."
 
 
 def _lines(item: Item) -> str:
     condition, summary = item.condition, _plain(item.summary)
     if item.change is ConditionChange.RESOLVED:
-        return f":white_check_mark: {condition.code}: over ({summary})"
-    still = " (still)" if item.change is ConditionChange.REMINDER else ""
+        return f":white_check_mark: {condition.code}: resolved ({summary})"
+    still = " (still firing)" if item.change is ConditionChange.REMINDER else ""
     runbook = f" <{item.runbook_url}|runbook>" if item.runbook_url else ""
     return (
         f"{_SLACK_EMOJI.get(condition.severity, ':information_source:')} {condition.code}{still}: {summary}\n"
@@ -134,7 +135,9 @@ def pagerduty_events(notification: Notification, *, routing_key: str) -> list[di
             "source": "etcd-dr",
             "severity": "info",
             "timestamp": exact_time_document(notification.at),
-            "custom_details": {"next_step": "Resolve this incident: messages arrive."},
+            "custom_details": {
+                "next_step": "This test confirms that notifications are delivered. You can resolve this incident."
+            },
         }
         return [{**sender, "event_action": "trigger", "dedup_key": "etcd-dr/test", "payload": about}]
     return [{**sender, **_event(item, cluster=notification.cluster)} for item in notification.items]
@@ -205,8 +208,8 @@ def _message(blocks: list[dict[str, Any]]) -> dict[str, Any]:
 def _condition(item: Item) -> list[dict[str, Any]]:
     condition, summary = item.condition, item.summary
     if item.change is ConditionChange.RESOLVED:
-        return [{**_text(_run(condition.code, color="good"), _run(f": over ({summary})")), "separator": True}]
-    still = " (still)" if item.change is ConditionChange.REMINDER else ""
+        return [{**_text(_run(condition.code, color="good"), _run(f": resolved ({summary})")), "separator": True}]
+    still = " (still firing)" if item.change is ConditionChange.REMINDER else ""
     code = _run(f"{condition.code}{still}", weight="bolder", color=_TEAMS_COLORS.get(condition.severity, "default"))
     blocks = [{**_text(code, _run(f": {summary}")), "separator": True}, _text(_run(condition.next_step))]
     if item.runbook_url:
@@ -216,7 +219,7 @@ def _condition(item: Item) -> list[dict[str, Any]]:
 
 
 def _others(count: int) -> dict[str, Any]:
-    return _text(_run(f"… and {count} more: etcd-dr health"))
+    return _text(_run(f"… and {count} more. Run `etcd-dr health` to see all of them."))
 
 
 def _text(*runs: dict[str, Any]) -> dict[str, Any]:
@@ -284,7 +287,7 @@ class Webhook:
                 answer = _beginning(response)
                 for secret in secrets:
                     answer = answer.replace(secret, "…")
-                raise self._refused(f"it answered {response.status}", answer=answer)
+                raise self._refused(f"the receiver returned HTTP {response.status}", answer=answer)
             try:
                 retry = retry.increment("POST", "", response=response, error=failure)
             except urllib3.exceptions.HTTPError:
@@ -316,9 +319,9 @@ class Webhook:
         key = self._read(path).strip()
         if not _ROUTING_KEY.fullmatch(key):
             raise ConfigError(
-                "holds no integration key of PagerDuty, which is one word",
+                "the file does not contain a valid PagerDuty integration key",
                 subject=f"notifications {self.name}: routing_key_file",
-                next_step=f"Write the key of an integration of the kind Events API v2 alone into the file. {_TEST}",
+                next_step=hint("Put only the key of an Events API v2 integration in the file, with no spaces.", _TEST),
             )
         return key
 
@@ -329,9 +332,9 @@ class Webhook:
         url = self._section.url if path is None else self._read(path).strip()
         if not url or not url.startswith(("http://", "https://")) or any(c.isspace() for c in url):
             raise ConfigError(
-                "holds no address that begins with http:// or https://",
+                "the file does not contain a URL that starts with http:// or https://",
                 subject=f"notifications {self.name}: url_file",
-                next_step=f"Write the address alone into the file. {_TEST}",
+                next_step=hint("Put only the webhook URL in the file.", _TEST),
             )
         return url
 
@@ -346,9 +349,9 @@ class Webhook:
                 continue
             if not _HEADER.fullmatch(line):
                 raise ConfigError(
-                    f"line {number} is no header",
+                    f"line {number} is not a valid HTTP header",
                     subject=f"notifications {self.name}: headers_file",
-                    next_step="Write one header a line, such as Authorization: Bearer TOKEN.",
+                    next_step="Write one header per line, such as `Authorization: Bearer TOKEN`.",
                 )
             headers[name.strip()] = value.strip()
         return headers
@@ -357,29 +360,30 @@ class Webhook:
         try:
             return as_utf8(path.read_bytes()).decode()
         except (OSError, ValueError) as error:
-            raise self._unreadable(path, getattr(error, "strerror", None) or "not text") from error
+            raise self._unreadable(path, getattr(error, "strerror", None) or "not a text file") from error
 
     def _refused(self, message: str, *, answer: str = "") -> NotificationRefused:
         return NotificationRefused(
             message,
             subject=f"receiver {self.name}",
-            next_step=f"Correct its address or its token in the file that holds it. {_TEST}",
+            next_step=hint("Correct the receiver's URL or token.", _TEST),
             context={"answer": answer.strip()} if answer.strip() else {},
         )
 
     def _failed(self, response: Any, failure: Exception | None) -> NotificationFailed:
-        why = f"it answered {response.status}" if response is not None else _failure_text(failure)
+        why = f"the receiver returned HTTP {response.status}" if response is not None else _failure_text(failure)
         return NotificationFailed(
-            f"{why}, {self._section.attempts} times" if self._section.attempts > 1 else why,
+            f"{why} ({self._section.attempts} attempts)" if self._section.attempts > 1 else why,
             subject=f"receiver {self.name}",
-            next_step=f"Look at the receiver and at the way to it. {_TEST}",
+            next_step=hint("Check that the receiver is running and reachable from this machine.", _TEST),
         )
 
     def _unreadable(self, path: Path, reason: str) -> FileUnreadable:
         return FileUnreadable(
             reason,
             subject=str(path),
-            next_step=f"notifications {self.name} names this file: put it there, readable for this process.",
+            next_step=f"The notification receiver {self.name} requires this file. Make sure that the file exists and "
+            "that etcd-dr can read it.",
         )
 
 
@@ -402,12 +406,14 @@ def _failure_text(failure: Exception | None) -> str:
     """Return what went wrong without urllib3's own text, which holds the address."""
     match failure:
         case urllib3.exceptions.SSLError():
-            return "its certificate is not trusted, or it speaks no TLS"
+            return (
+                "the TLS handshake failed: the receiver's certificate is not trusted, or the receiver does not use TLS"
+            )
         case urllib3.exceptions.NameResolutionError():
-            return "its name is not found"
+            return "cannot resolve the receiver's host name"
         case urllib3.exceptions.NewConnectionError():
-            return "it cannot be reached"
+            return "cannot connect to the receiver"
         case urllib3.exceptions.ConnectTimeoutError() | urllib3.exceptions.ReadTimeoutError():
-            return "it did not answer in time"
+            return "the request to the receiver timed out"
         case _:
-            return "the connection broke off"
+            return "the connection to the receiver was interrupted"

@@ -144,7 +144,7 @@ def written_to(stream: TextIO) -> Iterator[None]:
         raise ReaderGone from error
     except OSError as error:
         silence(stream)
-        raise LocalStorageFull(f"cannot be written: {error.strerror}", subject="standard output") from error
+        raise LocalStorageFull(f"cannot write the output: {error.strerror}", subject="standard output") from error
 
 
 def silence(stream: TextIO) -> None:
@@ -208,7 +208,7 @@ class WaitsOnScreen:
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | float | bool | None) -> None:
         if event == "store.waits":
-            again = f"trying again in {fields['again_in_seconds']} s"
+            again = f"retrying in {fields['again_in_seconds']} s"
             self._screen.line(plain(f"waiting for {fields['store']}: {fields['reason']}; {again}"))
         else:
             self._events.emit(event, level=level, **fields)
@@ -345,8 +345,9 @@ def failure_page(error: EtcdDrError, *, debug: bool) -> Page:
 def bug(error: BaseException) -> EtcdDrError:
     """Return an unexpected error as one that can be printed; its class is the root, its status 70."""
     told = EtcdDrError(
-        f"this is a bug in etcd-dr, or a case that it does not know: {type(error).__name__}: {error}"[:500],
-        next_step="Run the same command with --log-level debug, and report what it prints (etcd-dr docs exit-statuses).",
+        f"unexpected error (this is probably a bug in etcd-dr): {type(error).__name__}: {error}"[:500],
+        next_step="Run the command again with --log-level debug, and include the output in a bug report. See "
+        "`etcd-dr docs exit-statuses`.",
     )
     told.__cause__ = error
     return told

@@ -23,7 +23,10 @@ FEWEST_WITH_TOLERANCE = 3
 """Of fewer voters none may fail."""
 NEARLY_FULL = 0.95
 """The share of its quota above which a database counts as full: the next writes would raise the alarm."""
-LEFT_BY_34 = "etcdctl 3.4 leaves the old members in the database. Before an upgrade to etcd 3.6, start each member once with etcd 3.5.26 or a newer 3.5"
+LEFT_BY_34 = (
+    "etcdctl 3.4 leaves the old members in the restored database. Before you upgrade to etcd 3.6, start each member "
+    "once with etcd 3.5.26 or a later 3.5 release"
+)
 """What to know after a restore by its own hand; ours writes the members anew (adapters/etcd_programs.py)."""
 _VERSION = re.compile(r"v?(\d{1,4})\.(\d{1,4})\.(\d{1,4})(?:[-+].*)?", re.ASCII)
 
@@ -247,8 +250,8 @@ def get_programs(server: EtcdVersion | None) -> str:
     """Return how etcd's programs of this release come to be found, as a full sentence."""
     release = f"etcd {server.major}.{server.minor}" if server is not None else "etcd"
     return (
-        f"Get the newest {release} from https://github.com/etcd-io/etcd/releases, unpack it, and name its directory under "
-        "tools.directories in etcd-dr.yaml (or put it on PATH)."
+        f"Download the latest {release} release from https://github.com/etcd-io/etcd/releases and unpack it. Then "
+        "add its directory to PATH, or to tools.directories in etcd-dr.yaml."
     )
 
 

@@ -117,15 +117,16 @@ class Columns(dict[str, Sequence[Any]], Generic[Record]):
             return self.setdefault(name, self._unpacked(_fields(self._kind)[0][name]))
         except (ValueError, TypeError, LookupError, RecursionError, zlib.error) as error:
             raise ManifestInvalid(
-                f"does not parse: its column {name} is damaged",
+                f"cannot parse the snapshot index: column {name} is damaged",
                 subject=self._subject,
-                next_step="It only repeats what other records say. Delete it, and the next snapshot makes it anew.",
+                next_step="The index is only a cache of other records. Delete it, and the next snapshot will "
+                "rebuild it.",
             ) from error
 
     def _unpacked(self, field: _Field) -> list[Any]:
         said, counts = json.loads(zlib.decompressobj().decompress(self._columns[field.place], _MOST_COLUMN_BYTES))
         if sum(map(abs, counts)) != self._rows or sum(each > 0 for each in counts) != len(said):
-            raise ValueError("not a value for each record")
+            raise ValueError("the number of values does not match the number of records")
         runs = said if field.inner is not None else read_values(field.annotation, said)
         values: list[Any] = runs
         if len(runs) != self._rows:

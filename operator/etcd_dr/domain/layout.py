@@ -54,7 +54,7 @@ def time_text(moment: datetime) -> str:
 def parse_time_text(text: str) -> datetime:
     """Return the aware UTC moment of `time_text`. Raises ValueError."""
     if not _TIME.fullmatch(text):
-        raise ValueError(f"not a time such as 20260820T030000Z: {text[:80]!r}")
+        raise ValueError(f"invalid timestamp {text[:80]!r}, expected a format such as 20260820T030000Z")
     return datetime.fromisoformat(text)
 
 
@@ -83,7 +83,7 @@ class SnapshotId:
         """Return the id that `text` spells. Raises ValueError for anything that `create` would not make."""
         match = _ID.fullmatch(text)
         if match is None:
-            raise ValueError(f"not a snapshot id: {text[:80]!r}")
+            raise ValueError(f"invalid snapshot ID: {text[:80]!r}")
         return cls(datetime.fromisoformat(match["time"]), match["token"])
 
 

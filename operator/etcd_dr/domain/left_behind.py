@@ -19,6 +19,7 @@ from collections.abc import Iterable
 from typing import Annotated, Any
 
 from etcd_dr.domain.records import Checked, StoredRecord
+from etcd_dr.hints import ShellCommand, hint
 
 MOST = 20
 """So many of each are kept."""
@@ -79,27 +80,29 @@ def is_name(text: str) -> bool:
 
 
 def delete_nodes(names: Iterable[str] = ()) -> str:
-    """Return the command that removes these nodes, or one that is to be named.
+    """Return a hint with the command that deletes these nodes, or a placeholder node.
 
-    It asks for a kubeconfig: beside a cluster that was restored from another one's snapshot, that one may serve under
-    the same names, and the current context may lead there.
+    The command requires a kubeconfig. After a restore from another cluster's snapshot, the original cluster may still
+    have nodes with the same names, and the current context may point to it.
     """
     said = " ".join(filter(is_name, names)) or "NAME"
-    return (
-        f"kubectl --kubeconfig FILE delete node {said} (FILE: /etc/kubernetes/admin.conf from a node of this cluster)"
+    return hint(
+        ShellCommand(f"kubectl --kubeconfig FILE delete node {said}"),
+        "For FILE, use /etc/kubernetes/admin.conf from a node of this cluster.",
     )
 
 
 def switch_off(webhooks: Iterable[ClosedWebhook]) -> str:
-    """Return the commands that let writes pass without these webhooks, one for each configuration."""
+    """Return a hint with the commands that make these webhooks fail open, one for each configuration."""
     places: dict[tuple[str, str], list[int]] = {}
     for each in webhooks:
         if is_name(each.configuration) and each.kind in WEBHOOK_KINDS:
             places.setdefault((each.kind.lower(), each.configuration), []).append(each.place)
-    return "; ".join(
+    commands = (
         f"kubectl patch {kind} {name} --type=json -p '{json.dumps([_let_pass(place) for place in found])}'"
         for (kind, name), found in places.items()
     )
+    return hint(*map(ShellCommand, commands))
 
 
 def _let_pass(place: int) -> dict[str, str]:
@@ -109,6 +112,6 @@ def _let_pass(place: int) -> dict[str, str]:
 def webhook_words(webhooks: Iterable[ClosedWebhook]) -> str:
     """Return which webhooks are closed, and why."""
     return ", ".join(
-        f"{each.configuration} ({each.service} {'is not there' if each.is_missing else 'has no endpoint that is ready'})"
+        f"{each.configuration} ({each.service} {'does not exist' if each.is_missing else 'has no ready endpoints'})"
         for each in webhooks
     )

@@ -20,6 +20,7 @@ from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.judgement import judge_failed_drill
 from etcd_dr.errors import Failure
+from etcd_dr.hints import ShellCommand, hint
 
 Identity = tuple[str, str | None, str]
 
@@ -97,7 +98,7 @@ class Notification:
     def title(self) -> str:
         """The message in one line."""
         if self.is_test:
-            return "etcd-dr: this is a test message, nothing is wrong"
+            return "etcd-dr: this is a test notification, no action is required"
         held = [item for item in self.items if item.change is not ConditionChange.RESOLVED]
         first = (held or list(self.items))[0]
         word = self.severity.upper() if held else "RESOLVED"
@@ -127,8 +128,10 @@ def conditions_of(
     if is_catching_up:
         seen = [finding for finding in seen if finding.code not in _ENDED_BY_A_SNAPSHOT]
     if last_failure is not None and failures >= _FAILURES_BEFORE_REPORTED:
-        summary = f"{failures} snapshot runs in a row failed: {last_failure.message}"
-        next_step = last_failure.next_step or "See what a save says: etcd-dr snapshot save"
+        summary = f"{failures} consecutive snapshot attempts failed: {last_failure.message}"
+        next_step = last_failure.next_step or hint(
+            "Take a snapshot manually to see the error:", ShellCommand("etcd-dr snapshot save")
+        )
         seen.append(Finding("snapshot.failing", Severity.WARNING, summary, next_step))
     if recovery is not None and recovery.state is WatchedState.FAILED:
         about = recovery.recovery_id
@@ -152,7 +155,9 @@ def _found_in(catalogue: Catalogue) -> Iterator[Finding]:
     for snapshot in catalogue.snapshots[:-1]:
         if snapshot.is_damaged and not (snapshot.is_gone and snapshot.manifest.watched is not None):
             summary = f"snapshot {snapshot.id} is damaged: {snapshot.damage}"
-            next_step = f"Look at it before it is deleted: etcd-dr snapshot show {snapshot.id}"
+            next_step = hint(
+                "Inspect the snapshot before it is deleted:", ShellCommand(f"etcd-dr snapshot show {snapshot.id}")
+            )
             yield Finding("snapshot.damaged", Severity.CRITICAL, summary, next_step, about=str(snapshot.id))
     if catalogue.failed_drill is not None:
         judged, about = judge_failed_drill(*catalogue.failed_drill), str(catalogue.failed_drill[0].id)

@@ -28,7 +28,7 @@ def varint(raw: bytes | memoryview, at: int) -> tuple[int, int]:
         shift += 7
         if byte < 0x80:
             return value & 0xFFFF_FFFF_FFFF_FFFF, at + shift // 7
-    raise Malformed(f"a number at byte {at} does not end")
+    raise Malformed(f"unterminated varint at byte {at}")
 
 
 @dataclass(slots=True)
@@ -68,7 +68,7 @@ def _placed_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, 
         tag, at = (tag, at + 1) if tag < 0x80 else varint(raw, at)
         number, wire_type = tag >> 3, tag & 7
         if number == 0:
-            raise Malformed("field number 0")
+            raise Malformed("invalid field number 0")
         if wire_type == 0:
             value, at = varint(raw, at)
             yield number, value, begin, at
@@ -78,9 +78,9 @@ def _placed_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, 
         elif wire_type in _FIXED_BYTES:
             size = _FIXED_BYTES[wire_type]
         else:
-            raise Malformed(f"wire type {wire_type}")
+            raise Malformed(f"unsupported wire type {wire_type}")
         if size > end - at:
-            raise Malformed(f"field {number} is {size} bytes long, {end - at} are left")
+            raise Malformed(f"field {number} is truncated: expected {size} bytes, got {end - at}")
         yield number, bytes(raw[at : at + size]), begin, at + size
         at += size
 
@@ -121,7 +121,7 @@ def rewritten(raw: bytes, path: Sequence[int], change: Callable[[int | bytes], i
             continue
         if len(path) > 1:
             if not isinstance(value, bytes):
-                raise Malformed(f"field {number} is no message")
+                raise Malformed(f"field {number} is not a message")
             inner = rewritten(value, path[1:], change)
             kept += encoded_field(number, inner) if inner != value else raw[begin:end]
         elif (changed := change(value)) is not None:

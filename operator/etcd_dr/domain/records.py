@@ -40,6 +40,7 @@ from typing import (
 )
 
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from pydantic import BaseModel, ValidationError
@@ -47,7 +48,7 @@ if TYPE_CHECKING:
 _TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d{6})?Z", re.ASCII)
 _HEX_SHA256 = re.compile(r"[0-9a-f]{64}")
 _EXACT_FLOATS = 1 << 53
-_NOT_OURS = "If another program writes below this prefix, give etcd-dr a prefix of its own (store.prefix)."
+_NOT_OURS = "If another program writes to this prefix, configure a separate prefix for etcd-dr (store.prefix)."
 
 UNKNOWN_KEY = "is not a known key"
 NO_MAPPING = "must be a mapping"
@@ -55,29 +56,29 @@ MISSING = "is missing"
 _TEXTS = {
     "extra_forbidden": UNKNOWN_KEY,
     "missing": MISSING,
-    "string_pattern_mismatch": "is not written as it must be ({pattern})",
+    "string_pattern_mismatch": "must match the pattern {pattern}",
     "literal_error": "must be {expected}",
     "enum": "must be {expected}",
     "union_tag_invalid": "must be one of {expected_tags}",
-    "greater_than": "must be more than {gt}",
+    "greater_than": "must be greater than {gt}",
     "greater_than_equal": "must be at least {ge}",
     "less_than": "must be less than {lt}",
     "less_than_equal": "must be at most {le}",
     "finite_number": "must be a finite number",
-    "int_from_float": "must be a whole number",
-    "json_invalid": "is not JSON",
-    "none_required": "must be left out",
-    "timezone_aware": "needs a time zone, such as Z",
+    "int_from_float": "must be an integer",
+    "json_invalid": "is not valid JSON",
+    "none_required": "must not be set",
+    "timezone_aware": "must include a time zone, such as Z",
     "path_type": "must be a path",
 }
 _KINDS = {
     "string": "text",
-    "int": "a whole number",
+    "int": "an integer",
     "float": "a number",
     "bool": "true or false",
     "bytes": "text",
     "date": "a date",
-    "datetime": "a time such as 2026-08-20T03:00:00Z",
+    "datetime": "a timestamp such as 2026-08-20T03:00:00Z",
     "list": "a list",
     "tuple": "a list",
     "set": "a list",
@@ -119,7 +120,7 @@ class StoredRecord:
         self.__dict__.update(fields.defaults)  # in the order of the fields
         self.__dict__.update(values)
         if fields.needed - values.keys() or len(self.__dict__) > len(fields.defaults):
-            raise TypeError(f"{type(self).__name__} needs {sorted(fields.needed)} and was given {sorted(values)}")
+            raise TypeError(f"{type(self).__name__} requires the fields {sorted(fields.needed)}, got {sorted(values)}")
 
     def __setattr__(self, name: str, _value: object) -> None:
         raise FrozenInstanceError(f"cannot assign to field {name!r}")
@@ -201,14 +202,14 @@ class Digest(StoredRecord):
         """Return the digest that `text` names. Raises ValueError for another algorithm or a malformed value."""
         algorithm, separator, digits = text.partition(":")
         if not separator or algorithm != "sha256" or not _HEX_SHA256.fullmatch(digits):
-            raise ValueError(f"not a sha256 digest: {text[:80]!r}")
+            raise ValueError(f"invalid SHA-256 digest: {text[:80]!r}")
         return cls(hex=digits)
 
     @classmethod
     def of_sha256(cls, raw: bytes) -> Digest:
         """Return the digest for the 32 raw bytes of a SHA-256."""
         if len(raw) != 32:
-            raise ValueError(f"a sha256 has 32 bytes, not {len(raw)}")
+            raise ValueError(f"a SHA-256 digest must be 32 bytes long, got {len(raw)}")
         return cls(hex=raw.hex())
 
     @classmethod
@@ -445,12 +446,19 @@ def parse_versioned(body: bytes, *, subject: str, known: int) -> dict[str, Any]:
     except (ValueError, RecursionError) as error:
         raise invalid_record(subject, error) from error
     if not isinstance(document, dict) or not isinstance(document.get("version"), int):
-        raise ManifestInvalid("is not a JSON object with a version", subject=subject, next_step=_NOT_OURS)
+        raise ManifestInvalid(
+            "the record is not a JSON object with a version field", subject=subject, next_step=_NOT_OURS
+        )
     if document["version"] != known:
         raise ManifestVersionUnknown(
-            f"has format version {document['version']}, this etcd-dr reads version {known}",
+            f"the record has format version {document['version']}, but this release of etcd-dr supports only version "
+            f"{known}",
             subject=subject,
-            next_step="It was written by another etcd-dr. Use a version at least as new: etcd-dr version",
+            next_step=hint(
+                "Upgrade etcd-dr to the release that wrote the record, or a later one. To see the installed "
+                "version, run:",
+                ShellCommand("etcd-dr version"),
+            ),
         )
     return document
 
@@ -459,11 +467,11 @@ def invalid_record(subject: str, cause: Exception) -> ManifestInvalid:
     """Return the error for a stored record that does not parse, with the first reason and no payload."""
     reason = str(cause)[:200]
     if isinstance(cause, json.JSONDecodeError):
-        reason = f"it is not JSON (line {cause.lineno}, column {cause.colno})"
+        reason = f"invalid JSON (line {cause.lineno}, column {cause.colno})"
     elif hasattr(cause, "errors"):  # pydantic's
         place, mistake = next(mistakes(cast("ValidationError", cause)))
         reason = f"{place or 'the record'} {mistake}"
-    return ManifestInvalid(f"does not parse: {reason}", subject=subject, next_step=_NOT_OURS)
+    return ManifestInvalid(f"cannot parse the record: {reason}", subject=subject, next_step=_NOT_OURS)
 
 
 def mistakes(error: ValidationError) -> Iterator[tuple[str, str]]:
@@ -498,4 +506,4 @@ def _said(kind: str, message: str, context: Mapping[str, Any]) -> str:
 def _length(kind: str, context: Mapping[str, Any], *, one: str, several: str) -> str:
     is_short = kind.endswith("short")
     number = int(context.get("min_length" if is_short else "max_length", 0))
-    return f"{'needs at least' if is_short else 'takes at most'} {number} {one if number == 1 else several}"
+    return f"must have {'at least' if is_short else 'at most'} {number} {one if number == 1 else several}"

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.proof import DrillCheck, DrillRecord, Proof, ProofResult
 from etcd_dr.errors import Failure
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.domain.recovery.request import RecoveryAnswer, RecoverySpec
@@ -35,8 +36,11 @@ _DETAIL_LIMIT = 400
 _WORDS = {True: "passed", False: "failed", None: "inconclusive"}
 INTERRUPTED = Failure(
     "interrupted",
-    "the operator that carried it out ended, and left no result",
-    "See what is in the store with `etcd-dr snapshot list`, and create the request again under another name.",
+    "the operator stopped while it was processing the request and did not record a result",
+    hint(
+        "Check the snapshots in the store, then create the request again with a different name:",
+        ShellCommand("etcd-dr snapshot list"),
+    ),
 )
 _WRITTEN_WITHIN = timedelta(minutes=1)  # a record is written in two calls, and seen a moment later
 
@@ -204,7 +208,7 @@ def decide(
         return Decision(RequestAction.REFUSE, "InvalidSpec", request.malformed)
     if request.cluster not in clusters:
         known = ", ".join(sorted(clusters))
-        return Decision(RequestAction.REFUSE, "UnknownCluster", f"this operator protects: {known}")
+        return Decision(RequestAction.REFUSE, "UnknownCluster", f"unknown cluster; this operator manages: {known}")
     return Decision(RequestAction.RUN)
 
 
@@ -282,7 +286,9 @@ def given_back(*, message: str) -> RequestStatus:
 def refused(*, reason: str, message: str, at: datetime) -> RequestStatus:
     """Return the status of a request that will never be begun."""
     failure = Failure(
-        "request.refused", message, "A request cannot be changed: delete it, and create it again with what is missing."
+        "request.refused",
+        message,
+        "A request cannot be modified. Delete it, then create it again with a corrected spec.",
     )
     conditions = (
         Condition("Accepted", holds=False, reason=reason, message=message),
@@ -335,7 +341,9 @@ def drill_completed(
     """Return the status of a drill that was run to its end, whatever it found. `not_recorded`: why
     the store lacks it."""
     passed = {ProofResult.PASSED: True, ProofResult.FAILED: False}.get(proof.result)
-    found = f"not recorded in the store ({not_recorded}): {proof.detail}" if not_recorded else proof.detail
+    found = (
+        f"the result could not be saved in the store ({not_recorded}): {proof.detail}" if not_recorded else proof.detail
+    )
     conditions = (
         _admitted(request.claimed_by),
         Condition("Passed", holds=passed, reason=proof.result.value.capitalize(), message=found[:_DETAIL_LIMIT]),
@@ -389,23 +397,29 @@ def reason_of(code: str) -> str:
 def _stored_and_proven(snapshot: Snapshot, *, store: str) -> tuple[Condition, Condition]:
     level = snapshot.level
     if not snapshot.vouching.is_enough:
-        told = f"no trusted signer vouches for it: {snapshot.vouching.summary}"
+        told = f"the snapshot has no trusted signature: {snapshot.vouching.summary}"
         proven = Condition("Proven", holds=False, reason="NotVouchedFor", message=told[:_DETAIL_LIMIT])
     elif snapshot.is_proven and level is not None:
-        proven = Condition("Proven", holds=True, reason=level.value.capitalize(), message=f"proven: {level.value}")
+        proven = Condition(
+            "Proven", holds=True, reason=level.value.capitalize(), message=f"verification level: {level.value}"
+        )
     elif snapshot.is_damaged:
         proven = Condition("Proven", holds=False, reason="Damaged", message=snapshot.damage[:_DETAIL_LIMIT])
     else:
-        proven = Condition("Proven", holds=False, reason="NotProven", message="no proof that it is stored and intact")
-    return Condition("Stored", holds=True, reason="Committed", message=f"{snapshot.id} in store {store}"), proven
+        proven = Condition(
+            "Proven", holds=False, reason="NotProven", message="the snapshot has not been verified as stored and intact"
+        )
+    return Condition(
+        "Stored", holds=True, reason="Committed", message=f"snapshot {snapshot.id} was saved to store {store}"
+    ), proven
 
 
 def _admitted(by: str) -> Condition:
-    return Condition("Accepted", holds=True, reason="Admitted", message=f"carried out by {by or 'an operator'}")
+    return Condition("Accepted", holds=True, reason="Admitted", message=f"accepted by {by or 'an operator'}")
 
 
 def _not_failed() -> Condition:
-    return Condition("Failed", holds=False, reason="Completed", message="it was carried out")
+    return Condition("Failed", holds=False, reason="Completed", message="the request completed")
 
 
 def _ended(

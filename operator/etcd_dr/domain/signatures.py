@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
 
+from etcd_dr.hints import ShellCommand, hint
+
 NAMESPACE = "etcd-dr:"
 """What the namespaces of our signatures begin with; a key can be bound to it in an `allowed_signers` file."""
 KEY_TYPES = (
@@ -100,15 +102,15 @@ class Vouching:
         """What a person reads."""
         match self.standing:
             case Standing.NOT_ASKED:
-                return "nobody is asked to vouch for it"
+                return "signature not checked (no trusted signers are configured)"
             case Standing.SIGNED:
                 return f"signed by {self.signer}"
             case Standing.UNSIGNED:
                 return "not signed"
             case Standing.UNTRUSTED:
-                return f"signed by {self.signer}, who is not trusted"
+                return f"signed by untrusted signer {self.signer}"
             case Standing.BROKEN:
-                return "its signature is not about these bytes in this place"
+                return "invalid signature (the record was modified or copied from another location)"
 
 
 NOT_ASKED = Vouching(Standing.NOT_ASKED)
@@ -118,9 +120,10 @@ UNSIGNED = Vouching(Standing.UNSIGNED)
 def sign_it_elsewhere(cluster: str, snapshot_id: str) -> str:
     """Return what is to be done about a snapshot that was saved here, where signers are trusted and
     our key is none of theirs."""
-    return (
-        f"{snapshot_id} is signed by nobody who is trusted, because no such key is at hand here, so no recovery takes it by itself. "
-        f"Vouch for it where the key is: etcd-dr snapshot sign --cluster {cluster} {snapshot_id}"
+    return hint(
+        f"Snapshot {snapshot_id} has no trusted signature, because no trusted signing key is available on this "
+        "machine. A recovery will not select it automatically. Sign it on a machine that has the key:",
+        ShellCommand(f"etcd-dr snapshot sign --cluster {cluster} {snapshot_id}"),
     )
 
 
@@ -140,19 +143,17 @@ class Signer:
         kind, _, rest = line.strip().partition(" ")
         text, _, comment = rest.strip().partition(" ")
         if "PRIVATE KEY" in line or kind.startswith(("AGE-SECRET", "-----")):
-            raise ValueError(
-                "this is a private key: name the public one, a line such as ssh-ed25519 AAAA… operator@prod"
-            )
+            raise ValueError("this is a private key; specify the public key, such as `ssh-ed25519 AAAA… operator@prod`")
         if kind not in KEY_TYPES:
-            known = "ssh-ed25519, ecdsa-sha2-nistp256, or one of these in hardware (sk-…)"
+            known = "ssh-ed25519, ecdsa-sha2-nistp256, or their hardware-backed variants (sk-…)"
             what = kind if re.fullmatch(r"(ssh|ecdsa|sk)-[a-z0-9@.-]{1,60}", kind) else "this"  # which may be a secret
-            raise ValueError(f"{what} is no key that signs snapshots: use {known}")
+            raise ValueError(f"{what} is not a supported signing key type; use {known}")
         try:
             blob = base64.b64decode(text, validate=True)
         except binascii.Error as error:
-            raise ValueError(f"the key after {kind} is not whole") from error
+            raise ValueError(f"the {kind} key is truncated or is not valid base64") from error
         if not blob.startswith(len(kind).to_bytes(4, "big") + kind.encode()):
-            raise ValueError(f"the key after {kind} is not whole, or of another kind")
+            raise ValueError(f"the {kind} key is truncated or has a different key type")
         return cls(f"{kind} {text}", comment.strip() or fingerprint(blob))
 
     @property

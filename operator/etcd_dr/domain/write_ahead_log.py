@@ -67,7 +67,7 @@ def _number_at(raw: bytes, at: int) -> tuple[int, int]:
         value |= (byte & 0x7F) << shift
         if byte < 0x80:
             return value & _MOST, at
-    raise Malformed(f"a number before byte {at} does not end")
+    raise Malformed(f"unterminated varint before byte {at}")
 
 
 def parts(raw: bytes, at: int, end: int) -> list[Part]:
@@ -92,11 +92,11 @@ def parts(raw: bytes, at: int, end: int) -> list[Part]:
             elif kind == 0:
                 found.append((tag >> 3, value, -1))
             else:  # etcd's log has integers and bytes only
-                raise Malformed(f"wire type {kind}")
+                raise Malformed(f"unsupported wire type {kind}")
     except IndexError as error:
-        raise Malformed("a message is cut off") from error
+        raise Malformed("the message is truncated") from error
     if at != end:
-        raise Malformed("a field reaches outside of its message")
+        raise Malformed("a field extends past the end of its message")
     return found
 
 
@@ -148,9 +148,9 @@ def read_log_file(raw: bytes) -> LogFile:
             if stored == checksum:
                 _take(found, raw, kind, data, data_end)
                 continue
-            found.problem = f"the record at byte {begin - _LENGTH.size} has another checksum than its content"
+            found.problem = f"checksum mismatch in the record at byte {begin - _LENGTH.size}"
         except (Malformed, IndexError) as error:
-            found.problem = f"the record at byte {begin - _LENGTH.size} is none: {error}"
+            found.problem = f"invalid record at byte {begin - _LENGTH.size}: {error}"
         break
     return found
 
@@ -366,7 +366,7 @@ def _operation(raw: bytes, kind: int, at: int, end: int, base: int, *, depth: in
 def _txn(raw: bytes, at: int, end: int, base: int, *, depth: int) -> Txn | None:
     """Return a transaction, None for one that only reads."""
     if depth == _DEEPEST:
-        raise Malformed("transactions in transactions have no end")
+        raise Malformed("transactions are nested too deeply")
     conditions: list[Compare] = []
     branches: tuple[list[Step], list[Step]] = ([], [])
     for number, begin, stop in parts(raw, at, end):
@@ -441,7 +441,7 @@ def read_wal_identity(head: bytes) -> WalIdentity:
     for kind, data, _ in _head_records(head):
         if kind == _METADATA:
             return _identity(data)
-    raise WalUnreadable("no metadata record at its head")
+    raise WalUnreadable("the metadata record is missing at the start of the file")
 
 
 def has_wal_entries(head: bytes) -> bool:
@@ -471,13 +471,13 @@ def _head_records(head: bytes) -> Iterator[tuple[int, bytes, int]]:
         record, at = _message(head[begin : begin + size]), _end_of(frame, begin)
         kind, stored, data = record.get(1, 0), record.get(2, 0), record.get(3, b"")
         if not isinstance(data, bytes) or not isinstance(stored, int) or not isinstance(kind, int):
-            raise WalUnreadable("a record has fields of other types")
+            raise WalUnreadable("a record has unexpected field types")
         if kind == _CHECKSUM:
             checksum = stored
             continue
         checksum = crc32c(data, checksum)
         if stored != checksum:
-            raise WalUnreadable(f"a record's checksum is {stored:#010x}, its content gives {checksum:#010x}")
+            raise WalUnreadable(f"checksum mismatch in a record: expected {stored:#010x}, got {checksum:#010x}")
         yield kind, data, at
 
 
@@ -485,9 +485,9 @@ def _identity(data: bytes) -> WalIdentity:
     said = _message(data)
     member, cluster = said.get(1, 0), said.get(2, 0)
     if not isinstance(member, int) or not isinstance(cluster, int):
-        raise WalUnreadable("the metadata record has fields of other types")
+        raise WalUnreadable("the metadata record has unexpected field types")
     if not member or not cluster:
-        raise WalUnreadable("the metadata record has no ids")
+        raise WalUnreadable("the metadata record has no member ID or cluster ID")
     return WalIdentity(member_id=member, cluster_id=cluster)
 
 
@@ -495,4 +495,4 @@ def _message(raw: bytes) -> dict[int, int | bytes]:
     try:
         return dict(fields(raw))
     except Malformed as error:
-        raise WalUnreadable("a record is cut off or not one") from error
+        raise WalUnreadable("a record is truncated or invalid") from error

@@ -26,6 +26,7 @@ from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.text import IN_STEP, is_ahead
 from etcd_dr.errors import Cancelled, EtcdDrError, LocalStorageFull, RevisionUnavailable, SnapshotDamaged, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import Loop
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.segments import RecordingStatus, SegmentStorer
@@ -246,9 +247,10 @@ class RecordingTurn:
             reader.recorder.begin(opened, at=at, overlaps=since is not None)
             if since is not None and opened.revision - since > MOST_CAUGHT_UP:
                 raise RevisionUnavailable(
-                    f"{opened.revision - since} revisions were missed, and a member sends {MOST_CAUGHT_UP} without a strain",
+                    f"the change log is {opened.revision - since} revisions behind, and catching up on more than "
+                    f"{MOST_CAUGHT_UP} would slow down etcd",
                     subject=self._endpoint,
-                    next_step="A new snapshot begins the log of changes anew.",
+                    next_step="Recording will restart from a new snapshot.",
                     context={"reason": "far", "revision": opened.revision},
                 )
             reader.read(feed)
@@ -329,10 +331,13 @@ class RecordingTurn:
             return True
         self._status.failed(
             LocalStorageFull(
-                f"{waiting >> 20} MiB of changes wait for the store, which is as much as is allowed",
+                f"{waiting >> 20} MiB of changes are waiting to be uploaded to the store, and the buffer is full",
                 subject=self._scope.store.url(),
-                next_step="Nothing more is read until it takes them. See why it does not: etcd-dr doctor. "
-                "For a longer wait: changes.max_waiting_bytes",
+                next_step=hint(
+                    "Recording is paused until the upload succeeds. To buffer more, increase "
+                    "changes.max_waiting_bytes. To find out why the upload fails, run:",
+                    ShellCommand("etcd-dr doctor"),
+                ),
             ),
             side="reading",
         )
@@ -344,7 +349,7 @@ class RecordingTurn:
         if (wrong := self._refuted_by()) is not None:
             return Start.behind(wrong)
         if self._was_set_back:
-            self._status.begin_gap(self._clock.now(), "the clock was ahead and was set back")
+            self._status.begin_gap(self._clock.now(), "the system clock was set back")
             return Start()
         return None
 
@@ -373,7 +378,7 @@ class RecordingTurn:
         detail = compared.detail if compared is not None else ""
         self._status.begin_gap(
             max(agreed, default=snapshot.taken_at),
-            f"the log of changes differs from snapshot {snapshot.id}: {detail}",
+            f"the change log does not match snapshot {snapshot.id}: {detail}",
             etcd_version=self._recorder.etcd_version if self._recorder is not None else None,
         )
         return snapshot

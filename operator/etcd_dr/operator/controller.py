@@ -28,6 +28,7 @@ from etcd_dr.domain.snapshots.schedule import choose_for_reverification
 from etcd_dr.domain.upgrades.report import UpgradeReport, survey_next_minor
 from etcd_dr.domain.upgrades.survey import SurveyedMember
 from etcd_dr.errors import Cancelled, EtcdDrError, FileUnreadable, ObjectMissing, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.changes import ChangeRecording
 from etcd_dr.operator.jobs import held, log_failure
 from etcd_dr.operator.metrics import OperatorMetrics
@@ -69,9 +70,9 @@ _FILES_AT_ONCE = 5
 _NODES_SECONDS = 60.0
 _READ_EVERY = timedelta(hours=6)
 _REST_AFTER_READING = timedelta(hours=1)  # a member that is started again and again is no reason to read all the time
-_NOT_YET = "its node was not read yet"
-_NOT_TOLD = "its node was asked and did not tell"
-_STARTED_SINCE = "the member was started after its node was read"
+_NOT_YET = "the member's node has not been inspected yet"
+_NOT_TOLD = "the inspection of the member's node returned no result"
+_STARTED_SINCE = "the member was restarted after its node was inspected"
 
 
 class ClusterController:
@@ -121,8 +122,10 @@ class ClusterController:
             try:
                 pin_snapshot(scope.archive, snapshot.id, pin)
             except StoreError as error:
-                error.next_step = (
-                    f"The snapshot itself is stored; pin it: etcd-dr snapshot pin {snapshot.id}\n{error.next_step}"
+                error.next_step = hint(
+                    "The snapshot was saved but not pinned. To pin it, run:",
+                    ShellCommand(f"etcd-dr snapshot pin {snapshot.id}"),
+                    error.next_step,
                 )
                 raise
             snapshot = replace(snapshot, pin=pin)

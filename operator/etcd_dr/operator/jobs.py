@@ -221,7 +221,7 @@ class SteadyTrigger(BaseTrigger):  # type: ignore[misc]  # as above
         return _EPOCH + self.phase + (since_epoch // self.period + 1) * self.period
 
     def __str__(self) -> str:
-        return f"every {self.period}, {self.phase} after"
+        return f"every {self.period}, offset {self.phase}"
 
 
 def log_failure(events: EventSink, event: str, error: Exception, *, level: Level = "error", **place: str) -> None:
@@ -242,7 +242,7 @@ def as_ours(error: Exception) -> EtcdDrError:
         return error
     return EtcdDrError(
         f"unexpected {type(error).__name__}: {error}",
-        next_step="This is a bug in etcd-dr. Report it with this line; the other jobs go on.",
+        next_step="This is a bug in etcd-dr. Report it and include this log line. Other jobs are not affected.",
         context={"trace": "".join(traceback.format_exception(error))},
     )
 

@@ -30,6 +30,7 @@ from etcd_dr.domain.leadership import (
     may_acquire,
     should_give,
 )
+from etcd_dr.domain.text import count
 from etcd_dr.errors import ApiUnreachable, KubernetesError, ResourceConflict
 from etcd_dr.operator.jobs import Loop, log_failure
 from etcd_dr.operator.standby import StatusExchange
@@ -161,7 +162,7 @@ class LeaseHolder:
                 self._reluctant.discard(cluster)
             if before.renewed_at is not None and after.renewed_at is None:
                 taker = after.record.holder if after.record is not None else ""
-                self.ended(cluster, f"its lease is {taker}'s now" if taker else "its lease was taken away")
+                self.ended(cluster, f"{taker} acquired the lease" if taker else "the lease was lost")
             if self.exchange is not None and after.renewed_at is None:
                 has_other_leader = after.holder(at) != ""
                 self.exchange.follow(cluster, after.record.status if after.record and has_other_leader else "")
@@ -170,7 +171,7 @@ class LeaseHolder:
         now = self.now()
         for candidacy in list(self._candidacies.values()):
             if candidacy.has_lapsed(now):
-                self._end(candidacy, "its lease could not be renewed in time")
+                self._end(candidacy, "the lease could not be renewed in time")
 
     def _end(self, candidacy: Candidacy, reason: str) -> None:
         self._candidacies[candidacy.cluster] = candidacy.ended()
@@ -203,9 +204,11 @@ class LeaseHolder:
         """Return why to let go, empty for no reason."""
         if candidacy.cluster in self._given_up:
             self._reluctant.add(candidacy.cluster)
-            return "this replica failed at it, another one may do better"
+            return "releasing the lease after repeated failures so that another replica can try"
         if should_give(candidacy, self.spread, now=self.now()):
-            return f"{candidacy.record.wanted_by if candidacy.record else ''} has fewer"
+            return (
+                f"rebalancing to {candidacy.record.wanted_by if candidacy.record else ''}, which leads fewer clusters"
+            )
         return ""
 
     def _acquire(self) -> None:
@@ -320,7 +323,7 @@ class LeaseLeadership(LeaseHolder):
         has_ended = self._loop.stop()
         if is_clean and has_ended:
             with suppress(KubernetesError):  # then they run out
-                self.release_all("this process stops")
+                self.release_all("the operator is shutting down")
 
     def round(self) -> float:
         """Make one round, and return after how many seconds the next one is due."""
@@ -366,7 +369,7 @@ class LeaseLeadership(LeaseHolder):
         for each in opened:
             status = self.status(each.cluster)
             if status.holder not in ("", self.me) and status.fencing != each.fencing:
-                each.stop(f"{status.holder} leads now")
+                each.stop(f"{status.holder} is now the leader")
 
     def _answered(self) -> None:
         self._answered_at = self.now()
@@ -388,8 +391,8 @@ class LeaseLeadership(LeaseHolder):
                 level="warning",
                 error_code=error.code,
                 error=str(error),
-                next_step="Health, metrics and scheduled snapshots go on. See why the API does not answer: "
-                "etcd-dr docs replicas",
+                next_step="Health checks, metrics and scheduled snapshots continue. Find out why the Kubernetes API "
+                "is not responding. See `etcd-dr docs replicas`.",
             )
             for cluster in self.clusters:
                 self.look(cluster)
@@ -470,7 +473,10 @@ def leadership_lines(leadership: Leadership) -> tuple[str, ...]:
     if leadership.mode is LeadershipMode.SOLE:
         return ()
     led = [status for status in leadership.statuses() if status.leads]
-    lines = [f"{status.cluster}: led here, term {status.fencing}" for status in led]
+    lines = [f"{status.cluster}: this replica is the leader (term {status.fencing})" for status in led]
     if leadership.mode is LeadershipMode.SURVIVAL:
-        return (f"survival mode: no leases, the store keeps replicas apart ({leadership.silence})", *lines)
-    return (f"leases: {len(led)} of {len(leadership.statuses())} clusters are led here", *lines)
+        return (
+            f"survival mode: leases are unavailable, so replicas coordinate through the store ({leadership.silence})",
+            *lines,
+        )
+    return (f"leases: this replica leads {len(led)} of {count(len(leadership.statuses()), 'cluster')}", *lines)

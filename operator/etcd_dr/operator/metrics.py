@@ -34,33 +34,46 @@ from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.operator import Leadership, LeadershipMode
 
-_RUNS = "Schedule and runs"
+_RUNS = "Schedule and jobs"
 _REPLICAS = "Replicas"
-_REQUESTS = "Requests and records"
-_STORE = "What the store holds"
-_CHANGES = "Log of changes"
+_REQUESTS = "Custom resources"
+_STORE = "Stored snapshots"
+_CHANGES = "Change log"
 _READINESS = "Readiness"
 _OBJECTIVES = "Objectives"
-_TRIPWIRE = "Tripwire"
+_TRIPWIRE = "Mass-deletion detection"
 _RECOVERIES = "Recoveries"
-_UPKEEP = "Upkeep"
+_UPKEEP = "Defragmentation"
 _MEMBERS = "Members and quorum"
 SECTIONS: Mapping[str, str] = {
     _RUNS: "",
     _REPLICAS: "",
-    _REQUESTS: "Only where `kubernetes` is configured ([requests and records](kubernetes.md)).",
+    _REQUESTS: "These metrics exist only if `kubernetes` is configured (see [custom resources](kubernetes.md)).",
     _STORE: "",
-    _CHANGES: "Only where [changes are recorded](changes.md) between snapshots, or the store still has their log.",
-    _READINESS: "Judged anew at each scrape; the codes are explained in [status-page.md](status-page.md).",
-    _OBJECTIVES: "Of clusters with [`objectives`](objectives.md); `etcd_dr_rpo_seconds` and `etcd_dr_rto_seconds` are "
-    "there for all.",
-    _TRIPWIRE: "Of clusters whose [tripwire](objectives.md#the-tripwire) is on.",
-    _RECOVERIES: "Of the recovery that holds the cluster's lock, otherwise of the newest one, whoever runs it: its "
-    "journal in the store tells ([recovery.md](recovery.md#resume-and-abort)). At most one for each "
-    "cluster; none when it ended a day ago, or when the last reading of the store failed.",
-    _UPKEEP: "Of [defragmentations](upkeep.md); the last one of each member is read from the store, whoever made it.",
-    _MEMBERS: "While no member answers, the member list is not known: the verdict is `cannot-tell`, "
-    "`etcd_dr_voters` is absent, and `etcd_dr_member_up` has endpoints in place of names.",
+    _CHANGES: (
+        "These metrics exist only if [continuous recording](changes.md) is enabled or the store still contains a "
+        "change log."
+    ),
+    _READINESS: "These metrics are evaluated at each scrape. The codes are explained in [status-page.md](status-page.md).",
+    _OBJECTIVES: (
+        "These metrics exist for clusters with [`objectives`](objectives.md). `etcd_dr_rpo_seconds` and "
+        "`etcd_dr_rto_seconds` exist for all clusters."
+    ),
+    _TRIPWIRE: "These metrics exist for clusters that have [mass-deletion detection](objectives.md#the-tripwire) enabled.",
+    _RECOVERIES: (
+        "These metrics describe the recovery that holds the cluster's lock, or else the latest recovery. They are "
+        "read from its journal in the store (see [recovery.md](recovery.md#resume-and-abort)), so they also cover "
+        "recoveries run from the CLI. At most one recovery is reported per cluster. The metrics are absent if the "
+        "recovery finished more than a day ago, or if the last read of the store failed."
+    ),
+    _UPKEEP: (
+        "These metrics describe [defragmentation](upkeep.md). The last result for each member is read from the "
+        "store, so they also cover defragmentations run from the CLI."
+    ),
+    _MEMBERS: (
+        "If no member responds, the member list is unknown. In that case the verdict is `cannot-tell`, "
+        "`etcd_dr_voters` is absent, and `etcd_dr_member_up` is labeled with endpoints instead of member names."
+    ),
 }
 """The headings of the page in their order, each with what holds for all of its metrics."""
 _BUCKET_SECONDS = (0.5, 1, 2.5, 5, 10, 30, 60, 120, 300, 600, 1800, 3600)
@@ -128,15 +141,22 @@ COUNTERS = (
         _RUNS,
         "snapshot",
         "cluster store result",
-        "runs: `success`; `unproven`, committed with a failed proof; `failure`, nothing stored",
+        "Number of snapshot runs by result: `success`, `unproven` (stored, but verification failed) or `failure` "
+        "(not stored).",
         values=("success", "unproven", "failure"),
     ),
-    CounterRow(_RUNS, "snapshot_duration_seconds", "cluster store", "histogram of committed runs", Histogram),
+    CounterRow(
+        _RUNS,
+        "snapshot_duration_seconds",
+        "cluster store",
+        "Histogram of the duration of snapshot runs that stored a snapshot.",
+        Histogram,
+    ),
     CounterRow(
         _RUNS,
         "snapshot_phase_seconds",
         "cluster store phase",
-        "time in each phase; phases overlap",
+        "Total time spent in each phase of a snapshot run. Phases can overlap.",
         values=(
             "choosing",
             "receiving",
@@ -149,44 +169,65 @@ COUNTERS = (
             "committing",
         ),
     ),
-    CounterRow(_RUNS, "snapshot_stored_bytes", "cluster store", "bytes written for committed snapshots"),
+    CounterRow(
+        _RUNS, "snapshot_stored_bytes", "cluster store", "Total bytes written to the store for committed snapshots."
+    ),
     CounterRow(
         _RUNS,
         "verification",
         "cluster store result",
-        "re-verifications: `sound`, `damaged`",
+        "Number of scheduled verifications by result: `sound` or `damaged`.",
         values=("sound", "damaged"),
     ),
     CounterRow(
         _RUNS,
         "drill",
         "cluster store result",
-        "drills of this process: `passed`, `failed`, `inconclusive`",
+        "Number of drills run by this process, by result: `passed`, `failed` or `inconclusive`.",
         values=tuple(ProofResult),
     ),
     CounterRow(
         _RUNS,
         "retention",
         "cluster store result",
-        "snapshots `removed`, or `refused` by a lock of the store",
+        "Number of snapshots that retention tried to delete, by result: `removed` or `refused` (locked in the store).",
         values=("removed", "refused"),
     ),
-    CounterRow(_CHANGES, "changes_recorded", "cluster store", "changes that this process has put into the store"),
-    CounterRow(_CHANGES, "changes_stored_bytes", "cluster store", "bytes that this process has written for them"),
     CounterRow(
-        _UPKEEP, "defragmentation_freed_bytes", "cluster store", "bytes that this process has freed, on all members"
+        _CHANGES,
+        "changes_recorded",
+        "cluster store",
+        "Number of changes that this process has written to the change log.",
+    ),
+    CounterRow(
+        _CHANGES,
+        "changes_stored_bytes",
+        "cluster store",
+        "Total bytes that this process has written to the change log.",
+    ),
+    CounterRow(
+        _UPKEEP,
+        "defragmentation_freed_bytes",
+        "cluster store",
+        "Total bytes that this process has freed by defragmentation, across all members.",
     ),
     # "task", not "job": that is Prometheus' own label of a target
-    CounterRow(_RUNS, "job_errors", "cluster task code", "jobs that ended with an error ([codes](exit-statuses.md))"),
+    CounterRow(
+        _RUNS, "job_errors", "cluster task code", "Number of failed jobs, by task and [error code](exit-statuses.md)."
+    ),
     CounterRow(
         _RUNS,
         "notifications",
         "receiver result",
-        "[messages](notifications.md): `delivered`, `failed`, `dropped`",
+        "Number of [notifications](notifications.md) by result: `delivered`, `failed` or `dropped`.",
         values=("delivered", "failed", "dropped"),
     ),
     CounterRow(
-        _RUNS, "job_failing", "cluster task", "1: the last run of this task in this process ended with an error", Gauge
+        _RUNS,
+        "job_failing",
+        "cluster task",
+        "Whether the last run of the task in this process failed (1) or succeeded (0).",
+        Gauge,
     ),
 )
 
@@ -195,22 +236,29 @@ REQUEST_COUNTERS = (
         _REQUESTS,
         "requests_followed",
         "kind",
-        "1: requests are followed; 0: the Kubernetes API cannot be listed or watched",
+        "Whether the operator can list and watch this kind of custom resource (1) or not (0).",
         Gauge,
     ),
     CounterRow(
         _REQUESTS,
         "requests_answered",
         "cluster kind phase",
-        "requests by how they ended: `Completed`, `Failed`, `Refused`, `Pending` (given back)",
+        "Number of processed requests by phase: `Completed`, `Failed`, `Refused` or `Pending` (released to be "
+        "retried).",
         values=("Completed", "Failed", "Refused", "Pending"),
     ),
-    CounterRow(_REQUESTS, "requests_unreported", "", "requests whose answer waits for the API", Gauge),
+    CounterRow(
+        _REQUESTS,
+        "requests_unreported",
+        "",
+        "Number of requests whose result has not been written to the Kubernetes API yet.",
+        Gauge,
+    ),
     CounterRow(
         _REQUESTS,
         "kubernetes_call_failures",
         "code",
-        "calls for requests and records that failed, by [code](exit-statuses.md)",
+        "Number of failed Kubernetes API calls for custom resources, by [error code](exit-statuses.md).",
     ),
 )
 
@@ -313,10 +361,18 @@ GAUGES = (
         _RUNS,
         "cluster store",
         _clusters(),
-        Row("schedule_enabled", lambda s: s.schedule_gap is not None, "1: a schedule is configured"),
-        Row("schedule_interval_seconds", "schedule_gap", "the longest time between two runs; judge staleness by it"),
-        Row("next_run_timestamp_seconds", "next_start_at", "when the next run or retry begins"),
-        Row("snapshot_failures_in_a_row", "failures", "failed runs since the last good one"),
+        Row(
+            "schedule_enabled",
+            lambda s: s.schedule_gap is not None,
+            "Whether a snapshot schedule is configured (1) or not (0).",
+        ),
+        Row(
+            "schedule_interval_seconds",
+            "schedule_gap",
+            "Longest interval between two scheduled snapshots. Use it to decide whether the latest snapshot is stale.",
+        ),
+        Row("next_run_timestamp_seconds", "next_start_at", "Unix time of the next snapshot run or retry."),
+        Row("snapshot_failures_in_a_row", "failures", "Number of consecutive failed snapshot runs."),
     ),
     GaugeTable(
         _REPLICAS,
@@ -325,19 +381,27 @@ GAUGES = (
         Row(
             "leader",
             "leads",
-            "1: this process leads the cluster ([several replicas](high-availability.md)); a process alone leads all",
+            "Whether this process is the [leader](high-availability.md) for the cluster (1) or not (0). A single "
+            "replica leads all clusters.",
         ),
-        Row("lease_transitions", "fencing", "number of the newest term of the cluster's lease, as seen here"),
+        Row("lease_transitions", "fencing", "Latest term number of the cluster's lease, as observed by this replica."),
     ),
     GaugeTable(
         _REPLICAS,
         "",
         _process,
-        Row("leadership_mode", "mode", "1 for how replicas are kept apart now: `sole`, `leases`, `survival`", "mode"),
+        Row(
+            "leadership_mode",
+            "mode",
+            "Current coordination mode of the replicas: `sole`, `leases` or `survival`. The value is 1 for the "
+            "active mode.",
+            "mode",
+        ),
         Row(
             "survival_mode",
             lambda leadership: leadership.mode is LeadershipMode.SURVIVAL,
-            "1: no lease can be had, scheduled snapshots go on with the store as arbiter",
+            "Whether leases are unavailable (1). In that case, scheduled snapshots continue and replicas coordinate "
+            "through the store.",
         ),
     ),
     GaugeTable(
@@ -347,18 +411,19 @@ GAUGES = (
         Row(
             "store_probe_success",
             lambda s: s.store_failure is None if s.store_was_asked else None,
-            "1: the last reading of the store succeeded",
+            "Whether the last read of the store succeeded (1) or failed (0).",
         ),
         Row(
             "store_put_if_absent",
             "guarantees.put_if_absent",
-            "1: the store keeps two writers of one key apart (probed)",
+            "Whether the store supports conditional writes (1) or not (0), as determined by a probe.",
         ),
-        Row("catalogue_timestamp_seconds", "catalogue_read_at", "when the store was last read successfully"),
+        Row("catalogue_timestamp_seconds", "catalogue_read_at", "Unix time of the last successful read of the store."),
         Row(
             "drill_max_age_seconds",
             "terms.drill_max_age",
-            "how old the last good drill may be: `drill.max_age`, else two intervals of `drill.cron`, else absent",
+            "Maximum allowed age of the last successful drill. This is `drill.max_age`, or two intervals of "
+            "`drill.cron`. Absent if neither is set.",
         ),
     ),
     GaugeTable(
@@ -368,125 +433,171 @@ GAUGES = (
         Row(
             "last_success_timestamp_seconds",
             lambda s: {"full": s.last_taken_at(s.catalogue.snapshots) or 0},
-            "when the newest snapshot was taken; 0: there is none",
+            "Unix time of the latest snapshot, or 0 if there are no snapshots.",
             "kind",
         ),
         Row(
             "newest_restorable_timestamp_seconds",
             lambda s: s.last_taken_at(s.proven),
-            "when the newest *proven* snapshot was taken",
+            "Unix time of the latest verified snapshot.",
         ),
-        Row("restorable_points", lambda s: len(s.proven), "snapshots that are proven"),
-        Row("snapshots", _Stored.by_level, "snapshots by their highest proof; `none`: unproven or damaged", "level"),
+        Row("restorable_points", lambda s: len(s.proven), "Number of verified snapshots."),
+        Row(
+            "snapshots",
+            _Stored.by_level,
+            "Number of snapshots by highest verification level. The level `none` means unverified or damaged.",
+            "level",
+        ),
         Row(
             "catalog_corrupt_objects",
             lambda s: sum(each.is_damaged for each in s.catalogue.snapshots) + len(s.catalogue.unreadable),
-            "snapshots with a failed proof, and records that do not parse",
+            "Number of snapshots that failed verification, plus records that cannot be parsed.",
         ),
         Row(
             "snapshots_unsigned",
             lambda s: count_unsigned(s.catalogue),
-            "snapshots that no trusted signer vouches for: `missing`, taken without a signature since signing began; `older`, from "
-            "before; `untrusted`, signed by another key; `broken`, changed or copied",
+            "Number of snapshots without a trusted signature, by reason: `missing` (unsigned, taken after signing "
+            "was enabled), `older` (taken before signing was enabled), `untrusted` (signed by another key) or "
+            "`broken` (modified or copied).",
             "reason",
         ),
         Row(
             "snapshots_vanished",
             lambda s: len(s.catalogue.vanished),
-            "snapshots that a signed record names, that are not there, and that nobody says to have removed",
+            "Number of snapshots that are listed in a signed record but are missing from the store and have no "
+            "deletion record.",
         ),
         Row(
             "catalog_uncommitted",
             lambda s: len(s.catalogue.uncommitted),
-            "folders without a manifest: under way, or left by an interrupted run",
+            "Number of snapshot folders without a manifest. These belong to uploads that are in progress or were "
+            "interrupted.",
         ),
         Row(
             "hashkv_match",
             _Stored.hash_matches,
-            "1: the newest snapshot's HashKV is that of live members; 0: it is not",
+            "Whether the HashKV of the latest snapshot matches the live members (1) or not (0).",
         ),
         Row(
             "proof_timestamp_seconds",
             lambda s: {level.value: proof.at for level, proof in s.proofs.items() if proof.passed},
-            "when the newest snapshot was last proven at this level",
+            "Unix time when the latest snapshot was last verified at this level.",
             "level",
         ),
         Row(
             "drill_last_success_timestamp_seconds",
             lambda s: s.drilled_at or 0,
-            "when a [drill](drills.md) last passed, whoever ran it, or a recovery from a snapshot last ended well; 0: never",
+            "Unix time of the last successful [drill](drills.md) or recovery from a snapshot, including those run "
+            "from the CLI. The value is 0 if there has been none.",
         ),
         Row(
             "drill_last_result",
             lambda s: s.catalogue.last_drill[1].passed if s.catalogue.last_drill else None,
-            "1: the last drill that came to a result passed; 0: it failed",
+            "Whether the last conclusive drill passed (1) or failed (0).",
         ),
-        Row("drill_phase_seconds", _Stored.drill_phases, "phases of the last drill", "phase"),
-        Row("drill_rto_seconds", "measured.rto_seconds", "RTO of the last drill that measured one: until etcd serves"),
-        Row("drill_rto_objective_seconds", "measured.objective_seconds", "`objectives.rto` as it was then"),
-        Row("snapshot_revision", "database.revision", "revision of the newest snapshot"),
-        Row("live_keys", "database.live_keys", "live keys in the newest snapshot"),
-        Row("snapshot_size_bytes", "database.size_bytes", "its size, plain"),
-        Row("snapshot_stored_size_bytes", "newest.manifest.stored_size_bytes", "its size as it is stored"),
+        Row("drill_phase_seconds", _Stored.drill_phases, "Duration of each phase of the last drill.", "phase"),
+        Row(
+            "drill_rto_seconds",
+            "measured.rto_seconds",
+            "Recovery time measured by the latest complete drill, until etcd was serving requests.",
+        ),
+        Row(
+            "drill_rto_objective_seconds",
+            "measured.objective_seconds",
+            "Value of `objectives.rto` at the time of the latest complete drill.",
+        ),
+        Row("snapshot_revision", "database.revision", "Revision of the latest snapshot."),
+        Row("live_keys", "database.live_keys", "Number of live keys in the latest snapshot."),
+        Row("snapshot_size_bytes", "database.size_bytes", "Uncompressed size of the latest snapshot."),
+        Row(
+            "snapshot_stored_size_bytes",
+            "newest.manifest.stored_size_bytes",
+            "Size of the latest snapshot in the store.",
+        ),
     ),
     GaugeTable(
         _CHANGES,
         "cluster store",
         _clusters(ClusterState.known_changes),
-        Row("changes_enabled", "terms.is_enabled", "1: changes are to be recorded (`changes.enabled`)"),
         Row(
-            "changes_recording", "is_received", "1: this replica gets the changes; of several, the one that leads does"
+            "changes_enabled",
+            "terms.is_enabled",
+            "Whether continuous recording is enabled with `changes.enabled` (1) or not (0).",
+        ),
+        Row(
+            "changes_recording",
+            "is_received",
+            "Whether this replica is recording changes (1) or not (0). Only the leader records.",
         ),
         Row(
             "changes_covered_until_timestamp_seconds",
             lambda c: c.covered_until or 0,
-            "up to when every change is in the store, behind a snapshot; 0: there is no such log",
+            "Unix time of the latest point in time that the change log can restore, or 0 if there is no usable "
+            "change log.",
         ),
         Row(
             "changes_behind_seconds",
             "age",
-            "the age of the end of the change log; a standby replica uses the progress that the leader publishes",
+            "Time since the end of the change log. A standby replica uses the progress that the leader publishes.",
         ),
         Row(
             "changes_behind_limit_seconds",
             "terms.behind_after",
-            "how old it may be: six times `changes.interval`, three minutes at least",
+            "Maximum allowed lag of the change log. This is six times `changes.interval`, and at least three minutes.",
         ),
-        Row("changes_revision", "newest.last_revision", "the last revision in the log"),
-        Row("changes_waiting_bytes", "recording.waiting_bytes", "changes on disk here that are not in the store yet"),
-        Row("changes_waiting_limit_bytes", "terms.max_waiting_bytes", "`changes.max_waiting_bytes`"),
+        Row("changes_revision", "newest.last_revision", "Latest revision in the change log."),
+        Row(
+            "changes_waiting_bytes",
+            "recording.waiting_bytes",
+            "Size of the changes that are buffered locally and have not been uploaded to the store yet.",
+        ),
+        Row(
+            "changes_waiting_limit_bytes", "terms.max_waiting_bytes", "Configured value of `changes.max_waiting_bytes`."
+        ),
         Row(
             "changes_gaps",
             lambda c: len(c.gaps),
-            "times of which no moment can be had, between the oldest and the newest end of the log",
+            "Number of gaps in the change log. Point-in-time recovery is not possible within a gap.",
         ),
         Row(
             "changes_gap_ended_timestamp_seconds",
             lambda c: c.gaps[-1][1] if c.gaps else None,
-            "when the newest of them ended",
+            "Unix time of the end of the latest gap in the change log.",
         ),
-        Row("changes_gap_seconds", lambda c: c.gaps[-1][1] - c.gaps[-1][0] if c.gaps else None, "how long that was"),
+        Row(
+            "changes_gap_seconds",
+            lambda c: c.gaps[-1][1] - c.gaps[-1][0] if c.gaps else None,
+            "Duration of the latest gap in the change log.",
+        ),
         Row(
             "changes_agree",
             "is_agreed",
-            "1: the newest snapshot that was compared with the log holds the same; 0: it does not",
+            "Whether the change log matched the latest snapshot that it was compared with (1) or not (0).",
         ),
     ),
     GaugeTable(
         _READINESS,
         "cluster store",
         _clusters(ClusterState.readiness),
-        Row("recoverable", "answer", "1 for the answer that holds: `yes`, `yes-but`, `unknown`, `no`", "answer"),
+        Row(
+            "recoverable",
+            "answer",
+            "Whether the cluster can be recovered: `yes`, `yes-but`, `unknown` or `no`. The value is 1 for the "
+            "current result.",
+            "answer",
+        ),
         Row(
             "recoverable_reason",
             lambda r: {(reason.code, reason.weight.value): 1 for reason in r.reasons},
-            "1 for each reason: `obstacle`, `doubt`, `reservation`, `note`",
+            "Reasons for the readiness result, by code and weight: `obstacle`, `doubt`, `reservation` or `note`. "
+            "The value is 1.",
             "code weight",
         ),
         Row(
             "recovery_estimate_seconds",
             lambda r: {r.estimate.basis.value: r.estimate.seconds} if r.estimate else {},
-            "how long it would take without people's time; `drill`: measured, `estimate`: typical rates",
+            "Expected duration of a recovery, excluding human response time. The basis is `drill` (measured) or "
+            "`estimate` (typical rates).",
             "basis",
         ),
     ),
@@ -501,42 +612,50 @@ GAUGES = (
                 for name, held in (("rpo", o.rpo.status), ("rto", o.rto.status))
                 for status in ObjectiveStatus
             },
-            "1 for the status that holds of `rpo` and of `rto`: `met`, `at-risk`, `broken`, `unknown`, `unset`",
+            "Status of the `rpo` and `rto` objectives: `met`, `at-risk`, `broken`, `unknown` or `unset`. The value "
+            "is 1 for the current status.",
             "objective status",
         ),
-        Row("rpo_objective_seconds", "rpo.objective", "`objectives.rpo`"),
+        Row("rpo_objective_seconds", "rpo.objective", "Configured value of `objectives.rpo`."),
         Row(
             "rpo_seconds",
             "rpo.age",
-            "what would be lost now: the time since the newest proven snapshot, or since the end of the log of changes",
+            "Current data loss window. This is the time since the latest verified snapshot, or since the end of the "
+            "change log.",
         ),
-        Row("rpo_projected_seconds", "rpo.projected", "what would be lost just before the next snapshot can be proven"),
+        Row(
+            "rpo_projected_seconds",
+            "rpo.projected",
+            "Projected data loss window just before the next snapshot is verified.",
+        ),
         Row(
             "rpo_schedule_seconds",
             "rpo.schedule_takes",
-            "the most that the schedule lets be lost when every run succeeds",
+            "Maximum data loss window that the schedule allows if every run succeeds.",
         ),
         Row(
             "rpo_kept_ratio",
             "history.share",
-            "share of the known time of `objectives.window` in which the RPO was kept",
+            "Fraction of the time in `objectives.window` during which the RPO was met, excluding periods with no data.",
         ),
-        Row("rpo_kept_objective_ratio", "history.share_wanted", "`objectives.rpo_share`"),
+        Row("rpo_kept_objective_ratio", "history.share_wanted", "Configured value of `objectives.rpo_share`."),
         Row(
-            "rpo_known_ratio", "history.known_share", "share of the window of which the store remembers enough to tell"
+            "rpo_known_ratio",
+            "history.known_share",
+            "Fraction of `objectives.window` for which the store has enough history to evaluate the RPO.",
         ),
         Row(
             "rpo_budget_left_ratio",
             "history.budget_left",
-            "share of the allowed misses that is left: 1 all, 0 none, below 0 overdrawn",
+            "Fraction of the RPO error budget that remains. A negative value means that the budget is exceeded.",
         ),
-        Row("rpo_worst_seconds", "history.worst", "the longest loss in the window that is certain"),
-        Row("rto_objective_seconds", "rto.objective", "`objectives.rto`"),
+        Row("rpo_worst_seconds", "history.worst", "Longest confirmed data loss window within `objectives.window`."),
+        Row("rto_objective_seconds", "rto.objective", "Configured value of `objectives.rto`."),
         Row(
             "rto_seconds",
             lambda o: {o.rto.basis.value: o.rto.expected} if o.rto.basis else {},
-            "how long a restore would take until etcd serves, with the database of today, from a `drill`, a "
-            "`drill-without-fetching`, or an `estimate`",
+            "Expected time to restore a database of the current size until etcd serves requests. The basis is "
+            "`drill`, `drill-without-fetching` or `estimate`.",
             "basis",
         ),
     ),
@@ -547,21 +666,29 @@ GAUGES = (
         Row(
             "tripwire_watching",
             lambda s: s.keys is not None and s.keys_failure is None,
-            "1: live keys are counted between snapshots; 0: from snapshot to snapshot only",
+            "Whether live keys are counted between snapshots (1), or only compared from one snapshot to the next (0).",
         ),
-        Row("keys", "keys.keys", "live keys when they were last counted"),
-        Row("keys_counted", "keys.counted", "of those, the ones outside `tripwire.ignore_prefixes`"),
-        Row("keys_timestamp_seconds", "keys.at", "when they were last counted"),
-        Row("keys_count_seconds", "keys.seconds", "how long that took"),
+        Row("keys", "keys.keys", "Number of live keys at the last count."),
+        Row(
+            "keys_counted",
+            "keys.counted",
+            "Number of live keys at the last count, excluding `tripwire.ignore_prefixes`.",
+        ),
+        Row("keys_timestamp_seconds", "keys.at", "Unix time of the last key count."),
+        Row("keys_count_seconds", "keys.seconds", "Duration of the last key count."),
     ),
     GaugeTable(
         _TRIPWIRE,
         "cluster store",
         _trips,
-        Row("mass_deletion", lambda fall: fall is not None, "1: keys have vanished, and this was not acknowledged"),
-        Row("mass_deletion_keys_before", "keys_before", "live keys before that"),
-        Row("mass_deletion_keys_after", "keys_after", "live keys when it was noticed"),
-        Row("mass_deletion_timestamp_seconds", "at", "when it was noticed"),
+        Row(
+            "mass_deletion",
+            lambda fall: fall is not None,
+            "Whether there is an unacknowledged mass deletion (1) or not (0).",
+        ),
+        Row("mass_deletion_keys_before", "keys_before", "Number of live keys before the mass deletion."),
+        Row("mass_deletion_keys_after", "keys_after", "Number of live keys when the mass deletion was detected."),
+        Row("mass_deletion_timestamp_seconds", "at", "Unix time when the mass deletion was detected."),
     ),
     GaugeTable(
         _RECOVERIES,
@@ -570,15 +697,15 @@ GAUGES = (
         Row(
             "recovery_state",
             "state",
-            "1 for the state that holds: `running`, `stopped` (interrupted, or waits for a person), "
-            "`failed` (neither resumed nor aborted), `aborting`, `finished`, `aborted`, `locked` (a lock whose recovery "
-            "never began or is over), `damaged` (journal or lock do not parse)",
+            "State of the recovery: `running`, `stopped` (interrupted, or waiting for a manual step), `failed` (not "
+            "resumed or aborted yet), `aborting`, `finished`, `aborted`, `locked` (a lock remains without an active "
+            "recovery) or `damaged` (the journal or lock cannot be parsed). The value is 1 for the current state.",
             "state",
         ),
         Row(
             "recovery_step_started_timestamp_seconds",
             "changed_at",
-            "when its journal was last written to, or its lock taken",
+            "Unix time of the last journal entry of the recovery, or of the acquisition of its lock.",
         ),
     ),
     GaugeTable(
@@ -588,22 +715,26 @@ GAUGES = (
         Row(
             "quorum_verdict",
             "quorum.verdict",
-            "1 for the verdict that holds: `held`, `held-without-tolerance`, `lost-may-return`, `cannot-tell`, "
-            "`not-asked` (no members are configured)",
+            "Quorum status: `held`, `held-without-tolerance`, `lost-may-return`, `cannot-tell` or `not-asked` (no "
+            "members are configured). The value is 1 for the current status.",
             "verdict",
         ),
-        Row("voters", "quorum.voters", "voting members of the newest member list"),
-        Row("healthy_voters", "quorum.agreeing", "of those, the ones that answer and follow a leader"),
-        Row("fault_tolerance", "quorum.tolerance", "how many more may fail before quorum is lost"),
-        Row("health_severity", "severity.rank", "worst finding: 0 ok, 1 info, 2 warning, 3 unknown, 4 critical"),
+        Row("voters", "quorum.voters", "Number of voting members in the latest member list."),
+        Row("healthy_voters", "quorum.agreeing", "Number of voting members that respond and have a leader."),
+        Row("fault_tolerance", "quorum.tolerance", "Number of additional members that can fail without losing quorum."),
+        Row(
+            "health_severity",
+            "severity.rank",
+            "Highest severity among the findings: 0 (ok), 1 (info), 2 (warning), 3 (unknown) or 4 (critical).",
+        ),
         Row(
             "finding",
             lambda r: Tally((f.code, f.severity.value, f.member or "") for f in r.findings),
-            "findings of the last round ([codes](health.md))",
+            "Number of findings in the last health check, by [code](health.md).",
             "code severity member",
         ),
-        Row("health_round_timestamp_seconds", "taken_at", "when the last round began"),
-        Row("health_round_duration_seconds", "seconds", "how long it took"),
+        Row("health_round_timestamp_seconds", "taken_at", "Unix time when the last health check started."),
+        Row("health_round_duration_seconds", "seconds", "Duration of the last health check."),
     ),
     GaugeTable(
         _MEMBERS,
@@ -612,8 +743,8 @@ GAUGES = (
         Row(
             "upgrade_outlook",
             lambda o: {(o.minor, verdict.value): verdict is o.verdict for verdict in OutlookVerdict},
-            "1 for the [verdict](status-page.md#the-next-version-of-etcd) on the next minor version of etcd: `sound`, `unsound`, "
-            "`unproven`",
+            "[Upgrade readiness](status-page.md#the-next-version-of-etcd) for the next minor version of etcd: "
+            "`sound`, `unsound` or `unproven`. The value is 1 for the current result.",
             "minor verdict",
         ),
     ),
@@ -624,31 +755,37 @@ GAUGES = (
         Row(
             "member_up",
             lambda m: {m.role.value: m.answers or m.is_catching_up} if m.was_asked else {},
-            "1: the member answers; none of one that no endpoint leads to",
+            "Whether the member responds (1) or not (0). Absent for a member that has no configured endpoint.",
             "role",
         ),
-        Row("member_revision", "revision", "revision that it has applied"),
-        Row("member_applied_lag", "applied_lag", "raft entries committed and not applied"),
-        Row("member_db_size_bytes", "db_size_bytes", "size of its database file"),
-        Row("member_db_in_use_bytes", "db_in_use_bytes", "part of that file in use"),
-        Row("member_db_quota_bytes", "db_quota_bytes", "quota of that file, where the member says it"),
-        Row("member_round_trip_seconds", "round_trip_seconds", "duration of the status call"),
+        Row("member_revision", "revision", "Latest revision that the member has applied."),
+        Row(
+            "member_applied_lag",
+            "applied_lag",
+            "Number of Raft entries that are committed but not yet applied by the member.",
+        ),
+        Row("member_db_size_bytes", "db_size_bytes", "Size of the member's database file."),
+        Row("member_db_in_use_bytes", "db_in_use_bytes", "Bytes in use in the member's database file."),
+        Row("member_db_quota_bytes", "db_quota_bytes", "Backend quota of the member, if the member reports it."),
+        Row("member_round_trip_seconds", "round_trip_seconds", "Duration of the last Status request to the member."),
         Row(
             "member_clock_offset_seconds",
             "clock_offset_seconds",
-            "its clock ahead of ours; good to about half a second",
+            "Offset of the member's clock from the operator's clock, positive if the member is ahead. Accurate to "
+            "about half a second.",
         ),
-        Row("alarm", lambda m: dict.fromkeys(m.alarms, 1), "1 for each active alarm", "type"),
+        Row("alarm", lambda m: dict.fromkeys(m.alarms, 1), "Active etcd alarms by type. The value is 1.", "type"),
     ),
     GaugeTable(
         _MEMBERS,
         "cluster role source subject",
         _certificates,
-        Row("cert_not_after_seconds", "not_after", "when a certificate ends, as Unix time"),
+        Row("cert_not_after_seconds", "not_after", "Unix time when the certificate expires."),
         Row(
             "cert_lifetime_seconds",
             lambda c: c.not_after - c.not_before,
-            "how long it is valid in all: daily ones are not to warn all day",
+            "Total validity period of the certificate. Alerts use it to avoid constant warnings for short-lived "
+            "certificates.",
         ),
     ),
     GaugeTable(
@@ -658,7 +795,8 @@ GAUGES = (
         Row(
             "defragmentation_put_off",
             "upkeep_waits_for",
-            "1 for why one that is needed is not made; absent: none waits",
+            "Reason why a required defragmentation is postponed. The value is 1. Absent if no defragmentation is "
+            "pending.",
             "reason",
         ),
     ),
@@ -666,10 +804,18 @@ GAUGES = (
         _UPKEEP,
         "cluster member",
         _defragmented,
-        Row("last_defragmentation_timestamp_seconds", "begun_at", "when it began"),
-        Row("last_defragmentation_success", lambda d: not d.failure, "1: it ended well; 0: it failed"),
-        Row("last_defragmentation_duration_seconds", "seconds", "how long the member stood still"),
-        Row("last_defragmentation_freed_bytes", "freed_bytes", "by how much the file shrank"),
+        Row("last_defragmentation_timestamp_seconds", "begun_at", "Unix time when the last defragmentation started."),
+        Row(
+            "last_defragmentation_success",
+            lambda d: not d.failure,
+            "Whether the last defragmentation succeeded (1) or failed (0).",
+        ),
+        Row(
+            "last_defragmentation_duration_seconds",
+            "seconds",
+            "Time for which the last defragmentation blocked the member.",
+        ),
+        Row("last_defragmentation_freed_bytes", "freed_bytes", "Bytes freed by the last defragmentation."),
     ),
 )
 
@@ -718,7 +864,7 @@ class OperatorMetrics(Counters, Collector):
         super().__init__(self.registry, COUNTERS)
         for state in board.all():
             self.begin(cluster=state.cluster, store=state.store)
-        Info("etcd_dr_build", "Version of etcd-dr", registry=self.registry).info({"version": __version__})
+        Info("etcd_dr_build", "Version of etcd-dr.", registry=self.registry).info({"version": __version__})
         self.registry.register(self)
 
     def describe(self) -> Sequence[GaugeMetricFamily]:

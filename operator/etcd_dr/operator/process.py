@@ -46,6 +46,7 @@ from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.model import PageSection
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.errors import ConfigError, Failure
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.controller import ClusterController, first_state, make_controllers
 from etcd_dr.operator.jobs import CronSlotTrigger, JobScheduler, SteadyTrigger, library_logs_as_events
 from etcd_dr.operator.leadership import leadership_lines, make_leadership
@@ -53,7 +54,7 @@ from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.notifications import make_notification_sender, may_notify
 from etcd_dr.operator.requests import RequestController, make_request_parts
 from etcd_dr.operator.standby import StatusExchange
-from etcd_dr.operator.status import StatusBoard
+from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.operator.store_check import CHECK_INTERVAL, describe_problem, find_snapshot_problem
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership
@@ -137,12 +138,13 @@ def bind(listen: str, *, setting: str = "operator.listen") -> socket.socket:
         )
     except (OSError, ValueError, OverflowError) as error:
         reason = getattr(error, "strerror", None) or str(error)
-        is_taken = getattr(error, "errno", None) == errno.EADDRINUSE
-        see = f"See who has it: ss -ltnp 'sport = :{port}'; or write" if is_taken else "Write"
+        next_step = f"Set {setting} to another address of this machine, such as 127.0.0.1:9479."
+        if getattr(error, "errno", None) == errno.EADDRINUSE:
+            next_step = hint(
+                next_step, "To find the process that uses the port, run:", ShellCommand(f"ss -ltnp 'sport = :{port}'")
+            )
         raise ConfigError(
-            f"cannot be listened on: {reason}",
-            subject=f"{setting} {listen}",
-            next_step=f"{see} another address of this machine under {setting}, such as 127.0.0.1:9479",
+            f"cannot listen on this address: {reason}", subject=f"{setting} {listen}", next_step=next_step
         ) from error
 
 
@@ -206,9 +208,9 @@ class OperatorProcess:
     def __init__(self, config: Config, context: Context, *, open_page: OpenPage) -> None:
         if not config.clusters:
             raise ConfigError(
-                "names no clusters, so there is nothing to do",
+                "the configuration does not define any clusters",
                 subject="clusters",
-                next_step="Describe at least one cluster. Every key: etcd-dr docs configuration",
+                next_step="Add at least one cluster to the configuration file. See `etcd-dr docs configuration`.",
             )
         self._config = config
         self._context = context
@@ -337,7 +339,7 @@ class OperatorProcess:
         ]
         is_running = self._scheduler.is_alive
         lines = [f"scheduler: {'running' if is_running else 'stopped'}"]
-        lines += [f"{cluster}: its health round hangs" for cluster in stuck]
+        lines += [f"{cluster}: the health check is stuck" for cluster in stuck]
         return HealthAnswer(is_running and not stuck, tuple(lines))
 
     def readyz(self) -> HealthAnswer:
@@ -346,17 +348,13 @@ class OperatorProcess:
         A pod without its certificates or with a misconfigured store never becomes ready, so it replaces no working
         pod. A pod that was ready stays ready. Health findings and alerts report later failures.
         """
-        found = {}
-        for state in self.board.all():
-            is_barred = state.report is not None and bool(state.report.by_code("access.local_fault"))
-            word = "cannot be asked from here" if is_barred else "looked at"
-            found[state.cluster] = word if state.was_looked_at else "not looked at yet"
-        said = found.values()
+        states = self.board.all()
         checks = {cluster: controller.store_check for cluster, controller in self.controllers.items()}
         unusable = {cluster: check for cluster, check in checks.items() if not check.is_usable}
-        if "not looked at yet" not in said and "looked at" in said and not unusable:
+        all_checked = all(state.was_looked_at for state in states)
+        if all_checked and not all(map(_has_local_fault, states)) and not unusable:
             self._was_ready = True
-        lines = [f"{cluster}: {word}" for cluster, word in found.items()]
+        lines = [f"{state.cluster}: {_describe_check(state)}" for state in states]
         for cluster, check in unusable.items():
             lines += describe_problem(cluster, check.failure or _CHECK_UNFINISHED)
         return HealthAnswer(self._scheduler.is_alive and self._was_ready, (*lines, *leadership_lines(self.leadership)))
@@ -474,6 +472,17 @@ class OperatorProcess:
         again_at = self.controllers[cluster].look_at_schedule()
         if again_at is not None:
             self._look_again(cluster, again_at)
+
+
+def _has_local_fault(state: ClusterState) -> bool:
+    """Return whether a problem on this machine, such as a missing certificate, prevents connections to etcd."""
+    return state.report is not None and bool(state.report.by_code("access.local_fault"))
+
+
+def _describe_check(state: ClusterState) -> str:
+    if not state.was_looked_at:
+        return "not checked yet"
+    return "cannot connect to etcd because of a local problem" if _has_local_fault(state) else "checked"
 
 
 def _make_scheduler(config: Config, context: Context) -> JobScheduler:

@@ -63,6 +63,7 @@ from etcd_dr.errors import (
     StepFailed,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import Loop, as_ours, error_fields, log_failure
 from etcd_dr.operator.requests import RequestParts, RequestWatch
 from etcd_dr.ports.context import Context
@@ -83,7 +84,7 @@ _LOOK_EVERY_SECONDS = 5.0
 _HOLD_SECONDS = 120.0
 _WRITE_TRIES = 5
 _STEP_EVENTS = {EntryKind.DONE: "StepDone", EntryKind.FAILED: "StepFailed", EntryKind.UNDONE: "StepUndone"}
-_WITHOUT_PLAN = {RequestPhase.ASSESSING: "members, claims and the store are looked at"}
+_WITHOUT_PLAN = {RequestPhase.ASSESSING: "assessing the members, the PVCs and the store"}
 OpenSession = Callable[[Context], AbstractContextManager[Session]]
 
 
@@ -125,7 +126,7 @@ class RecoveryController:
         now, known = self._parts.context.clock.now(), self._parts.controllers
         status = not_in_pods(request.cluster, at=now)
         if request.cluster not in known:
-            told = f"this operator protects: {', '.join(sorted(known))}"
+            told = f"unknown cluster; this operator manages: {', '.join(sorted(known))}"
             status = refused(reason="UnknownCluster", message=told, at=now)
         _Answering(self._parts, request).claim(status)
 
@@ -181,7 +182,9 @@ class _Answering:
                 if (now.uid, now.claimed_by) != (self.request.uid, self.request.claimed_by):
                     break
                 self.request = now
-            raise ResourceConflict("it is written by another client", subject=self.request.name)
+            raise ResourceConflict(
+                "cannot update the status: another client modified the resource", subject=self.request.name
+            )
 
     def event(self, reason: str, message: str, *, is_bad: bool = False) -> None:
         """Create a Kubernetes event; that it cannot be created is no failure of the request."""
@@ -195,8 +198,10 @@ class _Answering:
     def _announce(self, status: RequestStatus) -> None:
         failure, phase, next_step = status.failure, status.phase, status.recovery.next_step if status.recovery else ""
         plan = next((each.message for each in status.conditions if each.name == "Planned" and each.holds), "")
-        told = ". ".join(filter(None, (failure.message if failure else plan, next_step)))
-        self.event(phase.value, told or _WITHOUT_PLAN.get(phase, "nothing was begun"), is_bad=failure is not None)
+        told = hint(failure.message if failure else plan, next_step)
+        self.event(
+            phase.value, told or _WITHOUT_PLAN.get(phase, "the recovery was not started"), is_bad=failure is not None
+        )
         self._parts.context.events.emit(
             "request.answered",
             level="warning" if failure else "info",
@@ -252,7 +257,14 @@ class _Turn(_Answering):
 
     def _assess(self) -> None:
         if malformed := self.request.malformed:
-            failure = Failure(UsageError.code, malformed, "Correct it; see: kubectl explain etcdrecovery.spec")
+            failure = Failure(
+                UsageError.code,
+                malformed,
+                hint(
+                    "Correct the spec. For a description of its fields, run:",
+                    ShellCommand("kubectl explain etcdrecovery.spec"),
+                ),
+            )
             self.claim(recovery_status(RequestPhase.BLOCKED, RecoveryAnswer(held=self._answer.held), failure=failure))
             return
         self._answer = RecoveryAnswer(held=self._answer.held, observed_spec=self._spec)
@@ -277,14 +289,19 @@ class _Turn(_Answering):
             session.control_plane.hold(stops_failing=True, deadline=_HOLD_SECONDS)
             self._answer = self._answer.but(held=True)
             self.write(lambda _: recovery_status(RequestPhase.ASSESSING, self._answer))
-            self.event("Held", "a new pod of the StatefulSet waits behind a scheduling gate; those that run go on")
+            self.event(
+                "Held", "new pods of the StatefulSet are blocked by a scheduling gate; running pods are not affected"
+            )
         look = session.look(choice)
         session.context.raise_if_cancelled()  # what was cut off has seen too little
         self._answer = self._answer.but(**assessed(self.request, look.assessment, look.candidates))
         try:
             plan = session.plan(look, choice.options)
         except NothingPossible as error:
-            error.next_step = "Each of status.options says what stands against it, or has the command that chooses it."
+            error.next_step = (
+                "See status.options. Each entry either explains why the recovery method is not possible or contains "
+                "the command that selects it."
+            )
             raise
         _need_key(plan, look)
         _proposals(session).create(plan)
@@ -297,19 +314,19 @@ class _Turn(_Answering):
                 _need_no_recovery(session)
                 stays = end_hold(session.control_plane)
         except RecoveryLocked:
-            stays = ["the StatefulSet stays held until the recovery that is under way has ended"]
+            stays = ["pod scheduling for the StatefulSet stays blocked until the running recovery finishes"]
         is_over = request.phase is not None and request.phase.is_final
         phase = request.phase if is_over and request.phase else RequestPhase.PENDING
         answer = self._answer.but(held=False) if is_over else RecoveryAnswer()
         status = replace(recovery_status(phase, answer), started_at=request.started_at, finished_at=request.finished_at)
         self.write(lambda _: status)
-        told = stays[0] if stays else "the StatefulSet has its own template again"
+        told = stays[0] if stays else "the scheduling gate was removed from the StatefulSet's pod template"
         self.event("StaysHeld" if stays else "Released", told, is_bad=bool(stays))
 
     def _run(self, *, has_word: bool) -> None:
         shown = self._answer.plan
         if shown is None:
-            self._plan_anew("the status names no plan")
+            self._plan_anew("the status does not contain a plan")
             return
         said = {"approved": shown.digest, "retry": self._spec.retry, "abort": self._spec.abort}
         self._answer = self._answer.having_seen(**said).but(next_step="")
@@ -330,7 +347,7 @@ class _Turn(_Answering):
         elif self._spec.abort:
             self.write(lambda _: self._closed())
         else:
-            self._plan_anew("the plan has ended before its first step")
+            self._plan_anew("the plan was closed before its first step ran")
 
     def _carry_out(self, session: Session, recovery_id: str, digest: str, *, has_word: bool) -> RecoveryOutcome | None:
         """Begin, resume or abort, as the journal and the spec have it; None: aborted before it was begun."""
@@ -347,7 +364,10 @@ class _Turn(_Answering):
                 return None
             raise _Outdated(why)
         if plan is None or str(plan.digest) != digest:
-            raise JournalDamaged(f"the journal has another plan than {digest}", subject=f"recovery {recovery_id}")
+            raise JournalDamaged(
+                f"the plan in the journal does not match the approved digest {digest}",
+                subject=f"recovery {recovery_id}",
+            )
         self._answer = self._answer.but(**progressed(plan, self._entries))
         state, on_entry = JournalProgress.of(self._entries).state, partial(self._show, plan)
         if not has_word and (entry := needs_word(self._entries)) is not None:
@@ -399,7 +419,7 @@ class _Turn(_Answering):
 
     def _plan_anew(self, why: str) -> None:
         self.write(lambda _: recovery_status(RequestPhase.PENDING, RecoveryAnswer(held=self._answer.held)))
-        self.event("PlanStale", f"{why}. Nothing was done; a new plan needs a new approval", is_bad=True)
+        self.event("PlanStale", f"{why}. Nothing was changed. The new plan requires a new approval.", is_bad=True)
 
 
 def _proposals(session: Session) -> DirectoryJournal:
@@ -410,17 +430,23 @@ def _proposals(session: Session) -> DirectoryJournal:
 def _need_no_recovery(session: Session) -> None:
     if (lock := session.lock()) is not None:
         raise RecoveryLocked(
-            f"{lock.by} began recovery {lock.recovery_id}, which has not ended",
-            next_step=f"Resume or abort that one first. See how far it is: etcd-dr recover status {lock.recovery_id}",
+            f"recovery {lock.recovery_id}, started by {lock.by}, has not finished",
+            next_step=hint(
+                "Resume or abort that recovery first. To see its progress, run:",
+                ShellCommand(f"etcd-dr recover status {lock.recovery_id}"),
+            ),
         )
 
 
 def _need_key(plan: Plan, look: Look) -> None:
     if plan.way is Way.RESTORE and look.key_error is not None:
         raise IdentityMissing(
-            f"the operator has no key that decrypts snapshot {plan.chosen.target}: {look.key_error}",
-            next_step="Give it one for this recovery (the chart's recovery.identitySecretName), or recover from a "
-            f"machine that has it: etcd-dr recover run --cluster {plan.cluster} --identity FILE",
+            f"the operator has no private key that can decrypt snapshot {plan.chosen.target}: {look.key_error}",
+            next_step=hint(
+                "Provide the key for this recovery with the chart value recovery.identitySecretName, or run the "
+                "recovery on a machine that has the key:",
+                ShellCommand(f"etcd-dr recover run --cluster {plan.cluster} --identity FILE"),
+            ),
         )
 
 
@@ -443,9 +469,9 @@ def make_recovery_controller(parts: RequestParts, targets: Mapping[str, Target])
             continue
         if target.state_dir is None:
             raise ConfigError(
-                "needs a place for plans, journals and copies that outlives the process",
+                "recoveries require persistent storage for plans, journals and database copies",
                 subject="kubernetes.recoveries",
-                next_step="Name a directory on a volume as state_dir.",
+                next_step="Set state_dir to a directory on a persistent volume.",
             )
         sessions[name] = partial(_open_session, target, plane.pods, target.state_dir)
     return RecoveryController(parts, sessions)

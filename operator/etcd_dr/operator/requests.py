@@ -326,7 +326,7 @@ class RequestRuns:
             claimed = self._api.update_status(request, running(claimed_by=holder, at=self._clock.now()))
         except (ResourceConflict, ResourceMissing):
             return None
-        self._create_event(claimed, RequestPhase.RUNNING, "Started", f"carried out by {holder}")
+        self._create_event(claimed, RequestPhase.RUNNING, "Started", f"started by {holder}")
         return claimed
 
     def _carry_out(self, term: Term, claimed: Request) -> RequestStatus:
@@ -334,7 +334,7 @@ class RequestRuns:
         try:
             return self._run(term, claimed)
         except Cancelled as stopped:
-            return given_back(message=f"the operator was stopped ({stopped.message}); it is taken up again")
+            return given_back(message=f"the operator was stopped ({stopped.message}); the request will be retried")
         except Exception as error:  # noqa: BLE001 - see above
             return failed(claimed, Failure.of(as_ours(error)), at=self._clock.now())
 
@@ -353,7 +353,7 @@ class RequestRuns:
                 at=self._clock.now(),
                 not_recorded=outcome.not_recorded,
             )
-        pin_reason = (claimed.note or f"asked for by {asked_by}") if claimed.wants_pin else None
+        pin_reason = (claimed.note or f"requested by {asked_by}") if claimed.wants_pin else None
         snapshot = controller.save_now(term, occasion, pin_reason=pin_reason)
         store = self._parts.board.of(claimed.cluster).store
         return snapshot_completed(claimed, snapshot, store=store, at=self._clock.now())
@@ -375,7 +375,9 @@ class RequestRuns:
                     if current.uid == claimed.uid and current.claimed_by == self._parts.holder:
                         continue
             return
-        raise ResourceConflict("it is written all the time by another client", subject=claimed.name)
+        raise ResourceConflict(
+            "cannot update the status: another client keeps modifying the resource", subject=claimed.name
+        )
 
     def _count(self, request: Request, status: RequestStatus) -> None:
         with self._lock:

@@ -24,6 +24,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.errors import Cancelled, Failure, RevisionUnavailable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import Loop, as_ours, log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import Occasion, SnapshotRuns
@@ -134,9 +135,13 @@ class SegmentStorer(Loop):
             base = self._snapshot_behind(first)
             if base is None:
                 raise RevisionUnavailable(
-                    "a snapshot was taken for the log of changes, and the log cannot go on behind it",
+                    "cannot continue the change log from the snapshot that was just taken",
                     subject=scope.store.url(),
-                    next_step="Another one is tried later. Compare the cluster's endpoints in etcd-dr.yaml: etcd-dr config check",
+                    next_step=hint(
+                        "The operator will retry with another snapshot. Check that all endpoints in etcd-dr.yaml "
+                        "belong to the same cluster:",
+                        ShellCommand("etcd-dr config check"),
+                    ),
                 )
         if base is None:
             return  # another snapshot is under way, and may do

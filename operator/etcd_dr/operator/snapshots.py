@@ -49,6 +49,7 @@ from etcd_dr.errors import (
     StoreError,
     StoreFull,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import held, log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.ports.context import Context, raise_if_cancelled
@@ -160,7 +161,7 @@ class SnapshotRuns:
                 if not is_freed:
                     add_how_to_make_room(error, self._scope.cluster, self._scope.target.retention.policy, outcome)
                     raise
-        raise AssertionError("the last try returns or raises")
+        raise AssertionError("the last attempt must return or raise")
 
     def take_on_demand(self, term: Term, occasion: Occasion) -> Snapshot:
         """Take a snapshot whether or not one is due, after one that is under way. Raises as take_snapshot does."""
@@ -187,9 +188,9 @@ class SnapshotRuns:
             if chosen is not None and selector:
                 raise IdentityMissing(
                     f"cannot drill snapshot {chosen.id}: it is encrypted, and the operator has no private key",
-                    next_step="Create the EtcdDrill again without spec.snapshot (or run the request without "
-                    "--snapshot). The operator then takes a new snapshot and drills it before it is encrypted. "
-                    "Stored snapshots can be drilled on a machine that has the private key.",
+                    next_step="Create the EtcdDrill again without spec.snapshot, or run the request without "
+                    "--snapshot. The operator then takes a new snapshot and drills it before encrypting "
+                    "it. To drill a stored snapshot, use a machine that has the private key.",
                 )
         with self._alone(term), self._drills.keeping_copy(ports) as (keep, copies):
             snapshot = self._take_on_demand(term, occasion, SnapshotHooks(keep_copy=keep))
@@ -437,7 +438,9 @@ class SnapshotRuns:
         """Apply retention, and count what came of it; None: it failed, which is told. `spared` stays as if it were pinned."""
         scope, outcome = self._scope, None
         if spared is not None:
-            catalogue = catalogue.pinning(spared, Pin(at=scope.now(), by=TAKEN_BY, reason="keys have vanished since"))
+            catalogue = catalogue.pinning(
+                spared, Pin(at=scope.now(), by=TAKEN_BY, reason="last snapshot before a mass deletion")
+            )
         with scope.job("retention"):
             outcome = apply_retention(
                 scope.archive.with_context(scope.context.stopped_by(term.cancellation)),
@@ -478,9 +481,12 @@ class DrillRuns:
         need_recorded(outcome)
         if (failed := outcome.failed_moment) is not None:
             raise SnapshotDamaged(
-                f"revision {failed.revision} could not be restored from the log of changes: {failed.detail}",
-                subject=f"the log of changes behind {outcome.snapshot.id}",
-                next_step=f"Try it again: etcd-dr drill run --at-revision {failed.revision}. Snapshots are not concerned",
+                f"cannot restore revision {failed.revision} from the change log: {failed.detail}",
+                subject=f"change log after snapshot {outcome.snapshot.id}",
+                next_step=hint(
+                    "The snapshots are not affected. To repeat the drill, run:",
+                    ShellCommand(f"etcd-dr drill run --at-revision {failed.revision}"),
+                ),
             )
 
     def run(

@@ -20,6 +20,7 @@ from threading import Lock
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.text import moment
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, ManifestInvalid, StoreDenied, StoreFull, StoreUnreachable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import as_ours, log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import ClusterState
@@ -135,10 +136,11 @@ def find_snapshot_problem(state: ClusterState, *, now: datetime) -> Failure | No
     if not state.was_looked_at:
         return Failure("operator.starting", "the first health check has not finished")
     if state.report is not None and state.report.members and state.report.is_silent:
-        next_step = (
-            f"To see the cause, run this command in the operator's pod: etcd-dr health --cluster {state.cluster}"
+        next_step = hint(
+            "To see the cause, run this command in the operator's pod:",
+            ShellCommand(f"etcd-dr health --cluster {state.cluster}"),
         )
-        return Failure("etcd.unreachable", "no etcd member responds", next_step)
+        return Failure("etcd.unreachable", "no etcd member is responding", next_step)
     if state.schedule_gap is not None:
         has_snapshot = state.catalogue is not None and bool(state.catalogue.everything)
         if state.next_start_at is None or (not has_snapshot and state.next_start_at <= now):
@@ -150,5 +152,5 @@ def describe_problem(cluster: str, failure: Failure) -> list[str]:
     """Return the lines that report a problem in an HTTP response."""
     lines = [f"{cluster}: cannot store snapshots: {failure.message}"]
     if failure.next_step:
-        lines.append(f"next: {failure.next_step}")
+        lines += f"next: {failure.next_step}".splitlines()
     return lines

@@ -132,7 +132,7 @@ class TripwireRuns:
             return None
         report = self._scope.state.report
         if report is not None and report.is_silent:
-            raise MemberUnreachable("no member answered the last health round", subject=self._scope.cluster)
+            raise MemberUnreachable("no member responded to the last health check", subject=self._scope.cluster)
         with self._scope.counting:
             return self._scope.counter.count(report, looks_for_events=looks_for_events)
 

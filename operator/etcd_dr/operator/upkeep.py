@@ -13,6 +13,7 @@ from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.upkeep.plan import Obstacle, Reason, UpkeepPlan, plan_upkeep, snapshot_under_way
 from etcd_dr.domain.upkeep.record import Defragmentation
 from etcd_dr.errors import EtcdError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.jobs import held
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.snapshots import TAKEN_BY
@@ -64,7 +65,7 @@ class UpkeepRuns:
             return None
         with held(scope.saving) as is_free:
             if not is_free:
-                return snapshot_under_way("a snapshot is being taken")
+                return snapshot_under_way("a snapshot is in progress")
             with scope.counting:  # a count is over within its deadline
                 ports = scope.upkeep_ports(
                     scope.context.stopped_by(term.cancellation), scope.archive, scope.snapshot_facts()
@@ -82,8 +83,11 @@ class UpkeepRuns:
         if outcome is None:
             return
         if outcome.failure:
-            next_step = "No member is defragmented for a day. See how this one is: etcd-dr health"
-            raise EtcdError(f"was not defragmented: {outcome.failure}", subject=outcome.member, next_step=next_step)
+            next_step = hint(
+                "Defragmentation of all members is paused for one day. Check the health of this member:",
+                ShellCommand("etcd-dr health"),
+            )
+            raise EtcdError(f"defragmentation failed: {outcome.failure}", subject=outcome.member, next_step=next_step)
         scope.count("defragmentation_freed_bytes", outcome.freed_bytes or 0)
         keys = "member before_bytes after_bytes duration_seconds=seconds"
         scope.archive.emit("defragmentation.done", **chosen_document(outcome, keys))

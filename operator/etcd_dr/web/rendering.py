@@ -142,9 +142,9 @@ def render_report(report: MonthlyReport, origin: ReportOrigin, *, file: str) -> 
             (title, _cut(found, _MOST_ODD))
             for title, found in (
                 ("Damaged", report.damaged),
-                ("Without a trusted signature", report.unsigned),
+                ("No trusted signature", report.unsigned),
                 ("Vanished", report.vanished),
-                ("Not readable", report.unreadable),
+                ("Unreadable", report.unreadable),
             )
             if found
         ],
@@ -220,7 +220,7 @@ def _line_of(report: MonthlyReport) -> dict[str, Any]:
         for number, kind in ((day.taken, "unproven"), (day.proven, "proven")):
             if number:
                 height = round(_BAR_HEIGHT * number / most, 1)
-                text = f"{when(begin).rsplit(' ', 1)[0]}: {day.taken} taken, {day.proven} proven"
+                text = f"{when(begin).rsplit(' ', 1)[0]}: {day.taken} taken, {day.proven} verified"
                 bars.append(Bar(x + 0.3, round(width - 0.6, 2), kind, text, _BAR_HEIGHT - height, height))
     held = [Bar(*place(report.since, report.until), "held", "held")] if report.since is not None else []
     marks = [
@@ -235,7 +235,7 @@ def _line_of(report: MonthlyReport) -> dict[str, Any]:
     return {
         "most": most,
         "bars": bars,
-        "band": [*held, *stretches(report.unknown, "nothing", "no evidence"), *stretches(report.gaps, "missed", "gap")],
+        "band": [*held, *stretches(report.unknown, "nothing", "no data"), *stretches(report.gaps, "missed", "gap")],
         "marks": marks,
         "ticks": ticks,
     }

@@ -40,8 +40,9 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from etcd_dr import __version__
 from etcd_dr.config.model import PageSection
-from etcd_dr.domain.text import as_utf8
+from etcd_dr.domain.text import as_utf8, count
 from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.process import HttpServer
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Context
@@ -198,19 +199,29 @@ def read_token(file: Path) -> str:
         with file.open("rb") as opened:
             token = as_utf8(opened.read(4 * _LONGEST_TOKEN)).decode().strip()
     except (OSError, UnicodeDecodeError) as error:
-        reason = getattr(error, "strerror", None) or "it is not text"
-        step = f"Let this process read it; see: ls -l {file}" if isinstance(error, PermissionError) else ""
-        raise _unusable(file, f"cannot be read: {reason}", step) from error
+        reason = getattr(error, "strerror", None) or "not a text file"
+        step = (
+            hint("Make the file readable by this process. To see its permissions, run:", ShellCommand(f"ls -l {file}"))
+            if isinstance(error, PermissionError)
+            else ""
+        )
+        raise _unusable(file, f"cannot read the token file: {reason}", step) from error
     if len(token) > _LONGEST_TOKEN or not (token.isprintable() and token.isascii()):
-        raise _unusable(file, "holds more than one line of ASCII")
+        raise _unusable(file, "the token must be a single line of ASCII characters")
     if len(token) < _SHORTEST_TOKEN:
-        raise _unusable(file, f"holds {len(token)} characters, and so short a token can be guessed")
+        raise _unusable(
+            file,
+            f"the token is too short: it has {count(len(token), 'character')}, and at least {_SHORTEST_TOKEN} are "
+            "required",
+        )
     return token
 
 
 def _unusable(file: Path, what: str, next_step: str = "") -> ConfigError:
     return ConfigError(
-        what, subject=f"page.token_file {file}", next_step=next_step or f"Make a new one: openssl rand -hex 32 > {file}"
+        what,
+        subject=f"page.token_file {file}",
+        next_step=next_step or hint("Generate a new token:", ShellCommand(f"openssl rand -hex 32 > {file}")),
     )
 
 
@@ -268,8 +279,8 @@ class Site:
         """Return what answers the request: the routes, or a refusal."""
         request = Request(scope)
         if not self._access.is_addressed_to_us(request.headers.get("host", "")):
-            text = "Without a token the page answers only to names of this machine, such as localhost."
-            return self._message(request, 421, "Not under this name", text)  # see above on DNS rebinding
+            text = "No token is configured, so the status page accepts only local host names, such as localhost."
+            return self._message(request, 421, "Host name not allowed", text)  # see above on DNS rebinding
         visitor = self._access.visitor(request)
         if visitor is None and not scope["path"].startswith(_FREE):
             return self._unauthorized(request)
@@ -331,24 +342,31 @@ class Site:
     def _unauthorized(self, request: Request) -> Response:
         """Answer a request without access."""
         if _wants_json(request):
-            answer = _error("page.not_signed_in", "the status page asks for a token", 'Send "Authorization: Bearer …".')
+            answer = _error(
+                "page.not_signed_in",
+                "the status page requires a token",
+                'Send the token in an "Authorization: Bearer TOKEN" header.',
+            )
             return JSONResponse(answer, status_code=401, headers={"www-authenticate": "Bearer"})
         return self._login_form(request)
 
     async def refused(self, request: Request, error: Exception) -> Response:
         status = error.status_code if isinstance(error, HTTPException) else 500
         title, text = {
-            404: ("Not found", "There is no such page or cluster."),
-            405: ("Not possible", "This page can only be read."),
-        }.get(status, ("Not possible", "The request was not understood."))
+            404: ("Not found", "The page or cluster does not exist."),
+            405: ("Not possible", "The status page is read-only."),
+        }.get(status, ("Not possible", "The request is invalid."))
         headers = dict(error.headers or {}) if isinstance(error, HTTPException) else {}
         return self._message(request, status, title, text, headers)
 
     async def failed(self, request: Request, error: Exception) -> Response:
         """Answer after an error of ours; the process goes on."""
         self._events.emit("page.failed", level="error", error=f"{type(error).__name__}: {error}", path=request.url.path)
-        text = "This is a bug in etcd-dr; its log has a line with event page.failed. Ask the command: etcd-dr readiness"
-        return self._message(request, 500, "The page failed", text)
+        text = (
+            "This is a bug in etcd-dr. For details, search the operator's log for the event page.failed. To check "
+            "the cluster without the status page, run `etcd-dr readiness`."
+        )
+        return self._message(request, 500, "Internal server error", text)
 
     def _named(self, request: Request) -> ClusterState:
         name = request.path_params["name"]

@@ -181,7 +181,7 @@ class ReadRecord(Generic[Record]):
     def signed(self) -> SignedRecord:
         """The record with its signature; there until it was judged."""
         if self._unjudged is None:
-            raise AssertionError("the bytes of a record are let go of once it was judged")
+            raise AssertionError("the raw record is no longer available after its signature was verified")
         return self._unjudged[0]
 
     @property
@@ -250,7 +250,9 @@ class ParallelReader:
     def ask(self, key: str, read: Callable[[], Answer]) -> Answer:
         """Return what `read` gets from the store."""
         if self._unreached >= _PARALLEL_READS:
-            raise StoreUnreachable("not asked: the store stopped answering", subject=self.store.url(key))
+            raise StoreUnreachable(
+                "the request was skipped because the store stopped responding", subject=self.store.url(key)
+            )
         asked_at = time.monotonic()
         try:
             answer = read()

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.domain.layout import FORMAT_VERSION, ClusterLayout, is_cluster_name
 from etcd_dr.domain.snapshots.catalogue import ClusterMarker
+from etcd_dr.domain.text import count
 from etcd_dr.errors import (
     EtcdError,
     Failure,
@@ -27,6 +28,7 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import BucketStore, ObjectStore
 from etcd_dr.workflows.archive import Archive, ReadRecord
 
@@ -62,9 +64,9 @@ def choose_store(target: Target, *, open_store: Callable[[StoreSection], ObjectS
     outer, cluster = target.folder_of
     if target.name not in (None, cluster):
         raise UsageError(
-            f"is the folder of cluster {cluster}, and this is about cluster {target.name}",
+            f"the path is the folder of cluster {cluster}, but the selected cluster is {target.name}",
             subject="--store",
-            next_step=f"Name the store without /v1/{cluster} at its end, or add --cluster {cluster}.",
+            next_step=f"Remove /v1/{cluster} from the end of the store URL, or add --cluster {cluster}.",
         )
     return target.but(store=outer, name=cluster, folder_of=None)
 
@@ -89,7 +91,9 @@ def choose_cluster(
     deadline = (target.talos or target.need_etcd()).request_timeout.total_seconds()
     cluster_id = _ask_cluster_id(connect_members(), deadline=deadline)
     if cluster_id is None:
-        raise _several(store, prefix, names, "no member says which one is meant")
+        raise _several(
+            store, prefix, names, "no etcd member responded, so the cluster cannot be selected automatically"
+        )
     owned = _find_owned(store, context, prefix=prefix, names=names, etcd_cluster_id=id_text(cluster_id))
     if len(owned) != 1:
         which = f"{' and '.join(owned)} belong" if owned else "none of them belongs"
@@ -136,12 +140,12 @@ def _find_owned(
 
 
 def _several(store: ObjectStore, prefix: str, names: tuple[str, ...], why: str = "") -> UsageError:
-    told = f"holds {len(names)} clusters: {', '.join(names)}"
+    told = f"the store contains {len(names)} clusters: {', '.join(names)}"
     return UsageError(
         f"{told}; {why}" if why else told,
         subject=store.url(prefix),
-        next_step=f"Say which one, such as: --cluster {names[0]}"
-        + (" (or give a new one a name of its own)" if why else ""),
+        next_step=f"Specify the cluster, for example with --cluster {names[0]}."
+        + (" For a new cluster, specify an unused name." if why else ""),
     )
 
 
@@ -222,10 +226,13 @@ def find_marker(archive: Archive) -> ReadRecord[ClusterMarker] | None:
     except ObjectMissing:
         return None
     removal = f"rm {shlex.quote(url.removeprefix('file://'))}" if url.startswith("file://") else f"aws s3 rm {url}"
-    repair = (
-        f"Nothing is saved until it does; everything else works. If these snapshots are this cluster's: "
-        f"etcd-dr snapshot list --cluster {cluster}; then remove this one object, and the next save writes it "
-        f"anew: {removal}; etcd-dr snapshot save --cluster {cluster}"
+    repair = hint(
+        "New snapshots cannot be saved until this record is repaired. Other commands still work. First, check that "
+        "the snapshots belong to this cluster:",
+        ShellCommand(f"etcd-dr snapshot list --cluster {cluster}"),
+        "If they do, delete the record and save a snapshot to recreate it:",
+        ShellCommand(removal),
+        ShellCommand(f"etcd-dr snapshot save --cluster {cluster}"),
     )
     try:
         marker = found.record
@@ -233,13 +240,13 @@ def find_marker(archive: Archive) -> ReadRecord[ClusterMarker] | None:
         raise
     except ManifestInvalid as error:
         raise ManifestInvalid(
-            f"does not say which cluster owns this prefix: it {error.message}", subject=url, next_step=repair
+            f"cannot determine which cluster owns this prefix: {error.message}", subject=url, next_step=repair
         ) from error
     if marker.cluster != cluster or not marker.etcd_cluster_ids:
         raise ManifestInvalid(
-            f"names cluster {marker.cluster[:80]!r} with {len(marker.etcd_cluster_ids)} ids, in the place of "
-            f"{cluster!r}",
+            f"the ownership record is invalid for cluster {cluster!r}: it lists cluster {marker.cluster[:80]!r} with "
+            f"{count(len(marker.etcd_cluster_ids), 'etcd cluster ID')}",
             subject=url,
-            next_step=f"It was copied or edited. {repair}",
+            next_step=hint("The record was copied from another location or edited.", repair),
         )
     return found

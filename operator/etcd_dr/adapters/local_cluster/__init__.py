@@ -46,6 +46,7 @@ from etcd_dr.adapters.member_probe import HttpConnection
 from etcd_dr.adapters.programs import FoundProcess, find_process, free_ports, log_tail, runs_etcd_on, start_child
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable
+from etcd_dr.hints import ShellCommand, hint
 
 _LOOPBACK = ("127.0.0.1", "::1")
 _LOOK_EVERY_SECONDS = 0.05
@@ -300,7 +301,9 @@ class EtcdProcess:
         deadline = time.monotonic() + deadline_seconds
         while not is_ready():
             if time.monotonic() >= deadline:
-                raise self._failed(MemberTimeout, f"member {self.name} was not ready within {deadline_seconds:g} s")
+                raise self._failed(
+                    MemberTimeout, f"member {self.name} did not become ready within {deadline_seconds:g} s"
+                )
             self._wait_a_moment()
 
     @property
@@ -338,7 +341,7 @@ class EtcdProcess:
             status = self._process.wait(_LOOK_EVERY_SECONDS)
         except subprocess.TimeoutExpired:
             return
-        raise self._failed(MemberUnreachable, f"member {self.name} ended with status {status} before it was ready")
+        raise self._failed(MemberUnreachable, f"member {self.name} exited with status {status} before it was ready")
 
     @property
     def _is_ours_running(self) -> bool:
@@ -358,7 +361,7 @@ class EtcdProcess:
         return kind(
             message,
             subject=self.endpoint,
-            next_step=f"Read its log: tail {self.log}",
+            next_step=hint("Check the member's log:", ShellCommand(f"tail {self.log}")),
             context={"log": self.log_tail(lines=8)},
         )
 

@@ -40,6 +40,7 @@ from etcd_dr.domain.database import DATABASE
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.upgrades.rehearsal import Stand, rehearsed_start
 from etcd_dr.errors import Cancelled, EtcdError, LocalStorageFull, MemberUnreachable, ToolFailed
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Clock
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
 from etcd_dr.ports.machine import EtcdProgram, EtcdPrograms, RunningMember, StartProgress
@@ -178,23 +179,30 @@ def _ended(
 ) -> Exception:
     """Return what the end of the process means: it was asked for, this machine caused it, or etcd itself gave up."""
     if cancellation.is_cancelled:
-        return Cancelled(f"stopped on request ({cancellation.reason})")
+        return Cancelled(f"the operation was canceled ({cancellation.reason})")
     if has_lost_a_port:
         return ToolFailed(
-            f"other programs took the ports on 127.0.0.1 that were free for etcd a moment before, {_PORT_ATTEMPTS} times",
+            f"cannot start etcd: another process took its port on 127.0.0.1 in each of {_PORT_ATTEMPTS} attempts",
             subject=str(process.etcd),
-            next_step="See which programs take them: ss -ltnp; then drill again. It says nothing about the snapshot.",
+            next_step=hint(
+                "This error does not indicate a problem with the snapshot. Find the processes that use the ports, "
+                "then run the drill again:",
+                ShellCommand("ss -ltnp"),
+            ),
             context=error.context,
         )
     if (process.ended_with or 0) < 0:
         return ToolFailed(
-            f"etcd was ended by signal {-(process.ended_with or 0)} before it served",
+            f"etcd was killed by signal {-(process.ended_with or 0)} before it was ready",
             subject=str(process.etcd),
-            next_step="If the machine ran out of memory, drill on a larger one.",
+            next_step="If the machine ran out of memory, run the drill on a machine with more memory.",
             context=error.context,
         )
     return MemberUnreachable(
-        error.message, subject=error.subject, next_step="The end of its log is in the context.", context=error.context
+        error.message,
+        subject=error.subject,
+        next_step="Run the command again with --log-level debug to see the last lines of the etcd log.",
+        context=error.context,
     )
 
 
@@ -268,16 +276,19 @@ class _IsolatedEtcd:
         status = self._process.poll()
         if status and any(_NO_ROOM.search(line) for line in self.log()):
             raise LocalStorageFull(
-                "no room is left for what etcd writes to the copy",
+                "not enough disk space for etcd to write to the test copy of the member",
                 subject=str(self._directory.parent.parent),
                 next_step=OTHER_SCRATCH_DIR,
             )
         if status == _REFUSED:
             raise ToolFailed(
-                f"this machine gives no network namespace, and without one the copy could meet its peers: {self.log()[-1]}",
+                "cannot create a network namespace, which is required to keep the test copy of the member from "
+                f"connecting to the live members: {self.log()[-1]}",
                 subject="unshare",
-                next_step="Run it as root, or on a machine that allows user namespaces (sysctl kernel.unprivileged_userns_clone=1, on Ubuntu "
-                "kernel.apparmor_restrict_unprivileged_userns=0); in a container that takes CAP_SYS_ADMIN. Nothing was started.",
+                next_step="etcd was not started. Run the command as root, or on a machine that allows user "
+                "namespaces (set the sysctl kernel.unprivileged_userns_clone=1, or "
+                "kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu). In a container, add the "
+                "CAP_SYS_ADMIN capability.",
             )
         return status
 
