@@ -65,14 +65,16 @@ def _is_yes(value: str) -> bool:
 DISASTER_RECOVERY = ScriptSetting(
     "bitnami-restore",
     "Bitnami's start script (disasterRecovery.enabled)",
-    "deletes a member's data and restores its own last snapshot when it starts while most of the others are silent",
+    "deletes a member's data and restores its own latest snapshot if the member starts while most other members are "
+    "unreachable",
     lambda _, variables: _is_yes(variables.get(_RESTORES, "")),
     {"env": [{"name": _RESTORES, "value": "no", "valueFrom": None}]},
 )
 PRESTOP = ScriptSetting(
     "bitnami-prestop",
     "Bitnami's preStop hook (removeMemberOnContainerTermination)",
-    "removes the member of a pod that is stopped, and the next start then deletes its data, restored data too",
+    "removes a member from the cluster when its pod stops, which makes the next start delete the member's data, "
+    "including restored data",
     lambda container, variables: (
         "/scripts/etcd/prestop.sh" in str(container.get("lifecycle", {}).get("preStop"))
         and not _is_yes(variables.get("ETCD_DISABLE_PRESTOP", ""))

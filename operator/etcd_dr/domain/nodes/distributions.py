@@ -6,7 +6,7 @@
   last one counts (k3s: pkg/configfilearg/parser.go); a flag of the command counts before all of them.
 - A reset that is typed by hand gets neither the flags of the unit nor its environment, so the command has both; but
   no secret: the token is read from its file.
-- Steps are `TASK: COMMAND`, with `NODE: ` before them where there is one, as those of a plan that are done by hand.
+- Steps are hints. Like the manual steps of a plan, they start with `NODE: ` if they apply to a known node.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import PurePosixPath
+
+from etcd_dr.hints import ShellCommand, hint
 
 _TOKEN = "server/token"  # noqa: S105 - where it lies
 _NOT_FOR_A_RESET = ("--server", "--cluster-reset", "--etcd-s3", "--token", "--agent-token", "--vpn-auth")
@@ -158,13 +160,16 @@ class Server:
         """The command that starts this server, and its etcd with it."""
         return f"systemctl start {self.distribution.unit.removesuffix('.service')}"
 
-    def join_anew(self, first: str = "one that serves", *, has_data: bool = True) -> str:
-        """Return how this server comes back as a new member, as `TASK: COMMAND`; `first` is the one that it joins."""
+    def join_anew(self, first: str = "a running server", *, has_data: bool = True, subject: str = "this server") -> str:
+        """Return a hint for rejoining this server as a new member. `first` is the server that it joins."""
         own = self.distribution
         away = f"mv {self.data_dir} {self.data_dir}-$(date +%s) && " if has_data else ""
-        return (
-            f"let it join {first} as a new member, one server after the other. `server:` has to name that one (https://ADDRESS:{own.join_port}), or an empty cluster begins; where none is "
-            f"set, this does nothing: grep -rqsE -e '{_NAMES_ANOTHER}' {own.told_in} && {away}{self.start}"
+        return hint(
+            f"Join {subject} to {first} as a new member.",
+            f"Join one server at a time. The `server:` setting must point to {first} "
+            f"(https://ADDRESS:{own.join_port}). Otherwise, the server bootstraps an empty cluster. The following "
+            "command does nothing if `server:` is not set:",
+            ShellCommand(f"grep -rqsE -e '{_NAMES_ANOTHER}' {own.told_in} && {away}{self.start}"),
         )
 
     def restore_steps(
@@ -174,22 +179,44 @@ class Server:
 
         `others` are the other servers, and whether they have data. `fetch` writes the file, without `--to`.
         """
-        own, here, file = self.distribution, f"{node}: " if node else "on one server, ", "/root/etcd.db"
+        own, here, file = self.distribution, f"{node}: " if node else "", "/root/etcd.db"
+        there = "" if node else " on the server that you are restoring"
         settings = f"$(ls {own.settings} {own.settings}.d/*.yaml 2>/dev/null)"
-        yield f"fetch the snapshot with raised revisions, and bring the file to {node or 'one server'}: {fetch} --to {file}"
-        yield f"stop {own.name} on every server, and etcd with it: {own.stop}"
+        yield hint(
+            "Download the snapshot with a revision bump, then copy the file to "
+            f"{node or 'the server that you want to restore'}:",
+            ShellCommand(f"{fetch} --to {file}"),
+        )
+        yield hint(f"Stop {own.name} and its etcd on every server:", ShellCommand(own.stop))
         if self.joins != "":
-            yield f"{here}take `server:` out of the settings, beside which no reset begins: sed -i -E 's/^.?server.? *:/#reset &/' {settings}"
-        yield f"{here}restore the file. This takes the server token ({self.token_file}), and ends by itself: {self.restore(file)}"
-        yield f"{here}start {own.name}, and wait until it says ok: {self.start}; {self.kubectl('get --raw /readyz')}"
-        for other, has_data in ({"on each other server": True} if others is None else others).items():
-            yield f"{other}{', ' if others is None else ': '}{self.join_anew(node or 'the restored one', has_data=has_data)}"
+            yield hint(
+                f"{here}Comment out the `server:` setting{there}, because it prevents a cluster reset:",
+                ShellCommand(f"sed -i -E 's/^.?server.? *:/#reset &/' {settings}"),
+            )
+        yield hint(
+            f"{here}Restore the snapshot file{there}.",
+            f"This command requires the server token ({self.token_file}) and exits when the restore is complete:",
+            ShellCommand(self.restore(file)),
+        )
+        yield hint(
+            f"{here}Start {own.name}{there}, then wait until the readiness check prints `ok`:",
+            ShellCommand(self.start),
+            ShellCommand(self.kubectl("get --raw /readyz")),
+        )
+        if others is None:
+            yield self.join_anew("the restored server", subject="each remaining server")
+        for other, has_data in (others or {}).items():
+            yield f"{other}: {self.join_anew(node or 'the restored server', has_data=has_data)}"
         if self.joins != "":
-            yield f"{here}put `server:` back: sed -i 's/^#reset //' {settings}"
+            yield hint(
+                f"{here}Re-enable the `server:` setting{there}:", ShellCommand(f"sed -i 's/^#reset //' {settings}")
+            )
         secret = f"NODE.node-password.{own.program}"
         yield (
-            "remove the password of each node that was made anew, if it is told `Node password rejected`: "
-            f"{self.kubectl(f'-n kube-system delete secret {secret}')}"
+            hint(
+                "If a reinstalled node reports `Node password rejected`, delete its node password:",
+                ShellCommand(self.kubectl(f"-n kube-system delete secret {secret}")),
+            )
         )
 
 

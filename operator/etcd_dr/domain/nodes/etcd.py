@@ -103,10 +103,11 @@ def refuse_forced(launch: Launch | None, *, node: str) -> None:
     """Raise NodeFault where etcd would be started with --force-new-cluster: the others would be told to end."""
     if launch is not None and launch.forces_new_cluster:
         raise NodeFault(
-            f"etcd would be started with --force-new-cluster ({launch.forces_new_cluster}), which throws every other "
-            "member out of the cluster",
+            f"etcd would start with --force-new-cluster (set in {launch.forces_new_cluster}), which removes all "
+            "other members from the cluster",
             subject=node,
-            next_step=f"Remove it there, then go on; it was left from an earlier rescue: {launch.forces_new_cluster}",
+            next_step=f"Remove --force-new-cluster from {launch.forces_new_cluster}, then continue. The flag is left "
+            "over from an earlier recovery.",
         )
 
 
@@ -190,4 +191,7 @@ class MissingDisk:
     directory: str
 
     def __str__(self) -> str:
-        return f"{self.mount_point} is in /etc/fstab and not mounted, so {self.directory} tells nothing"
+        return (
+            f"{self.mount_point} is listed in /etc/fstab but is not mounted, so the contents of {self.directory} are "
+            "unknown"
+        )

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from etcd_dr.errors import OwnerActive
+from etcd_dr.hints import ShellCommand, hint
 
 
 class OwnerState(StrEnum):
@@ -45,15 +46,17 @@ class Owner:
 
     @property
     def advice(self) -> str:
-        """What it does and how it is paused; each command has a line of its own."""
-        lines = [f"{self.title} {self.harm}.{' Pause it first:' if self.pause else ''}"]
-        lines += [f"  {command}" for command in self.pause]
-        if self.say:
-            lines += [
-                f"It cannot be seen whether it is paused ({self.why_unknown}). Once it is, say so:",
-                f"  {self.say}",
-            ]
-        return "\n".join(lines)
+        """A hint that explains what the owner does and how to pause it."""
+        harm = f"{self.title[:1].upper()}{self.title[1:]} {self.harm}."
+        advice = hint(f"{harm} Pause it first:" if self.pause else harm, *map(ShellCommand, self.pause))
+        if not self.say:
+            return advice
+        return hint(
+            advice,
+            f"etcd-dr cannot determine whether it is paused ({self.why_unknown}). After you pause it, mark it as "
+            "paused:",
+            ShellCommand(self.say),
+        )
 
 
 def to_pause(owners: Iterable[Owner]) -> tuple[str, ...]:
@@ -62,17 +65,22 @@ def to_pause(owners: Iterable[Owner]) -> tuple[str, ...]:
 
 
 def to_wake(owners: Iterable[Owner]) -> tuple[str, ...]:
-    """Return what is left to do once a recovery is over, as sentences; the last one that was paused comes first."""
-    told = (f"Once all members are healthy, end the pause of {o.title}: {'; '.join(o.wake)}" for o in owners if o.wake)
-    return tuple(told)[::-1]
+    """Return what is left to do once a recovery is over, as hints; the last one that was paused comes first."""
+    hints = [
+        hint(f"After all members are healthy, resume {owner.title}:", *map(ShellCommand, owner.wake))
+        for owner in owners
+        if owner.wake
+    ]
+    return tuple(reversed(hints))
 
 
 def refuse_unpaused(owners: Iterable[Owner], *, statefulset: str) -> None:
     """Raise OwnerActive unless all are paused."""
     if active := [owner for owner in owners if not owner.is_paused]:
         raise OwnerActive(
-            f"not known to be paused: {', '.join(owner.title for owner in active)}",
+            "cannot confirm that all controllers and scripts that modify the StatefulSet or its data are paused: "
+            f"{', '.join(owner.title for owner in active)}",
             subject=f"StatefulSet {statefulset}",
-            next_step="\n".join([*to_pause(active), "Nothing was changed. Then try again."]),
+            next_step=hint(*to_pause(active), "Nothing was changed. After they are paused, try again."),
             context={"owners": ", ".join(owner.name for owner in active)},
         )

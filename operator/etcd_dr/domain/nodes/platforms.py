@@ -2,7 +2,7 @@
 
 - Ask for what a platform does or says, never for its name: then a new platform changes nothing where it is asked.
 - `Platform` is what holds where nothing is known; a platform's class says only what differs from it.
-- Commands are quoted so that they can be pasted. Texts that follow a colon have no full stop.
+- Commands are quoted so that they can be pasted. Each attribute documents whether it is a command or a hint.
 - What restarts something may hang with it. On a node timeout(1) ends that; talosctl has no such limit, and the
   machine that it is typed on may have no timeout(1), as macOS has none: there the advice says how long to wait
   (`RESTART_KUBELET`).
@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.nodes.distributions import K3S, RKE2, Server
 from etcd_dr.domain.text import host_and_port
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.domain.health.observation import CertificateRole
@@ -29,23 +30,30 @@ ETCD_UNITS = ("etcd.service", "etcd-member.service")
 """The unit names that are detected without a configuration. The second one is Flatcar's."""
 
 _RENEW: Mapping[str, str] = {
-    "server": "Renew it and restart nothing else meanwhile",
-    "peer": "Renew it before any peer has to reconnect",
-    "client": "Issue a new client certificate and put it in the same place; it is read afresh each time",
-    "ca": "Plan a rotation: bring the new authority into every bundle first, then new certificates",
+    "server": "Renew the certificate. Do not restart anything else until it is renewed.",
+    "peer": "Renew the certificate before any peer has to reconnect.",
+    "client": (
+        "Issue a new client certificate and save it in the same location. etcd-dr rereads the certificate each time "
+        "it is used."
+    ),
+    "ca": "Plan a CA rotation. Add the new CA to every CA bundle first, then issue new certificates.",
 }
 _KUBEADM_RENEWS: Mapping[str, str] = {
-    "server": "; on kubeadm: kubeadm certs renew etcd-server",
-    "peer": "; on kubeadm: kubeadm certs renew etcd-peer",
-    "client": "; on kubeadm: kubeadm certs renew etcd-healthcheck-client, or whichever it is a copy of",
+    "server": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-server")),
+    "peer": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-peer")),
+    "client": hint(
+        "On kubeadm, renew the certificate that it was copied from, for example:",
+        ShellCommand("kubeadm certs renew etcd-healthcheck-client"),
+    ),
 }
 
 
-RESTART_KUBELET = (
-    "talosctl -e {node} -n {node} service kubelet restart. If that has not ended after two minutes, as with a kubelet that keeps "
-    "crashing, press Ctrl-C and give it again: it may have been stopped and not started"
+RESTART_KUBELET = hint(
+    ShellCommand("talosctl -e {node} -n {node} service kubelet restart"),
+    "The command can hang if the kubelet keeps crashing. If it has not finished after two minutes, press Ctrl-C and "
+    "run it again, because the kubelet may have been stopped but not started.",
 )
-"""A command and what to do where it hangs. Talos starts the kubelet only while somebody waits for the answer
+"""The end of a hint: a command, and what to do if it hangs. Talos starts the kubelet only while somebody waits for the answer
 (machined/pkg/system/system.go, APIRestart)."""
 
 
@@ -74,23 +82,29 @@ class Platform:
     """The command after which a node uses changed settings of etcd; empty where none is needed."""
     timings: ClassVar[Mapping[str, float]] = {}
     """What differs from the usual times and rates of a recovery (`recovery.estimates.Rates`)."""
-    settings: ClassVar[str] = "its manifest (/etc/kubernetes/manifests/etcd.yaml), or unit (systemctl cat etcd)"
-    """Where the flags stand that etcd is started with."""
+    settings: ClassVar[str] = (
+        "the etcd manifest (/etc/kubernetes/manifests/etcd.yaml) or systemd unit (`systemctl cat etcd`)"
+    )
+    """A noun phrase for the place where etcd's flags are set."""
     start_and_log: ClassVar[str] = "systemctl cat etcd; journalctl -u etcd -n 50"
     """Commands for a node: how etcd is started there, and what its log says."""
     process_and_log: ClassVar[str] = (
-        "journalctl -u etcd --since -15min (kubeadm: crictl ps -a --name etcd; crictl logs ID)"
+        "journalctl -u etcd --since -15min; crictl ps -a --name etcd; crictl logs $(crictl ps -aq --name etcd | "
+        "head -1)"
     )
     """Commands for NODE: whether etcd runs there, and what it says."""
-    renew_all: ClassVar[str] = (
-        ", with the same authority and the same names, in the same files: openssl x509 -noout -subject -enddate -in CERT_FILE"
+    renew_all: ClassVar[str] = hint(
+        "Use the same CA, the same names and the same files. To check a certificate, run:",
+        ShellCommand("openssl x509 -noout -subject -enddate -in CERT_FILE"),
     )
-    """What follows "renew its certificates" where a member is down."""
+    """A hint that follows "Renew the certificates." if a member is down."""
     start_etcd: ClassVar[str] = "systemctl start --no-block etcd || systemctl restart --no-block kubelet"
     """The command that starts a member which is down with its data. A node of kubeadm has no such unit, and a kubelet instead."""
     stop_etcd: ClassVar[str] = "systemctl stop etcd || mv /etc/kubernetes/manifests/etcd.yaml /root/"
     """The command that stops etcd and keeps it stopped."""
-    restart_etcd: ClassVar[str] = "systemctl restart --no-block etcd; kubeadm: timeout 60 crictl stop --timeout 20 ID"
+    restart_etcd: ClassVar[str] = (
+        "systemctl restart --no-block etcd || timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
+    )
     """The command for an etcd that runs and hangs."""
     restart_api_server: ClassVar[str] = "timeout 60 systemctl restart kube-apiserver"
     """The command after which the node's kube-apiserver uses its new certificates."""
@@ -131,18 +145,24 @@ class Platform:
         return self.on_any_member(f"member remove {member_id}")
 
     def add_member(self) -> str:
-        return "etcdctl member add NAME --learner --peer-urls=URL"
+        """Return a hint for adding a member."""
+        return hint(
+            "Add the new member as a learner:", ShellCommand("etcdctl member add NAME --learner --peer-urls=URL")
+        )
 
     def join_anew(self) -> str:
-        """Return how a node that is empty, or left out of a cluster, becomes a member again, as a sentence without full stop."""
-        return (
-            "Keep its etcd stopped, move its data directory aside, and add it as a new member: etcdctl member add --learner NAME "
-            "--peer-urls=URL"
+        """Return a hint for rejoining a node that is empty or no longer a member."""
+        return hint(
+            "Keep etcd stopped on the node and move its data directory aside. Then add the node as a new member:",
+            ShellCommand("etcdctl member add --learner NAME --peer-urls=URL"),
         )
 
     def promote(self, member_id: str) -> str:
-        """Return sentences that end in commands."""
-        return f"Promote it once it has caught up: {self.on_any_member(f'member promote {member_id}')}"
+        """Return a hint for promoting a learner."""
+        return hint(
+            "After the learner has caught up, promote it:",
+            ShellCommand(self.on_any_member(f"member promote {member_id}")),
+        )
 
     def releases_with(self, release: str) -> str:
         """Return ` (k3s 1.33.8 to 1.33.10)`, the distribution's releases that have `3.5.26`, or `3.5.26 or a newer
@@ -154,20 +174,34 @@ class Platform:
 
         etcd = EtcdVersion.parse(release.partition(" ")[0])
         found = that_bring(etcd, self.distribution) if etcd is not None else ""
-        return f" ({self.distribution} {found})" if found else " (which ones: etcd-dr docs etcd-releases)"
+        return f" ({self.distribution} {found})" if found else " (see `etcd-dr docs etcd-releases`)"
 
     def run_release(self, release: str, *, program: str = "") -> str:
-        """Return how a node comes to run another release of etcd, as a sentence without full stop. `program` is the one, where known."""
+        """Return a hint for running another etcd version on a node. `program` is its binary or image, if known."""
         named = f" ({program})" if program else ""
-        return f"put etcd {release}{named} in the place of its program, with settings that it knows, and restart it: systemctl restart etcd"
+        return hint(
+            f"Replace the etcd binary with etcd {release}{named}, and use only settings that this version supports. "
+            "Then restart etcd:",
+            ShellCommand("systemctl restart etcd"),
+        )
 
     def renew_raft_snapshots(self) -> str:
-        """Return how each member comes to write a raft snapshot on the release that it runs: the end of a sentence, without full stop."""
-        return "start each member once with --snapshot-count=1, write a few keys, and start it without that flag again, one member after the other"
+        """Return a hint for making each member write a raft snapshot with its current version."""
+        return (
+            "On one member at a time, restart etcd with --snapshot-count=1 and write a few keys. Then restart etcd "
+            "without that flag."
+        )
 
     def choose_release(self, release: str) -> str:
-        """Return a sentence, with a space behind it, on how an upgrade of the distribution comes to bring this etcd and not its own choice."""
-        return "" if self.takes_any_etcd else f"Upgrade to a release that has it{self.releases_with(release)}. "
+        """Return a hint for making an upgrade of the distribution install this etcd version. It may be empty."""
+        return (
+            ""
+            if self.takes_any_etcd
+            else (
+                f"Upgrade to a {self.distribution} release that includes this etcd "
+                f"version{self.releases_with(release)}."
+            )
+        )
 
     def see_the_process(self, endpoint: str | None = None) -> str:
         """Return `process_and_log`; where an endpoint is named, for that node."""
@@ -178,8 +212,8 @@ class Platform:
         return f"openssl x509 -noout -subject -issuer -dates -in {path}"
 
     def renew(self, role: CertificateRole) -> str:
-        """Return how a certificate is renewed."""
-        return _RENEW[role] + _KUBEADM_RENEWS.get(role, "")
+        """Return a hint for renewing a certificate."""
+        return hint(_RENEW[role], _KUBEADM_RENEWS.get(role))
 
 
 class Local(Platform):
@@ -191,7 +225,7 @@ class Local(Platform):
     }  # fmt: skip
 
     def run_release(self, release: str, *, program: str = "") -> str:
-        return f"stop it, and start etcd {release}{f' ({program})' if program else ''} with the same settings"
+        return f"Stop etcd, then start etcd {release}{f' ({program})' if program else ''} with the same settings."
 
     def renew(self, role: CertificateRole) -> str:
         return _RENEW[role]
@@ -203,8 +237,9 @@ class Systemd(Platform):
     reload = "systemctl daemon-reload"
     start_etcd = "systemctl start --no-block etcd"
     stop_etcd = "systemctl stop etcd"
+    restart_etcd = "systemctl restart --no-block etcd"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 5, "stop_seconds": 5, "start_seconds": 3}
-    settings = "its unit or environment file (systemctl cat etcd)"
+    settings = "the etcd systemd unit or its environment file (`systemctl cat etcd`)"
     process_and_log = "systemctl status etcd; journalctl -u etcd --since -15min"
 
     def renew(self, role: CertificateRole) -> str:
@@ -218,8 +253,8 @@ class StaticPod(Platform):
     distribution = "Kubernetes"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 6, "stop_seconds": 8, "start_seconds": 4}
     settings = (
-        "/etc/kubernetes/manifests/etcd.yaml on its node, which kubeadm writes anew from etcd.local.extraArgs of the ConfigMap kubeadm-config: "
-        "change it there too"
+        "/etc/kubernetes/manifests/etcd.yaml on the node (also change etcd.local.extraArgs in the kubeadm-config "
+        "ConfigMap, from which kubeadm regenerates that file)"
     )
     start_and_log = "cat /etc/kubernetes/manifests/etcd.yaml; crictl logs $(crictl ps -aq --name etcd | head -1)"
     process_and_log = (
@@ -227,13 +262,18 @@ class StaticPod(Platform):
     )
     start_etcd = "ls /etc/kubernetes/manifests/etcd.yaml && systemctl restart --no-block kubelet"
     stop_etcd = "mv /etc/kubernetes/manifests/etcd.yaml /root/"
+    restart_etcd = "timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
     restart_api_server = (
         "crictl ps -q --name '^kube-apiserver$' | xargs -r timeout 60 crictl stop"  # the kubelet starts it again
     )
-    renew_all = (
-        ": kubeadm certs check-expiration; kubeadm certs renew etcd-server; kubeadm certs renew etcd-peer; "
-        "kubeadm certs renew apiserver-etcd-client. The last one is kube-apiserver's, which has to be restarted for it: "
-        f"{restart_api_server}"
+    renew_all = hint(
+        "Check the expiration dates, then renew the certificates with kubeadm:",
+        ShellCommand("kubeadm certs check-expiration"),
+        ShellCommand("kubeadm certs renew etcd-server"),
+        ShellCommand("kubeadm certs renew etcd-peer"),
+        ShellCommand("kubeadm certs renew apiserver-etcd-client"),
+        "Restart kube-apiserver so that it loads its new client certificate:",
+        ShellCommand(restart_api_server),
     )
     _ETCDCTL = (
         "etcdctl --cacert=/etc/kubernetes/pki/etcd/ca.crt --cert=/etc/kubernetes/pki/etcd/server.crt "
@@ -251,30 +291,39 @@ class StaticPod(Platform):
 
     def run_release(self, release: str, *, program: str = "") -> str:
         return (
-            f"name the image of etcd {release}{f' ({program})' if program else ''} in /etc/kubernetes/manifests/etcd.yaml, with settings that "
-            "it knows; the kubelet then restarts it. What kubeadm had there before its last upgrade is in /etc/kubernetes/tmp/kubeadm-backup-manifests-*"
+            "In /etc/kubernetes/manifests/etcd.yaml, set the image to etcd "
+            f"{release}{f' ({program})' if program else ''}, and use only settings that this version supports. The "
+            "kubelet then restarts etcd. The manifest from before the last kubeadm upgrade is in "
+            "/etc/kubernetes/tmp/kubeadm-backup-manifests-*."
         )
 
     def renew_raft_snapshots(self) -> str:
         return (
-            "add --snapshot-count=1 to the command in /etc/kubernetes/manifests/etcd.yaml, wait two minutes, in which Kubernetes writes enough, "
-            "and take it out again, one node after the other"
+            "On one node at a time, add --snapshot-count=1 to the command in /etc/kubernetes/manifests/etcd.yaml. "
+            "Wait two minutes so that Kubernetes makes enough writes, then remove the flag."
         )
 
     def choose_release(self, release: str) -> str:
-        return (
-            f"kubeadm installs the image that etcd.local.imageTag names in its configuration, such as {release}-0 (kubectl -n kube-system edit "
-            "configmap kubeadm-config). Take that out after the upgrade, or it stays for ever. "
+        return hint(
+            "To make kubeadm install this version, set etcd.local.imageTag in its configuration, for example to "
+            f"{release}-0:",
+            ShellCommand("kubectl -n kube-system edit configmap kubeadm-config"),
+            "Remove the setting after the upgrade. Otherwise, etcd stays pinned to that version.",
         )
 
     def add_member(self) -> str:
-        return "kubeadm join ... --control-plane, on the new node"
+        return hint("On the new node, join the control plane:", ShellCommand("kubeadm join ... --control-plane"))
 
     def join_anew(self) -> str:
-        return (
-            "Let it join with kubeadm: kubeadm reset there, if it was a node before; then kubeadm join ... --control-plane "
-            "--certificate-key KEY, as another node prints it: kubeadm token create --print-join-command; "
-            "kubeadm init phase upload-certs --upload-certs"
+        return hint(
+            "Join the node with kubeadm. First, get the join command and the certificate key on another "
+            "control-plane node:",
+            ShellCommand("kubeadm token create --print-join-command"),
+            ShellCommand("kubeadm init phase upload-certs --upload-certs"),
+            "If the joining node was part of a cluster before, reset it:",
+            ShellCommand("kubeadm reset"),
+            "Then run the join command on the joining node with these additional options:",
+            ShellCommand("kubeadm join ... --control-plane --certificate-key KEY"),
         )
 
 
@@ -286,13 +335,13 @@ class Pods(Platform):
     timings: ClassVar[Mapping[str, float]] = {
         "place_bytes_per_second": 15e6, "fence_seconds": 0, "stop_seconds": 8, "start_seconds": 10, "election_seconds": 20
     }  # fmt: skip
-    settings = "the template of its StatefulSet, or the values of its chart"
+    settings = "the StatefulSet's pod template or the Helm chart's values"
     start_and_log = "kubectl -n NAMESPACE get pod POD -o yaml; kubectl -n NAMESPACE logs POD --tail=50"
     process_and_log = "kubectl -n NAMESPACE describe pod POD; kubectl -n NAMESPACE logs POD --tail=50"
-    start_etcd = "etcd-dr recover run --way start"
+    start_etcd = "etcd-dr recover run --method start"
     stop_etcd = "etcd-dr recover hold; kubectl -n NAMESPACE delete pod POD"
     restart_etcd = "kubectl -n NAMESPACE delete pod POD"
-    renew_all = ", with the same authority and the same names, in the same Secret"
+    renew_all = "Use the same CA, the same names and the same Secret."
 
     def etcdctl(self, endpoint: str, *words: str) -> str:
         return self.on_any_member(shlex.join([f"--endpoints={endpoint}", *words]))
@@ -301,18 +350,18 @@ class Pods(Platform):
         return f"kubectl -n NAMESPACE exec POD -- etcdctl {words}"
 
     def join_anew(self) -> str:
-        return "Replace it: etcd-dr recover run --way replace"
+        return hint("Replace the member:", ShellCommand("etcd-dr recover run --method replace"))
 
     def run_release(self, release: str, *, program: str = "") -> str:
         return (
-            f"name the image of etcd {release}{f' ({program})' if program else ''} in the template of its StatefulSet, "
-            "with settings that it knows"
+            "In the StatefulSet's pod template, set the image to etcd "
+            f"{release}{f' ({program})' if program else ''}, and use only settings that this version supports."
         )
 
     def renew_raft_snapshots(self) -> str:
         return (
-            "add --snapshot-count=1 to the template of the StatefulSet, write a few keys once all pods have it, and take it "
-            "out again"
+            "Add --snapshot-count=1 to the StatefulSet's pod template. After all pods run with the flag, write a "
+            "few keys. Then remove the flag."
         )
 
     def renew(self, role: CertificateRole) -> str:
@@ -326,7 +375,7 @@ class Talos(Platform):
     distribution = "Talos"
     takes_any_etcd = False
     compacts = False
-    settings = "cluster.etcd.extraArgs of the machine configuration (talosctl -n NODE edit machineconfig)"
+    settings = "cluster.etcd.extraArgs in the machine configuration (`talosctl -n NODE edit machineconfig`)"
     process_and_log = "talosctl -e NODE -n NODE service etcd; talosctl -e NODE -n NODE logs etcd --tail 50"
     _COMMANDS: ClassVar[Mapping[tuple[str, ...], str]] = {
         ("defrag",): "defrag",
@@ -353,37 +402,52 @@ class Talos(Platform):
         return f"talosctl -n NODE etcd remove-member {member_id}"
 
     def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - Talos brings its own
-        return (
-            f"bring its node to a release of Talos that has etcd {release}{self.releases_with(release)}: talosctl -n NODE "
-            "upgrade --image INSTALLER. The one from before an upgrade is still there: talosctl -n NODE rollback"
+        return hint(
+            f"Install a Talos release that includes etcd {release}{self.releases_with(release)} on the node:",
+            ShellCommand("talosctl -n NODE upgrade --image INSTALLER"),
+            "Alternatively, roll back to the release that ran before the last upgrade, which is still installed:",
+            ShellCommand("talosctl -n NODE rollback"),
         )
 
     def renew_raft_snapshots(self) -> str:
-        return (
-            'write snapshot-count: "1" into cluster.etcd.extraArgs (talosctl -n NODE edit machineconfig) and restart the node (talosctl -n NODE '
-            "reboot); two minutes after it serves, take that out and restart it again, one node after the other"
+        return hint(
+            'On one node at a time, add snapshot-count: "1" to cluster.etcd.extraArgs and reboot the node:',
+            ShellCommand("talosctl -n NODE edit machineconfig"),
+            ShellCommand("talosctl -n NODE reboot"),
+            "After etcd has served requests for two minutes, remove the setting and reboot the node again.",
         )
 
     def add_member(self) -> str:
-        return "another control plane node of the same configuration joins by itself: talosctl apply-config -n NODE -f FILE"
+        return hint(
+            "Apply the same machine configuration to another control-plane node. The node then joins etcd "
+            "automatically:",
+            ShellCommand("talosctl apply-config -n NODE -f FILE"),
+        )
 
     def promote(self, member_id: str) -> str:
         """Talos offers no such call (machine API, EtcdMember*)."""
-        return (
-            "Talos promotes it by itself within ten minutes after it joined, and never later: then remove it and wipe "
-            "its node (with ETCD, too, where that is a volume of its own), which joins anew: "
-            f"{self.remove_member(member_id)}; talosctl -n NODE reset --graceful=false --reboot "
-            "--system-labels-to-wipe=EPHEMERAL"
+        return hint(
+            "Talos promotes a learner automatically, but only during the first ten minutes after it joins. If that "
+            "time has passed, remove the member and wipe its node so that the node joins again:",
+            ShellCommand(self.remove_member(member_id)),
+            ShellCommand("talosctl -n NODE reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"),
+            "If etcd has its own volume, add ETCD to the labels to wipe.",
         )
 
     def renew(self, role: CertificateRole) -> str:
         if role in ("server", "peer"):
-            return "Talos renews it by itself: a node whose clock is wrong does not. Compare them: etcd-dr doctor"
+            return hint(
+                "Talos renews this certificate automatically unless the node's clock is wrong. Check the clocks of "
+                "the nodes:",
+                ShellCommand("etcd-dr doctor"),
+            )
         if role == "client":
-            return (
-                "Make a new talosconfig while this one works: talosctl config new --roles os:admin talosconfig. Once it has "
-                "expired: etcd-dr docs talos. Keep one with os:admin outside of the cluster, since a recovery needs it and those "
-                "in pods die with etcd"
+            return hint(
+                "Create a new talosconfig while the current one is still valid:",
+                ShellCommand("talosctl config new --roles os:admin talosconfig"),
+                "If it has already expired, see `etcd-dr docs talos`. Keep a talosconfig with the os:admin role "
+                "outside the cluster. A recovery requires that role, and a talosconfig in a pod is unavailable when "
+                "etcd is down.",
             )
         return _RENEW[role]
 
@@ -401,7 +465,7 @@ class K3s(Platform):
     start_etcd = "systemctl start --no-block k3s"
     stop_etcd = "systemctl stop k3s"
     _SERVER: ClassVar[Server] = Server(K3S)
-    settings = "etcd-arg of /etc/rancher/k3s/config.yaml, or flags of its unit (systemctl cat k3s)"
+    settings = "etcd-arg in /etc/rancher/k3s/config.yaml or the flags of the k3s unit (`systemctl cat k3s`)"
     process_and_log = "systemctl status k3s; journalctl -u k3s --since -15min"
 
     def etcdctl(self, endpoint: str, *words: str) -> str:
@@ -414,22 +478,24 @@ class K3s(Platform):
     def add_member(self) -> str:
         own = self._SERVER.distribution
         return (
-            f"start another server whose {own.settings} has `server: https://THIS-SERVER:{own.join_port}`, and as `token:` what is in "
-            f"{self._SERVER.token_file} here"
+            f"Start another server. In its {own.settings}, set `server: https://THIS-SERVER:{own.join_port}`, and "
+            f"set `token:` to the contents of {self._SERVER.token_file} on this server."
         )
 
     def join_anew(self) -> str:
-        return f"There, {self._SERVER.join_anew()}"
+        return self._SERVER.join_anew()
 
     def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - its release brings it
         return (
-            f"bring its server to a release of {self.distribution} that has etcd {release}{self.releases_with(release)}"
+            f"Install a {self.distribution} release that includes etcd {release}{self.releases_with(release)} on the "
+            "server."
         )
 
     def renew_raft_snapshots(self) -> str:
         return (
-            f'write etcd-arg: ["snapshot-count=1"] into {self._SERVER.distribution.settings} and restart the '
-            "server; two minutes after it serves, take that out and restart it again, one server after the other"
+            f'On one server at a time, add etcd-arg: ["snapshot-count=1"] to {self._SERVER.distribution.settings} '
+            "and restart the server. After etcd has served requests for two minutes, remove the setting and restart "
+            "the server again."
         )
 
 
@@ -437,7 +503,7 @@ class Rke2(K3s):
     """The same under other names; what ends its unit leaves etcd's container running."""
 
     distribution = "RKE2"
-    settings = "etcd-arg of /etc/rancher/rke2/config.yaml"
+    settings = "etcd-arg in /etc/rancher/rke2/config.yaml"
     process_and_log = "systemctl status rke2-server; journalctl -u rke2-server --since -15min"
     start_etcd = "systemctl start --no-block rke2-server"
     stop_etcd = RKE2.stop

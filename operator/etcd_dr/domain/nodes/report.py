@@ -238,8 +238,8 @@ class NodeReport:
     def why_no_launch(self) -> str:
         """Why it is not known how this node starts etcd, as a clause; for a report whose `etcd` is None."""
         if self.problem:
-            return f"it is not known how {self.name} starts etcd: {self.problem}"
-        return f"nothing on {self.name} says how etcd is started"
+            return f"cannot determine how {self.name} starts etcd: {self.problem}"
+        return f"no etcd startup configuration was found on {self.name}"
 
     @property
     def stored_members(self) -> StoredMembers | None:

@@ -222,7 +222,10 @@ class StatefulSet:
         flags = _flags_in_script(words[2], environment) if is_inline else None
         if flags is not None:
             return Command(flags, environment, script=words[0])
-        hidden = f"{words[0]} starts etcd, which may not see the flags and variables of the template"
+        hidden = (
+            f"etcd is started through {words[0]}, so it may not receive the flags and environment variables in the "
+            "pod template"
+        )
         return Command((), environment, script=words[0], hidden=hidden)
 
     def _variables(self, container: Document, pod: str, values: Values, running: Document) -> Iterator[tuple[str, str]]:

@@ -41,15 +41,14 @@ from etcd_dr.domain.left_behind import (
 from etcd_dr.domain.nodes.keys import ENCRYPTS, NodeFiles
 from etcd_dr.domain.records import UNLESS_DEFAULT, StoredRecord
 from etcd_dr.domain.snapshots.content import ClusterContent, KnownUsers, LoginResult
-from etcd_dr.domain.text import moment, plain
+from etcd_dr.domain.text import for_count, moment, plain
+from etcd_dr.hints import ShellCommand, hint
 
 _CONSEQUENCES = {
-    "front-proxy-ca": "aggregated APIs, such as that of metrics, refuse what the API server passes on until they have read the new one",
-    "etcd/ca": "members and clients of etcd whose certificates the old one signed are refused",
+    "front-proxy-ca": "aggregated APIs, such as the metrics API, reject requests from the API server until they load the new CA",
+    "etcd/ca": "etcd rejects members and clients whose certificates were signed by the old CA",
 }
-_OF_ANY_AUTHORITY = (
-    "kubelets, kubeconfigs and pods that know the old one are not trusted, and do not trust the API server"
-)
+_OF_ANY_AUTHORITY = "kubelets, kubeconfigs and pods that use the old CA are not trusted and do not trust the API server"
 
 
 class Expectations(StoredRecord):
@@ -101,9 +100,19 @@ def compare_by_hand(expected: Expectations | None, unseen: Sequence[str], *, sna
     paths = sorted({file.path for node in (expected and expected.nodes) or () for file in node.token_keys})
     if not paths or not unseen:
         return ()
-    told = f"{', '.join(unseen)} could not be seen, so it is not known whether {', '.join(paths)} there fit this data."
+    told = (
+        f"Could not inspect {', '.join(unseen)}, so it is unknown whether the service account keys there "
+        f"({', '.join(paths)}) match the recovered data."
+    )
     fetch = f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"
-    return (f"{told} Compare them with the snapshot's, or pods may get 401: {fetch}",)
+    return (
+        hint(
+            told,
+            "If the keys differ, pods may get 401 errors. Download the snapshot's companion files and compare the "
+            "keys:",
+            ShellCommand(fetch),
+        ),
+    )
 
 
 def _tokens(then: Sequence[NodeFiles], now: Sequence[NodeFiles], snapshot_id: str) -> Iterator[Difference]:
@@ -115,15 +124,26 @@ def _tokens(then: Sequence[NodeFiles], now: Sequence[NodeFiles], snapshot_id: st
         paths = _changed_paths(then, others)
         yield Difference(
             code="tokens.refused",
-            summary=f"{_names(others)} {_has(others)} another key for service accounts than the snapshot ({', '.join(paths)})"
-            f"{f', and {_names(same)} {_has(same)} the same' if same else ''}: the API server there refuses the tokens that were "
-            "given out before (401), those of running pods and those in Secrets",
-            before="If the node was built anew, the snapshot's key is the right one, and a recovery puts it back: "
-            f"etcd-dr recover plan {' '.join(f'--put-back {path}' for path in paths)}. If the key was changed on purpose, leave it as it is: the old one may have leaked",
-            after="Where the new key stays, restart all workloads, and make Secrets of type "
-            "kubernetes.io/service-account-token anew. For the time until then the old public key can be accepted beside "
-            "the new one, by a second --service-account-key-file. The old files are kept with this snapshot: "
-            f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY",
+            summary=(
+                (
+                    f"the service account key on {_names(others)} ({', '.join(paths)}) differs from the key in the "
+                    "snapshot, so the API server there rejects existing tokens (401), including those in running "
+                    "pods and Secrets"
+                )
+                + (f" (the key on {_names(same)} matches)" if same else "")
+            ),
+            before=hint(
+                "If the node was reinstalled, the key in the snapshot is correct. Restore the key as part of the "
+                "recovery:",
+                ShellCommand(f"etcd-dr recover plan {' '.join(f'--put-back {path}' for path in paths)}"),
+                "If the key was rotated on purpose, keep the new key. The old key may have been compromised.",
+            ),
+            after=hint(
+                "If you keep the new key, restart all workloads and recreate the Secrets of type "
+                "kubernetes.io/service-account-token. To accept the old tokens in the meantime, pass the old public "
+                "key in a second --service-account-key-file flag. To download the old key files, run:",
+                ShellCommand(f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"),
+            ),
         )
     for group in (others, [node for node in known if node not in others]):
         yield from _tokens_among(group)
@@ -138,11 +158,15 @@ def _tokens_among(nodes: Sequence[NodeFiles]) -> Iterator[Difference]:
             path = next(file.path for file in signer.token_keys if set(file.keys) & keys)
             yield Difference(
                 code="tokens.nodes_differ",
-                summary=f"{signer.node} signs tokens with a key ({path}) that the API server of {_names(deaf)} does not accept: "
-                "pods get 401 whenever they are answered there",
-                before="Give all control-plane nodes the same key pair for service accounts, that of the node whose tokens are in "
-                f"use. Compare on each: openssl pkey -in {path} -pubout | sha256sum",
-                after="Restart kube-apiserver and kube-controller-manager where files were changed",
+                summary=f"{signer.node} signs tokens with a key ({path}) that the API server on {_names(deaf)} does "
+                "not accept, so pods get 401 errors from that API server",
+                before=hint(
+                    "Install the same service account key pair on all control-plane nodes. Use the key pair of the "
+                    "node that signed the tokens in use. To compare the keys, run this command on each node:",
+                    ShellCommand(f"openssl pkey -in {path} -pubout | sha256sum"),
+                ),
+                after="Restart kube-apiserver and kube-controller-manager on each node where you changed the key "
+                "files.",
             )
             return
 
@@ -156,12 +180,15 @@ def _authorities(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterato
         if others:
             yield Difference(
                 code="authority.changed",
-                summary=f"{_names(others)} {_has(others)} another authority than the snapshot ({path}): {consequence}",
-                before="If the node was built anew, a recovery puts everything back that the snapshot has beside the database, with "
-                "the certificates that belong to it: etcd-dr recover plan --put-back all. If the authority was changed on "
-                "purpose, leave it as it is",
-                after="Where the new one stays, let the other nodes join anew, or give them certificates of the new authority; "
-                "restart all workloads",
+                summary=f"the CA on {_names(others)} ({path}) differs from the CA in the snapshot, so {consequence}",
+                before=hint(
+                    "If the node was reinstalled, restore all of the snapshot's companion files, including the "
+                    "matching certificates, as part of the recovery:",
+                    ShellCommand("etcd-dr recover plan --put-back all"),
+                    "If the CA was rotated on purpose, keep the new CA.",
+                ),
+                after="If you keep the new CA, rejoin the other nodes or issue them certificates from the new CA. "
+                "Then restart all workloads.",
             )
         same = [node for node in known if node not in others]
         for group in (others, same):
@@ -169,8 +196,13 @@ def _authorities(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterato
             if apart:
                 yield Difference(
                     code="authority.nodes_differ",
-                    summary=f"{group[0].node} and {_names(apart)} have different authorities in {path}: {consequence}",
-                    before=f"Give all control-plane nodes the same. Compare on each: openssl x509 -noout -fingerprint -sha256 -in {path}",
+                    summary=f"the CA in {path} on {group[0].node} differs from the CA on {_names(apart)}, so "
+                    f"{consequence}",
+                    before=hint(
+                        "Install the same CA on all control-plane nodes. To compare the CAs, run this command on "
+                        "each node:",
+                        ShellCommand(f"openssl x509 -noout -fingerprint -sha256 -in {path}"),
+                    ),
                 )
 
 
@@ -183,18 +215,21 @@ def lacking_keys(node: str, path: str, names: Sequence[str], *, encrypted_last: 
 
     `encrypted_last`: the one with which new objects were encrypted then is among them, so it is needed for certain.
     """
-    keys = f"the key{'s' if len(names) > 1 else ''} {', '.join(names)}"
+    keys = f"the snapshot's encryption {for_count(len(names), 'key', 'keys')} {', '.join(names)}"
     closed = (
-        "Secrets and whatever else it encrypted"
+        "Secrets and other encrypted objects"
         if encrypted_last
-        else "objects that are still encrypted with it, if any,"
+        else f"any objects that are still encrypted with {for_count(len(names), 'that key', 'those keys')}"
     )
     return Difference(
         code="encryption.keys_missing",
-        summary=f"{path} of {node} lacks {keys} of the snapshot's own: {closed} cannot be read after the recovery",
-        before="Add what is missing behind the keys that the file has, on each control-plane node, and remove none. The old file "
-        f"comes with: etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY",
-        after="An API server that runs takes the file up after a restart",
+        summary=f"{path} on {node} is missing {keys}, so {closed} cannot be read after the recovery",
+        before=hint(
+            "On each control-plane node, add the missing keys after the existing keys in the file. Do not remove "
+            "any keys. To download the old file, run:",
+            ShellCommand(f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"),
+        ),
+        after="Restart each running API server so that it loads the updated encryption configuration.",
         hinders=encrypted_last,
     )
 
@@ -214,10 +249,11 @@ def _flags(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterator[Diff
             again = " ".join(f"--{flag}={value}" for value in before.get(flag, ()))
             yield Difference(
                 code=f"apiserver.{flag.replace('-', '_')}",
-                summary=f"--{flag} of the API server on {node.node} was {was} when the snapshot was taken, and is {now_is}: {consequence}",
-                before=f"If that was not meant, give kube-apiserver on each node {again} again"
+                summary=f"the kube-apiserver flag --{flag} on {node.node} was {was} when the snapshot was taken and "
+                f"is now {now_is}, so {consequence}",
+                before=f"If this change was not intended, set {again} for kube-apiserver on each node."
                 if again
-                else f"If that was not meant, take --{flag} away again from kube-apiserver on each node",
+                else f"If this change was not intended, remove --{flag} from kube-apiserver on each node.",
             )
 
 
@@ -231,19 +267,19 @@ def _changed_flags(
     """
     issuers, accepted = then.get("service-account-issuer", ()), now.get("service-account-issuer", ())
     if issuers and accepted and issuers[0] not in accepted:
-        yield "service-account-issuer", "tokens that were given out before are refused (401)"
+        yield "service-account-issuer", "existing tokens are rejected (401)"
     elif issuers and accepted:
         was, is_now = (
             _listed(flags.get("api-audiences", ())) or {*flags["service-account-issuer"]} for flags in (then, now)
         )
         if not was & is_now:
-            yield "api-audiences", "tokens that were given out before are refused (401)"
+            yield "api-audiences", "existing tokens are rejected (401)"
     if _prefix(then) != _prefix(now):
-        yield "etcd-prefix", "it finds none of the objects in this database"
+        yield "etcd-prefix", "the API server cannot find any of the restored objects"
     if ENCRYPTS in then and ENCRYPTS not in now:
-        yield ENCRYPTS, "it cannot read what is encrypted in this database, such as Secrets"
+        yield ENCRYPTS, "the API server cannot read encrypted objects, such as Secrets"
     if not _contains(now.get("service-cluster-ip-range", ()), then.get("service-cluster-ip-range", ())):
-        yield "service-cluster-ip-range", "Services of this database have addresses outside of it"
+        yield "service-cluster-ip-range", "restored Services have IP addresses outside the range"
 
 
 def _listed(said: Sequence[str]) -> set[str]:
@@ -275,10 +311,6 @@ def _names(nodes: Sequence[NodeFiles]) -> str:
     return " and ".join(filter(None, (", ".join(node.node for node in nodes[:-1]), nodes[-1].node)))
 
 
-def _has(nodes: Sequence[NodeFiles]) -> str:
-    return "have" if len(nodes) > 1 else "has"
-
-
 @dataclass(frozen=True, slots=True)
 class Machine:
     """A node of today: what it is called, and its addresses. `was_seen` False: there may be more of them."""
@@ -308,8 +340,11 @@ def compare_left(left: KubernetesLeft, machines: Sequence[Machine], *, removes_a
         names = [node.name for node in gone]
         yield Difference(
             code="kubernetes.gone_nodes",
-            summary=f"the snapshot has nodes of the control plane that are none of today's: {', '.join(names)}",
-            after=f"Remove them, if these machines are gone for good: {delete_nodes(names)}",
+            summary="the snapshot contains control-plane nodes that are not among the current nodes: "
+            f"{', '.join(names)}",
+            after=hint(
+                "If these machines are permanently gone, delete their Node objects:", ShellCommand(delete_nodes(names))
+            ),
             hinders=False,
         )
     if left.webhooks:
@@ -318,14 +353,18 @@ def compare_left(left: KubernetesLeft, machines: Sequence[Machine], *, removes_a
 
 def _old_addresses(keys: Sequence[str], *, removes_addresses: bool) -> Difference:
     addresses = ", ".join(map(address_of, keys))
-    commands = "; ".join(f"etcdctl del {key}" for key in keys if address_of(key))
+    commands = [ShellCommand(f"etcdctl del {key}") for key in keys if address_of(key)]
     return Difference(
         code="kubernetes.old_addresses",
-        summary=f"the snapshot has addresses of API servers that no lease removes: {addresses}. A part of all requests "
-        "from within the cluster goes there",
-        after="The recovery removes them before it starts an API server."
+        summary=f"the snapshot contains API server addresses that never expire ({addresses}), so some in-cluster "
+        "requests are sent to those addresses",
+        after="The recovery removes these addresses before it starts an API server."
         if removes_addresses
-        else f"Remove them; an API server that runs writes its own again within ten seconds: {commands}",
+        else hint(
+            "Delete the stale API server addresses. A running API server registers its own address again within ten "
+            "seconds:",
+            *commands,
+        ),
         hinders=not removes_addresses,
     )
 
@@ -334,10 +373,13 @@ def closed_webhooks(webhooks: Sequence[ClosedWebhook]) -> Difference:
     """Return what is said of webhooks that refuse everything. That is no worse than it was before the disaster."""
     return Difference(
         code="kubernetes.closed_webhooks",
-        summary=f"webhooks that must answer lead nowhere, and refuse every write that they are meant for: "
+        summary="required admission webhooks are unavailable and block every write that they apply to: "
         f"{webhook_words(webhooks)}",
-        after=f"If objects are refused, let them pass until these webhooks run again (failurePolicy was Fail): "
-        f"{switch_off(webhooks)}",
+        after=hint(
+            "If writes are rejected, set failurePolicy to Ignore until the webhooks are running again. The previous "
+            "value was Fail:",
+            ShellCommand(switch_off(webhooks)),
+        ),
         hinders=False,
     )
 
@@ -359,16 +401,19 @@ def compare_login(
         if login.user:
             yield Difference(
                 code="login.off",
-                summary=f"etcd asks nobody for a login in this snapshot of {then}, and the configuration has one "
-                f"({login.user})",
-                after="If authentication was switched on since, everybody may read and write after the recovery. "
-                "Switch it on again: etcdctl auth enable",
+                summary=f"etcd authentication is disabled in the snapshot taken at {then}, but the configuration "
+                f"specifies user {login.user}",
+                after=hint(
+                    "If authentication was enabled after the snapshot was taken, any client can read and write "
+                    "after the recovery. Enable authentication again:",
+                    ShellCommand("etcdctl auth enable"),
+                ),
                 hinders=False,
             )
         return
     problem, way_out = closed_door(login, users)
     if problem:
-        yield Difference(code="login.unknown", summary=f"{problem} (of {then})", before=way_out)
+        yield Difference(code="login.unknown", summary=f"{problem} (snapshot taken at {then})", before=way_out)
         return
     if not login.user:
         return
@@ -377,14 +422,16 @@ def compare_login(
     if result == LoginResult.FITS and not others:
         return
     was_changed = result == LoginResult.CHANGED
-    told = f"the password of etcd user {login.user} was changed after this snapshot of {then}"
+    told = f"the password of etcd user {login.user} was changed after the snapshot was taken at {then}"
     if not was_changed:
-        told = f"etcd's users come back with the passwords that they had when the snapshot was taken, {then}"
+        told = f"the passwords of etcd users revert to their values in the snapshot taken at {then}"
     yield Difference(
         code="login.changed" if was_changed else "login.of_then",
         summary=told,
-        after=f"The recovery gives {login.user} the configured password before any node is stopped"
-        + (f". {reset_passwords(others)}" if others else ""),
+        after=hint(
+            f"The recovery sets the configured password for {login.user} before it stops any node.",
+            reset_passwords(others) if others else None,
+        ),
         hinders=False,
     )
 
@@ -395,11 +442,11 @@ def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
         return "", ""
     names = ", ".join(map(plain, users.names)) if users is not None else ""
     way_out = (
-        f"Configure a user of then (etcd.username: {names or 'root'}) with any password (etcd.password_file): "
-        "the recovery gives the user that password."
+        f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}), and put any password in "
+        "etcd.password_file. The recovery sets that password for the user."
     )
     if not login.user:
-        return "etcd asks for a login in this snapshot, and none is configured", way_out
+        return "etcd authentication is enabled in the snapshot, but no user is configured", way_out
     if users is None:
         return "", ""
     is_known = login.user in users.names or users.count > len(users.names)
@@ -407,7 +454,7 @@ def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
         is_known = False
     if is_known:
         return "", ""
-    return f"the configured user {login.user} has no password in this snapshot, or was made after it", way_out
+    return f"the configured user {login.user} does not exist in the snapshot or has no password in it", way_out
 
 
 def other_users(known: KnownUsers, login: str) -> str:
@@ -418,8 +465,9 @@ def other_users(known: KnownUsers, login: str) -> str:
 
 
 def reset_passwords(others: str) -> str:
-    """Return the sentence for those users after a recovery."""
-    return (
-        f"These users of etcd have the passwords of the snapshot's day again: {others}. "
-        "Set those anew that were changed since: etcdctl user passwd NAME"
+    """Return the hint for those users after a recovery."""
+    return hint(
+        f"The passwords of these etcd users revert to their values in the snapshot: {others}.",
+        "After the recovery, reset each password that was changed after the snapshot was taken:",
+        ShellCommand("etcdctl user passwd NAME"),
     )
