@@ -11,6 +11,7 @@ from etcd_dr.domain.nodes.discovery import DiscoveredNode, ListedMember, NodeSet
 from etcd_dr.domain.nodes.distributions import Server
 from etcd_dr.domain.text import count, plain, without_host
 from etcd_dr.errors import ConfigError, EtcdDrError, NodeError, NodeUnreachable, NothingPossible
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.discovery import ClusterDetector
 from etcd_dr.workflows.nodes.discover import (
@@ -64,7 +65,7 @@ def detect_for_recovery(
     _raise_if_unusable(discovery.nodes)
     if unreachable := detector.unreachable_endpoints(discovery.nodes):
         raise NodeUnreachable(
-            f"cannot connect to etcd at {', '.join(unreachable)}, and ssh does not forward connections there",
+            f"cannot connect to etcd at {', '.join(unreachable)}, either directly or through ssh port forwarding",
             next_step="Run the command on a control-plane node, or allow TCP forwarding in the nodes' sshd_config.",
         )
     return _report(run, discovery, detector.target_for(discovery)), discovery
@@ -83,23 +84,24 @@ def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
         causes.append(f"{names}: {shared_cause if len(failures) > 1 else error.message}")
         errors.append(error)
     hints = [error.next_step for error in errors if error.next_step]
-    return type(errors[0])(f"cannot inspect {'; '.join(causes)}", next_step="\n".join([*hints, _SSH_OPTIONS_HINT]))
+    return type(errors[0])(f"cannot inspect {'; '.join(causes)}", next_step=hint(*hints, _SSH_OPTIONS_HINT))
 
 
 def restore_with_distribution(server: Server) -> NothingPossible:
     """Return the error that explains how to restore k3s, RKE2 or k0s, which have their own restore commands."""
     distribution = server.distribution
+    steps: Sequence[str | ShellCommand]
     if distribution.token:
         steps = [f"{number}. {step}" for number, step in enumerate(server.restore_steps(), start=1)]
     else:
         steps = [
-            "mkdir k0s && tar -xzf K0S_BACKUP.tar.gz -C k0s",
-            "etcd-dr snapshot fetch --raised --overwrite --to k0s/etcd-snapshot.db",
-            "(cd k0s && tar -czf ../restore.tar.gz *) && k0s restore restore.tar.gz",
+            ShellCommand("mkdir k0s && tar -xzf K0S_BACKUP.tar.gz -C k0s"),
+            ShellCommand("etcd-dr snapshot fetch --raised --overwrite --to k0s/etcd-snapshot.db"),
+            ShellCommand("(cd k0s && tar -czf ../restore.tar.gz *) && k0s restore restore.tar.gz"),
         ]
     return NothingPossible(
-        f"{distribution.name} manages this etcd, so it must be restored with the commands of {distribution.name}",
-        next_step="\n".join(["Follow these steps instead:", *steps, "For details, run: etcd-dr docs watching"]),
+        f"this etcd is managed by {distribution.name} and must be restored with {distribution.name} commands",
+        next_step=hint("Follow these steps instead:", *steps, "For details, see `etcd-dr docs watching`."),
     )
 
 

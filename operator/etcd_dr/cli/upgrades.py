@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.cli.health import duration_option, finding_block, pasteable
 from etcd_dr.cli.objects.asked import is_data_directory
-from etcd_dr.cli.output import STYLE_OF, Cell, Page, Table, facts, table
+from etcd_dr.cli.output import STYLE_OF, Cell, Page, Table, facts, hint_block, hint_cell, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, open_place
 from etcd_dr.cli.snapshots.verify import CHECKED
@@ -28,7 +28,7 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import count, for_count
 from etcd_dr.domain.upgrades.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.upgrades.rehearsal import Rehearsal, rehearsal_document
 from etcd_dr.domain.upgrades.releases import ComingEtcd, Minor, coming_etcd, minor_text
@@ -47,6 +47,7 @@ from etcd_dr.domain.upgrades.standing import (
 )
 from etcd_dr.domain.upgrades.survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey, find_kept
 from etcd_dr.errors import AccessDenied, EtcdDrError, ProofFailed, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.members import (
     ask_downgrade,
     look_at_cluster,
@@ -80,11 +81,14 @@ _LOOK_SECONDS = 5.0
 _NODE_SECONDS = 20.0
 _ROOM_BYTES = 1 << 30
 """For the log, and for what etcd writes to the copy."""
-_WHEN_SOUND = "Upgrade one member, and look before the next one: etcd-dr upgrade status"
+_WHEN_SOUND = hint(
+    "Upgrade one member, then check the status before you upgrade the next member:",
+    ShellCommand("etcd-dr upgrade status"),
+)
 _NAMES = {
-    WayName.OLD_PROGRAM: "the old program on the same data",
-    WayName.DOWNGRADE: "a downgrade, then the old program",
-    WayName.SNAPSHOT: "the snapshot from before",
+    WayName.OLD_PROGRAM: "run the old etcd version on the existing data",
+    WayName.DOWNGRADE: "enable a downgrade, then run the old etcd version",
+    WayName.SNAPSHOT: "restore the pre-upgrade snapshot",
 }
 
 
@@ -137,7 +141,11 @@ def check(run: Run, options: UpgradeCheck) -> int:
     platform = platform_named(run.target(asks_members=options.from_ is None).runs_on)
     coming = coming_etcd(options.to, platform=platform)
     if options.from_ is not None and options.keep:
-        raise UsageError("is taken of a live cluster", subject="--keep", next_step="Leave out --from.")
+        raise UsageError(
+            "a rollback snapshot can be taken only from a running cluster",
+            subject="--keep",
+            next_step="Remove --from or --keep.",
+        )
     deadline = _seconds("20s" if options.timeout is None else options.timeout, most=3600, such_as="2m")
     with stopped_by_signals() as switch, ExitStack() as opened:
         context = run.context(switch, with_events=False, is_awaited=not options.keep)
@@ -162,8 +170,12 @@ def check(run: Run, options: UpgradeCheck) -> int:
 def _seconds(text: str, *, such_as: str, most: float = inf) -> float:
     seconds = duration_option(text, "--timeout").total_seconds()
     if not 0 < seconds <= most:
-        limits = "more than 0" if most == inf else "between 0 and 1 hour"
-        raise UsageError(f"must be {limits}", subject="--timeout", next_step=f"Such as: --timeout {such_as}")
+        limits = "greater than 0" if most == inf else "greater than 0 and at most 1 hour"
+        raise UsageError(
+            f"the timeout must be {limits}",
+            subject="--timeout",
+            next_step=f"Specify a duration, such as --timeout {such_as}.",
+        )
     return seconds
 
 
@@ -187,11 +199,11 @@ def _place_to_keep(look: ClusterLook) -> Place:
     """Return where the way back is kept. Raises UsageError before anything is read from members."""
     if look.place is not None:
         return look.place
-    lacks, next_step = "a store to keep a snapshot in", "Name one with --store, or in the configuration."
+    lacks, next_step = "no store is configured", "Specify a store with --store or in the configuration file."
     if look.store_problem:
-        lacks = f"the store, and that cannot be used: {look.store_problem}"
-        next_step = "See more: etcd-dr snapshot list"
-    raise UsageError(f"needs {lacks}", subject="--keep", next_step=next_step)
+        lacks = f"the store is unavailable: {look.store_problem}"
+        next_step = hint("Check the store:", ShellCommand("etcd-dr snapshot list"))
+    raise UsageError(f"cannot take a rollback snapshot because {lacks}", subject="--keep", next_step=next_step)
 
 
 def _kept(look: ClusterLook, report: UpgradeReport) -> UpgradeReport:
@@ -200,9 +212,13 @@ def _kept(look: ClusterLook, report: UpgradeReport) -> UpgradeReport:
     first = [finding.code for finding in report.findings if finding.severity is Severity.CRITICAL]
     if first:
         raise UsageError(
-            f"nothing was taken, because this has to be put right first: {', '.join(dict.fromkeys(first))}",
+            "no rollback snapshot was taken because these critical findings must be fixed first: "
+            f"{', '.join(dict.fromkeys(first))}",
             subject="--keep",
-            next_step=f"See how: etcd-dr upgrade check --to {report.survey.asked}",
+            next_step=hint(
+                "Show the findings and how to fix them:",
+                ShellCommand(f"etcd-dr upgrade check --to {report.survey.asked}"),
+            ),
         )
     kept = keep_way_back(
         report.survey, ports=look.ports, taken_by=whoami(), platform=look.target.platform, labels=look.target.labels
@@ -244,20 +260,22 @@ def upgrade_page(run: Run, report: UpgradeReport) -> Page:
     headings = ("MEMBER", "ETCD", "DATABASE", "RAFT SNAPSHOT", "LOG", "SETTINGS")
     yield ["", table(headings, map(_row, report.survey.members))]
     if report.findings:
-        yield ["", "in this order:"]
+        yield ["", "Address these findings in order:"]
     for finding in report.findings:
         yield ["", finding_block(finding)]
     if report.unseen:
-        yield ["", *(f"not looked at: {line}" for line in _unseen_lines(report))]
+        yield ["", *(f"not checked: {line}" for line in _unseen_lines(report))]
     if (kept := report.survey.kept) is not None:
-        yield ["", f"kept for the way back: {kept.id} of etcd {kept.version}"]
+        yield ["", f"rollback snapshot: {kept.id} (etcd {kept.version})"]
         if report.severity.rank <= Severity.INFO.rank:
-            yield f"next: {run.paste.completed(_WHEN_SOUND)}"
+            yield hint_block(run.paste.completed(_WHEN_SOUND))
 
 
 def _row(member: SurveyedMember) -> tuple[Cell, ...]:
     seen = member.places
-    words = (("not seen", "doubtful") if seen[place] else "seen" for place in (DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS))
+    words = (
+        ("not checked", "doubtful") if seen[place] else "checked" for place in (DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS)
+    )
     return member.label, str(member.running or "-"), *words
 
 
@@ -307,16 +325,19 @@ def _choose(look: ClusterLook, nodes: Mapping[int, SurveyedMember], name: str | 
     if name is not None and not named:
         known = ", ".join(row.label for row in rows) or "none"
         raise UsageError(
-            f"is no member that answers; there are: {known}",
+            f"no responding member has this name or ID (responding members: {known})",
             subject=f"--member {name[:60]}",
-            next_step="Name one of these, or leave out --member. Why others do not answer: etcd-dr health",
+            next_step=hint(
+                "Specify a responding member, or omit --member. To find out why a member is not responding, run:",
+                ShellCommand("etcd-dr health"),
+            ),
         )
     reached = [row for row in named or rows if row.member.id in nodes and _can_be_copied(nodes[row.member.id])]
     if name is not None and not reached:
         raise UsageError(
-            "its files cannot be read on its node",
+            "cannot read the member's files on its node",
             subject=name,
-            next_step="See why: etcd-dr doctor. Or leave out --member.",
+            next_step=hint("Omit --member, or diagnose the node:", ShellCommand("etcd-dr doctor")),
         )
     return min(reached, key=lambda row: row.status is not None and row.status.is_leader, default=None)
 
@@ -376,17 +397,20 @@ def _of_snapshot(
     """Return what the newest proven snapshot shows. Raises UsageError where there is none."""
     snapshot = look.catalogue.newest_proven if look.catalogue is not None else None
     if snapshot is None or look.place is None:
-        lacks = "no way to a member's files is known, and no proven snapshot"
+        lacks = "no access to the nodes is configured, and no verified snapshot is available"
         next_step = (
-            "Describe the nodes in the configuration (control_plane, or talos), or copy a stopped member's data directory here and "
-            "name it with --from."
+            "Configure the nodes (control_plane or talos), or copy the data directory of a stopped member to this "
+            "machine and specify it with --from."
         )
         if nodes:
-            lacks = "no member's files can be read on its node, and there is no proven snapshot"
-            next_step = (
-                f"See why they cannot: etcd-dr upgrade check --to {coming}. Or take a snapshot: etcd-dr snapshot save"
+            lacks = "no member's files can be read, and no verified snapshot is available"
+            next_step = hint(
+                "Find out why the files cannot be read:",
+                ShellCommand(f"etcd-dr upgrade check --to {coming}"),
+                "Alternatively, take a snapshot:",
+                ShellCommand("etcd-dr snapshot save"),
             )
-        raise UsageError(f"there is nothing to rehearse on: {lacks}", subject="upgrade rehearse", next_step=next_step)
+        raise UsageError(f"cannot rehearse the upgrade: {lacks}", subject="upgrade rehearse", next_step=next_step)
     return rehearse_snapshot(
         coming, snapshot, look.place.layout, tools=look.ports, settings=look.target.drill, programs=ports.programs
     )
@@ -396,13 +420,15 @@ def _rehearsal_page(run: Run, rehearsal: Rehearsal, *, to: str) -> Page:
     yield rehearsal.summary, {True: "good", False: "bad", None: "doubtful"}[rehearsal.passed]
     rows = ((each.name, CHECKED[each.passed], f"{each.seconds:.1f}", each.detail) for each in rehearsal.steps)
     yield ["", table(("STEP", "RESULT", "SECONDS", "DETAIL"), rows)]
-    yield from (f"warning: {run.paste.completed(each)}" for each in rehearsal.warnings)
+    yield from (hint_block(run.paste.completed(each), label="warning: ") for each in rehearsal.warnings)
     if rehearsal.replaced:
-        yield f"not the node's own here: {', '.join(rehearsal.replaced)}"
+        yield f"settings replaced or omitted for the rehearsal: {', '.join(rehearsal.replaced)}"
     if rehearsal.passed is False:
-        after = f"Do not upgrade yet. What is behind it, and its cure: etcd-dr upgrade check --to {to}"
-        yield f"next: {run.paste.completed(after)}"
-    yield f"does not prove: {run.paste.completed(rehearsal.proves_not)}"
+        after = hint(
+            "Do not upgrade yet. Find the cause and how to fix it:", ShellCommand(f"etcd-dr upgrade check --to {to}")
+        )
+        yield hint_block(run.paste.completed(after))
+    yield hint_block(run.paste.completed(rehearsal.proves_not), label="limitations: ")
 
 
 def status(run: Run) -> int:
@@ -426,9 +452,12 @@ def back(run: Run, options: UpgradeBack) -> int:
             raise _release_before_unknown(look, report)
         if newest is not None and report.target > newest:
             raise UsageError(
-                f"is no way back: the members run {minor_text(newest)}",
+                f"cannot roll back to a newer version: the members run etcd {minor_text(newest)}",
                 subject=f"--to {minor_text(report.target)}",
-                next_step=f"What that upgrade would break: etcd-dr upgrade check --to {minor_text(report.target)}",
+                next_step=hint(
+                    "To check an upgrade to that version, run:",
+                    ShellCommand(f"etcd-dr upgrade check --to {minor_text(report.target)}"),
+                ),
             )
         report = replace(report, ways=_ways(look, report, report.target))
     _answer(run, look, report)
@@ -438,18 +467,30 @@ def back(run: Run, options: UpgradeBack) -> int:
 def _release_before_unknown(look: ClusterLook, report: StandingReport) -> UsageError:
     """Return the error that asks for the release to go back to, with the one that is likely."""
     newest, silent = report.progress.new, report.progress.silent
-    said = f"{report.advice.said}, and nothing tells which release ran before"
+    said = f"cannot determine the previous etcd version ({report.advice.said})"
     if look.store_problem:
-        said += f"; the store cannot be asked: {look.store_problem}"
+        said += f"; cannot read the store: {look.store_problem}"
     if newest is None:
-        return UsageError(said, next_step="Name it: etcd-dr upgrade back --to 3.5")
+        return UsageError(
+            said,
+            next_step=hint(
+                "Specify the version to roll back to, for example:", ShellCommand("etcd-dr upgrade back --to 3.5")
+            ),
+        )
     before = f"etcd-dr upgrade back --to {minor_text((newest[0], newest[1] - 1))}"
     if not silent:
-        return UsageError(said, next_step=f"Name it: {before}")
+        return UsageError(
+            said, next_step=hint("Specify the version to roll back to, for example:", ShellCommand(before))
+        )
     return UsageError(
         said,
-        next_step=f"If {', '.join(silent)} was the first to get a newer release than {minor_text(newest)}: etcd-dr upgrade back --to "
-        f"{minor_text(newest)}. If all members came to {minor_text(newest)} just now: {before}",
+        next_step=hint(
+            f"If {', '.join(silent)} {for_count(len(silent), 'was', 'were')} upgraded first, to a version newer than "
+            f"{minor_text(newest)}, run:",
+            ShellCommand(f"etcd-dr upgrade back --to {minor_text(newest)}"),
+            f"If all members were just upgraded to {minor_text(newest)}, run:",
+            ShellCommand(before),
+        ),
     )
 
 
@@ -458,7 +499,7 @@ def _answer(run: Run, look: ClusterLook, report: StandingReport) -> None:
     ways = (replace(way, why=completed(way.why), steps=tuple(map(completed, way.steps))) for way in report.ways)
     advice = report.advice._replace(next_step=completed(report.advice.next_step))
     report = replace(report, ways=tuple(ways), advice=advice)
-    run.answer(standing_document(report), lambda: _standing_page(look, report))
+    run.answer(standing_document(report), lambda: _standing_page(run, look, report))
 
 
 def _standing(look: ClusterLook, *, target: Minor | None) -> StandingReport:
@@ -466,9 +507,14 @@ def _standing(look: ClusterLook, *, target: Minor | None) -> StandingReport:
     refusing = [each.endpoint for each in look.cluster.view.silent if refuses_us(each)]
     if refusing and not look.cluster.view.answering:
         raise AccessDenied(
-            f"{count(len(refusing), 'member')} run and refuse us, so it cannot be told who runs which release",
+            f"cannot determine the etcd versions: {count(len(refusing), 'member')} "
+            f"{for_count(len(refusing), 'is running but denies', 'are running but deny')} access",
             subject=look.name,
-            next_step="Stop nothing. See why, and look again with a login and certificates that they take: etcd-dr health",
+            next_step=hint(
+                "Do not stop any member. Find out why access is denied, then retry with valid credentials and "
+                "certificates:",
+                ShellCommand("etcd-dr health"),
+            ),
         )
     kept = look.kept(target)
     nodes = look_at_nodes(look.target, look.context, look.cluster, reads_logs=False, deadline=_LOOK_SECONDS)
@@ -513,46 +559,55 @@ def _ways(look: ClusterLook, report: StandingReport, target: Minor) -> tuple[Way
     )
     if not look.store_problem:
         return ways
-    unasked = f"whether one is kept is not known, because the store cannot be asked: {look.store_problem}. See more: etcd-dr snapshot list"
+    unasked = hint(
+        "Cannot determine whether a rollback snapshot exists because the store is unavailable: "
+        f"{look.store_problem}. Check the store:",
+        ShellCommand("etcd-dr snapshot list"),
+    )
     return tuple(replace(way, why=unasked) if way.name is WayName.SNAPSHOT else way for way in ways)
 
 
-def _standing_page(look: ClusterLook, report: StandingReport) -> Page:
+def _standing_page(run: Run, look: ClusterLook, report: StandingReport) -> Page:
     refusing = {row.label for row in look.cluster.view.listed if row.refuses_us}
     rows: list[tuple[Cell, ...]] = []
     for each in report.progress.members:
-        silent = ("runs, and refuses us" if each.label in refusing else "DOWN", "bad")
+        silent = ("running, access denied" if each.label in refusing else "DOWN", "bad")
         minors = (minor_text(minor) if minor is not None else None for minor in (each.cluster, each.storage))
         rows.append((each.label, str(each.server) if each.server else silent, *minors))
     yield f"{report.cluster}: {report.advice.said}"
     yield ["", table(("MEMBER", "ETCD", "CLUSTER", "STORAGE"), rows, unknown="-")]
     if not report.ways:
-        yield ["", f"next: {report.advice.next_step}"]
-        yield from _kept_line(report.kept, report.progress)
+        yield ["", hint_block(report.advice.next_step)]
+        yield from _kept_line(run, report.kept, report.progress)
         if look.store_problem:
-            yield f"not looked at: the store: {look.store_problem}"
+            yield f"not checked: the store: {look.store_problem}"
     best = next((way for way in report.ways if way.is_open), None)
     for way in report.ways:
         yield ["", _way(way, is_best=way is best)]
 
 
-def _kept_line(kept: KeptSnapshot | None, progress: Progress) -> Page:
+def _kept_line(run: Run, kept: KeptSnapshot | None, progress: Progress) -> Page:
     """Yield what leads back, and how to let it go only where the upgrade is over: before it, the same snapshot is all
     there will be.
     """
     if kept is not None:
         is_over = progress.stage is Stage.SETTLED and not progress.silent and kept.version.minor_line != progress.new
-        let_go = f". Once you are sure, let it go: etcd-dr snapshot unpin {kept.id}" if is_over else ""
-        yield f"kept for the way back: {kept.id} of etcd {kept.version}{let_go}"
+        yield f"rollback snapshot: {kept.id} (etcd {kept.version})"
+        if is_over:
+            unpin = hint(
+                "When you are sure that you will not roll back, unpin the snapshot:",
+                ShellCommand(f"etcd-dr snapshot unpin {kept.id}"),
+            )
+            yield hint_block(run.paste.completed(unpin), label="  ")
 
 
 def _way(way: Way, *, is_best: bool) -> Table:
-    word = ("open", "doubtful") if way.is_open else ("closed", "weak")
+    word = ("available", "doubtful") if way.is_open else ("unavailable", "weak")
     if way.is_open and way.name is WayName.SNAPSHOT:
         word = "last resort", "doubtful"
     elif is_best:
-        word = "USE THIS", "good"
-    rows: list[tuple[Cell, Cell]] = [(word, f"{_NAMES[way.name]}: {way.why}")]
+        word = "RECOMMENDED", "good"
+    rows: list[tuple[Cell, Cell]] = [(word, _NAMES[way.name]), ("", hint_cell(way.why))]
     if way.is_open:
-        rows.append(("", f"loses {way.loses}"))
-    return facts([*rows, *(("", (f"{number}. {step}", "whole")) for number, step in enumerate(way.steps, 1))])
+        rows.append(("", f"Data loss: {way.loses}."))
+    return facts([*rows, *(("", hint_cell(f"{number}. {step}")) for number, step in enumerate(way.steps, 1))])

@@ -19,6 +19,7 @@ from pydantic import AfterValidator, BeforeValidator, Field, field_validator, mo
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, PodsSection, TalosSection, in_brackets
 from etcd_dr.config.fields import (
     ClusterName,
+    CorrectableValue,
     Count,
     Duration,
     FilePath,
@@ -64,41 +65,44 @@ def check_cron(text: str) -> str:
 
     said = " ".join(text.split())
     if zone := _ZONE.fullmatch(said):
-        raise ValueError(f'{text!r} names a time zone; write cron: "{zone[2]}" and beside it time_zone: {zone[1]}')
+        raise CorrectableValue(f'{text!r} must not include a time zone; use cron: "{zone[2]}" and time_zone: {zone[1]}')
     if every := _EVERY.fullmatch(said):
         return _fields_for(text, every[1])
     if clock := _TIME_OF_DAY.fullmatch(said):
-        raise ValueError(f'{text!r} is a time of day; write "{int(clock[2])} {int(clock[1]) % 24} * * *"')
+        raise CorrectableValue(
+            f'{text!r} is a time of day, not a cron expression; use "{int(clock[2])} {int(clock[1]) % 24} * * *"'
+        )
     fields = CRON_ALIASES.get(f"@{said.lower().removeprefix('@')}", said)
     parts = fields.split()
     if len(parts) == 6 and (reason := _sixth_field(parts)):
         what, five = reason
-        raise ValueError(f'{text!r} has a field for {what}; write "{" ".join(five).replace("?", "*")}"')
+        raise CorrectableValue(f'{text!r} has an unsupported {what} field; use "{" ".join(five).replace("?", "*")}"')
     if len(parts) != 5:
         comma = (
-            "; in { } it needs quotes, because YAML ends it at a comma"
+            "; inside { }, quote the expression because YAML ends the value at a comma"
             if 1 < len(parts) < 5 and said[-1].isdigit()
             else ""
         )
         raise ValueError(
-            f"{text!r} must have five fields (minute hour day-of-month month day-of-week) or an alias{comma}"
+            f"{text!r} must have five fields (minute hour day-of-month month day-of-week) or be an alias such as "
+            f"@daily{comma}"
         )
     fields = " ".join("*" if part == "?" else part for part in parts)
     try:
         next(CronSim(fields, datetime(2024, 1, 1, tzinfo=UTC)))
     except CronSimError as error:
-        raise ValueError(f"{text!r} is not a cron expression: {error}") from error
+        raise ValueError(f"invalid cron expression {text!r}: {error}") from error
     except StopIteration as error:
-        raise ValueError(f"{text!r} never runs") from error
+        raise ValueError(f"the cron expression {text!r} never matches a date") from error
     return fields
 
 
 def _sixth_field(parts: list[str]) -> tuple[str, list[str]] | None:
     """Return what the field is that cron does not have, and the other five."""
     if _USER.fullmatch(parts[5]):
-        return "the user", parts[:5]
+        return "user", parts[:5]
     if "?" in (parts[2], parts[4]) or re.fullmatch(r"20\d\d.*", parts[5]):  # `?` stands for one of the two days
-        return "the year", parts[:5]
+        return "year", parts[:5]
     return ("seconds", parts[1:]) if parts[0] in ("0", "00") else None
 
 
@@ -106,22 +110,28 @@ def _fields_for(text: str, interval: str) -> str:
     """Return the fields of an interval that divides the hour or the day. Raises ValueError with the next shorter one."""
     length = parse_duration(interval)
     if length < _MINUTE:
-        raise ValueError(f'{text!r} is shorter than a minute, and nothing runs more often than "* * * * *"')
+        raise ValueError(f'{text!r} is shorter than the minimum interval of one minute; use "* * * * *"')
     for unit, whole, pattern in ((_MINUTE, 60, "{} * * * *"), (_HOUR, 24, "0 {} * * *")):
         if length < unit * whole:
             steps = max(count for count in range(1, whole) if whole % count == 0 and unit * count <= length)
             fields = pattern.format("*" if steps == 1 else f"*/{steps}")
             if unit * steps != length:
-                raise ValueError(f'no five fields mean {text!r}, which divides no hour or day; write "{fields}"')
+                raise CorrectableValue(
+                    f'{text!r} does not divide an hour or a day evenly, so cron cannot express it; use "{fields}"'
+                )
             return fields
     if length != _DAY:
-        raise ValueError(f'no five fields mean {text!r}; write "0 0 * * *" for each day, "0 0 * * 0" for each week')
+        raise CorrectableValue(
+            f'cron cannot express the interval {text!r}; use "0 0 * * *" for daily or "0 0 * * 0" for weekly runs'
+        )
     return CRON_ALIASES["@daily"]
 
 
 def _text(value: object) -> object:
     if isinstance(value, int | float):
-        raise ValueError('needs quotes around all five fields, such as "0,30 * * * *"; YAML ends it at the comma')  # noqa: TRY004
+        raise CorrectableValue(
+            'the cron expression must be quoted, as in "0,30 * * * *", because YAML ends the value at a comma'
+        )
     return value
 
 
@@ -170,7 +180,9 @@ class CompanionsSection(Section):
     def _exact(cls, paths: tuple[str, ...]) -> tuple[str, ...]:
         for path in paths:
             if set("*?[") & set(path) or path.endswith("/"):
-                raise ValueError(f"{path!r} must be one file: patterns and directories work in files only")
+                raise ValueError(
+                    f"{path!r} must be a single file; patterns and directories are supported only in companions.files"
+                )
         return paths
 
     @property
@@ -197,7 +209,7 @@ class DrillSection(Section):
     @classmethod
     def _objective_has_moved(cls, said: object) -> object:
         if isinstance(said, Mapping) and "objective" in said:
-            raise ValueError("drill.objective has moved; write it beside drill, as objectives.rto")
+            raise ValueError("drill.objective has been renamed; set objectives.rto in the cluster instead")
         return said
 
 
@@ -246,8 +258,8 @@ class TripwireSection(Section):
         """One count alone is compared with nothing, so the wire would never trip."""
         if self.within < 2 * self.interval:
             raise ValueError(
-                f"within ({duration_text(self.within)}) is shorter than two intervals of {duration_text(self.interval)}, "
-                "so there would be nothing to compare"
+                f"within ({duration_text(self.within)}) must be at least twice the interval "
+                f"({duration_text(self.interval)}), so that two key counts can be compared"
             )
         return self
 
@@ -267,8 +279,8 @@ class ScheduleSection(Section):
         shortest = shortest_gap(self.cron)
         if self.jitter and self.jitter >= shortest:
             raise ValueError(
-                f"a jitter of {duration_text(self.jitter)} is not shorter than the {duration_text(shortest)} between "
-                "two runs: one run could come after the next"
+                f"jitter ({duration_text(self.jitter)}) must be shorter than the time between two runs "
+                f"({duration_text(shortest)}), or runs could start out of order"
             )
         return self
 
@@ -340,8 +352,9 @@ class RetentionSection(Section):
         interval = shortest_gap(schedule.cron)
         if self.keep_within < interval:
             raise ValueError(
-                f"keep_within ({long_duration_text(self.keep_within)}) is shorter than the {duration_text(interval)} between "
-                "two snapshots of the schedule, so it would keep the newest one alone; write a longer time, or keep_last: 1"
+                f"keep_within ({long_duration_text(self.keep_within)}) is shorter than the snapshot interval "
+                f"({duration_text(interval)}), so it would keep only the newest snapshot; increase it, or use "
+                "keep_last: 1"
             )
 
 
@@ -362,7 +375,7 @@ class HealthSection(Section):
     def _in_brackets(cls, urls: dict[str, str]) -> dict[str, str]:
         for url in (*urls, *urls.values()):
             if right := in_brackets(url):
-                raise ValueError(f"an IPv6 address needs brackets: {right}")
+                raise ValueError(f"an IPv6 address must be enclosed in brackets: {right}")
         return urls
 
     @field_validator("thresholds")
@@ -425,8 +438,9 @@ class ChangesSection(Section):
         `STILL_RECORDED` (domain/changes/change_log.py) counts as stopped."""
         if not _SHORTEST_INTERVAL <= interval <= _LONGEST_INTERVAL:
             raise ValueError(
-                f"{duration_text(interval)} is not between {duration_text(_SHORTEST_INTERVAL)} and "
-                f"{duration_text(_LONGEST_INTERVAL)}: Kubernetes lets etcd keep changes for five minutes"
+                f"the interval must be between {duration_text(_SHORTEST_INTERVAL)} and "
+                f"{duration_text(_LONGEST_INTERVAL)}, not {duration_text(interval)}, because Kubernetes compacts "
+                "etcd's history after five minutes"
             )
         return interval
 
@@ -435,9 +449,9 @@ class ChangesSection(Section):
     def _long_enough(cls, keep: timedelta) -> timedelta:
         """Retention removes what is older, so a word that was meant as `for ever` must not remove everything."""
         if keep < _SHORTEST_KEPT:
-            raise ValueError(
-                f"{long_duration_text(keep)} is shorter than {long_duration_text(_SHORTEST_KEPT)}, and what is older is removed; to keep "
-                "changes for very long write for example 10y"
+            raise CorrectableValue(
+                f"{long_duration_text(keep)} is shorter than the minimum of {long_duration_text(_SHORTEST_KEPT)}; "
+                "older changes are deleted, so to keep them long-term use a value such as 3650d"
             )
         return keep
 
@@ -482,34 +496,36 @@ class ClusterSection(Section):
     @model_validator(mode="after")
     def _reachable(self) -> Self:
         if self.pods is not None and self.talos is not None:
-            raise ValueError("etcd runs in pods or on Talos' nodes: leave out control_plane or talos")
+            raise ValueError("talos cannot be combined with the pods platform; remove control_plane or talos")
         if self.etcd is not None and not self.etcd.endpoints and self.pods is None:
-            raise ValueError("etcd.endpoints is missing: the client URLs of the members")
+            raise ValueError("etcd.endpoints is required; specify the client URLs of the members")
         if self.watch is None:
             if self.etcd is None and self.talos is None and self.pods is None:
-                raise ValueError("give etcd, or talos, or both: how is the cluster reached?")
+                raise ValueError("no connection to the cluster is configured; specify etcd, talos or both")
             if not self.store:
-                raise ValueError("store is missing: the name of one under stores, where its snapshots are kept")
+                raise ValueError("store is required; specify the name of an entry in stores")
         elif self.watch.drill is not None and self.drill.cron is not None:
-            raise ValueError("says twice when to drill: leave out watch.drill or drill.cron")
+            raise ValueError("watch.drill and drill.cron are mutually exclusive; remove one of them")
         self.retention.check_against(self.schedule)
         if self.upkeep.defragment != "never" and self.etcd is None and self.talos is None:
-            raise ValueError("upkeep needs a way to the members: give etcd or talos, or leave out upkeep")
+            raise ValueError("upkeep requires a connection to the members; specify etcd or talos, or remove upkeep")
         if self.changes.enabled:
             self._can_record()
         if (self.companions.node_files or self.companions.kubeadm) and self.control_plane is None:
-            raise ValueError("companions asks for files of nodes: describe the nodes under control_plane")
+            raise ValueError(
+                "companions.node_files and companions.kubeadm require the nodes to be configured in control_plane"
+            )
         return self
 
     def _can_record(self) -> None:
         """Raise ValueError where changes cannot be recorded."""
         if self.watch is not None:
             raise ValueError(
-                "changes are recorded between snapshots of our own, and another tool takes this cluster's: leave out changes, or "
-                "watch"
+                "the change log requires snapshots taken by etcd-dr, but this cluster uses external backups; remove "
+                "changes or watch"
             )
         if self.etcd is None and self.pods is None:
             raise ValueError(
-                "changes come from etcd itself, and Talos' machine API does not have them: give etcd with its endpoints and a "
-                "client certificate, or leave out changes"
+                "the change log cannot be recorded through the Talos machine API; specify etcd with endpoints and a "
+                "client certificate, or remove changes"
             )

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
-from etcd_dr.config.fields import FilePath, PositiveDuration, Section
+from etcd_dr.config.fields import CorrectableValue, FilePath, PositiveDuration, Section
 from etcd_dr.domain.nodes.platforms import DrivenPlatform
 
 
@@ -51,13 +51,13 @@ class EtcdSection(Section):
     @model_validator(mode="after")
     def _check(self) -> Self:
         if (self.cert is None) != (self.key is None):
-            raise ValueError("cert and key go together: give both or neither")
+            raise ValueError("cert and key must be specified together")
         if self.password_file is not None and self.username is None:
-            raise ValueError("password_file is given without username")
+            raise ValueError("password_file requires username")
         for endpoint in self.endpoints:
             _check_endpoint(endpoint)
         if len(set(self.endpoints)) != len(self.endpoints):
-            raise ValueError("an endpoint is listed twice")
+            raise ValueError("an endpoint is listed more than once")
         return self
 
     @property
@@ -69,16 +69,16 @@ class EtcdSection(Section):
 
 def _check_endpoint(endpoint: str) -> None:
     if right := in_brackets(endpoint):
-        raise ValueError(f"endpoint {endpoint!r}: an IPv6 address needs brackets: {right}")
+        raise ValueError(f"invalid endpoint {endpoint!r}: an IPv6 address must be enclosed in brackets: {right}")
     try:
         parts = urlsplit(endpoint)
         port = parts.port
     except ValueError as error:
-        raise ValueError(f"endpoint {endpoint!r}: {error}") from error
+        raise ValueError(f"invalid endpoint {endpoint!r}: {error}") from error
     if "@" in parts.netloc:
-        raise ValueError("an endpoint must not hold credentials; use username and password_file")
+        raise ValueError("an endpoint must not contain credentials; use username and password_file")
     if parts.scheme not in ("http", "https") or not parts.hostname or port is None or parts.path not in ("", "/"):
-        raise ValueError(f"endpoint {endpoint!r}: write it as {_as_meant(endpoint)}")
+        raise ValueError(f"invalid endpoint {endpoint!r}; use {_as_meant(endpoint)}")
 
 
 def _as_meant(endpoint: str) -> str:
@@ -150,12 +150,13 @@ class NodeSection(Section):
     def _plain(cls, text: str | None) -> str | None:
         """ssh takes an IPv6 address without brackets, and a port as an option of its own."""
         if text is not None and (found := re.fullmatch(r"([^:]+|\[.+\]):(\d+)", text)):
-            raise ValueError(
-                f"names a port; write address: {found[1].strip('[]')}, and beside nodes ssh: {{port: {found[2]}}}"
+            raise CorrectableValue(
+                f"the address must not include a port; use address: {found[1].strip('[]')}, and set ssh: "
+                f"{{port: {found[2]}}} in control_plane"
             )
         text = text.removeprefix("[").removesuffix("]") if text is not None else None
         if text is not None and (not text or text.startswith("-") or any(c.isspace() for c in text)):
-            raise ValueError("is not a host, an address or a name of the ssh configuration")
+            raise ValueError("must be a host name, an IP address or a Host from the ssh configuration")
         return text
 
 
@@ -202,7 +203,7 @@ class StaticPodSection(Section):
     def _in_the_directory(cls, value: str | tuple[str, ...]) -> str | tuple[str, ...]:
         for name in (value,) if isinstance(value, str) else value:
             if not name or "/" in name or name.startswith((".", "-")):
-                raise ValueError(f"{name!r} is not the name of a file in manifests_dir")
+                raise ValueError(f"{name!r} must be the name of a file in manifests_dir")
         return value
 
 
@@ -248,7 +249,10 @@ class PodsSection(Section):
     @classmethod
     def _named(cls, text: str) -> str:
         if not re.fullmatch(r"([a-z0-9][a-z0-9-]{0,62}/)?[a-z0-9][a-z0-9.-]{0,62}", text):
-            raise ValueError(f"{text!r} is not NAMESPACE/NAME; these are there: kubectl get statefulsets -A")
+            raise ValueError(
+                f"{text!r} must have the form NAMESPACE/NAME; to list the StatefulSets, run `kubectl get "
+                "statefulsets -A`"
+            )
         return text
 
 
@@ -282,15 +286,17 @@ class ControlPlaneSection(Section):
     def _check(self) -> Self:
         names = [node.name for node in self.nodes]
         if len(set(names)) != len(names):
-            raise ValueError("two nodes have the same name")
+            raise ValueError("node names must be unique")
         if self.platform == "local" and self.local is None:
-            raise ValueError("local.root is missing")
+            raise ValueError("local.root is required for the local platform")
         if self.platform == "pods" and self.pods is None:
-            raise ValueError("pods.statefulset is missing: NAMESPACE/NAME")
+            raise ValueError("pods.statefulset (NAMESPACE/NAME) is required for the pods platform")
         if self.platform == "pods" and self.nodes:
-            raise ValueError("the nodes of `pods` are the pods of the StatefulSet: leave out nodes")
+            raise ValueError(
+                "nodes cannot be set for the pods platform, which uses the pods of the StatefulSet; remove nodes"
+            )
         if self.platform not in ("local", "pods") and not self.nodes:
-            raise ValueError("nodes are missing")
+            raise ValueError("at least one node is required in nodes")
         return self
 
     @property

@@ -70,9 +70,16 @@ STRAY = " \t\r\n\v\f\u00a0\u200b\ufeff\"'`\u2018\u2019\u201c\u201d\u201e"
 """What is left at the ends of a word by Windows, by quotes that no shell took away, and by copying from a page."""
 
 
+class CorrectableValue(ValueError):
+    """An invalid value. The message shows what to write instead."""
+
+
 def _cluster_name(text: str) -> str:
     if not is_cluster_name(text):
-        raise ValueError("use 1 to 63 of a-z, 0-9, '.', '_', '-', beginning and ending with a letter or digit")
+        raise ValueError(
+            "a cluster name must consist of 1 to 63 lowercase letters, digits, '.', '_' or '-', and must start and "
+            "end with a letter or digit"
+        )
     return text
 
 
@@ -87,8 +94,9 @@ def check_time_zone(text: str) -> str:
             zone for zone in available_timezones() if word in (zone.casefold(), zone.casefold().rpartition("/")[2])
         ]
         known = [zone for zone in known if not zone.startswith("Etc/")]  # Etc/GMT+1 is an hour behind UTC
-        meant = f"; write {min(known, key=len)}" if known else " such as UTC or Europe/Berlin"
-        raise ValueError(f"{text!r} is not a time zone name{meant}") from error
+        meant = f"; use {min(known, key=len)}" if known else "; use a name such as UTC or Europe/Berlin"
+        error_type = CorrectableValue if known else ValueError
+        raise error_type(f"unknown time zone {text!r}{meant}") from error
     return text
 
 
@@ -105,15 +113,13 @@ def _file(value: object, info: ValidationInfo) -> object:
     is_from_file = not isinstance(value, FromEnvironment)
     value = value.strip()
     if not value or "\0" in value:
-        raise ValueError("is not the name of a file")
+        raise ValueError("must be a file path")
     if info.context is not None and _NO_PATH.search(value):
-        raise ValueError(
-            "is not the name of a file: variables are not filled in here, and a file is no URL; write the path itself"
-        )
+        raise CorrectableValue("must be a literal file path; variables are not expanded and URLs are not supported")
     try:
         path = Path(value).expanduser()
     except RuntimeError as error:
-        raise ValueError("begins with ~ and names no home directory that is known") from error
+        raise ValueError("cannot expand ~ in the path: unknown home directory") from error
     directory = (info.context or {}).get(DIRECTORY)
     if directory is None or path.is_absolute() or not is_from_file:
         return path
@@ -124,19 +130,19 @@ def _file(value: object, info: ValidationInfo) -> object:
 def _prefix(text: str) -> str:
     parts = text.strip("/").split("/")
     if text.strip("/") and any(part in ("", ".", "..") for part in parts):
-        raise ValueError("must not hold empty, '.' or '..' parts")
+        raise ValueError("must not contain empty, '.' or '..' path segments")
     return text.strip("/")
 
 
 def _number(value: object) -> object:
     if isinstance(value, bool):
-        raise ValueError("must be a number; yes, no, on and off are true and false to YAML")  # noqa: TRY004 - for pydantic
+        raise ValueError("must be a number; YAML reads yes, no, on and off as booleans")  # noqa: TRY004 - for pydantic
     return value
 
 
 def _text(value: object) -> object:
     if isinstance(value, bool | int | float):
-        raise ValueError("needs quotes: it is a number, or true or false, to YAML, and must be text")  # noqa: TRY004 - for pydantic
+        raise ValueError("must be a string; quote the value, because YAML reads it as a number or a boolean")  # noqa: TRY004 - for pydantic
     return value
 
 
@@ -146,7 +152,9 @@ def _listen_address(value: object) -> object:
     is_port = port.isdecimal() and len(port) <= 5 and int(port) <= 65535
     if not colon or "/" in host or host == ":" or not is_port:  # `::1` is an address without a port
         example = port if is_port and host != ":" else "9379"
-        raise ValueError(f'write it as 127.0.0.1:{example}, or "[::]:{example}" to be reached from everywhere')
+        raise CorrectableValue(
+            f'invalid listen address; use 127.0.0.1:{example}, or "[::]:{example}" to listen on all interfaces'
+        )
     host = host.strip("[]")
     return host_and_port("::" if host in ("", "*") else host, port)
 
@@ -187,7 +195,7 @@ class Section(BaseModel):
             return _number(value) if kinds & {int, float} and bool not in kinds else value
         if isinstance(value, str) and "bytes" in (info.field_name or "") and (size := _SIZE.fullmatch(value.strip())):
             count = int(float(size[1]) * 1024 ** " KMG".index(size[2].upper()))
-            raise ValueError(f"must be a whole number of bytes; write {count}")
+            raise CorrectableValue(f"must be an integer number of bytes; use {count}")
         if tuple not in kinds or not isinstance(value, str | Mapping):
             return value
         if isinstance(value, Mapping) and "name" not in value:
@@ -238,12 +246,13 @@ def parse_duration(text: str) -> timedelta:
     try:
         if any(unit in _CALENDAR for _, unit in parts):
             minutes = f" or {parts[0][0]}min" if parts[0][1] == "M" and len(parts) == 1 else ""
-            raise ValueError(
-                f"{text[:40]!r} counts in months or years, which differ in length; write {_in_days(parts)}{minutes}"
+            raise CorrectableValue(
+                f"invalid duration {text[:40]!r}: months and years are not supported because their length varies; "
+                f"use {_in_days(parts)}{minutes}"
             )
         return sum((float(count) * _LENGTHS[unit] for count, unit in parts), timedelta(0))
     except OverflowError as error:
-        raise ValueError(f"{text[:40]!r} is longer than can be counted") from error
+        raise ValueError(f"the duration {text[:40]!r} is too long") from error
 
 
 def parse_long_duration(text: str) -> timedelta:
@@ -256,8 +265,9 @@ def parse_long_duration(text: str) -> timedelta:
     if unit == "m" and 0 < float(count) <= _MOST_MONTHS and not (rest and rest[0][1] in ("s", "ms")):
         tail = "".join(number + word for number, word in rest)
         months = _in_days([(count, "M"), *rest])
-        raise ValueError(
-            f"{text[:40]!r} is {count} months to restic and {count} minutes here; write {months} or {count}min{tail}"
+        raise CorrectableValue(
+            f"ambiguous duration {text[:40]!r}: m means months in restic and minutes in etcd-dr; use {months} or "
+            f"{count}min{tail}"
         )
     return duration
 
@@ -273,9 +283,9 @@ def _parts(text: str) -> list[tuple[str, str]]:
         unit not in _LENGTHS and unit.removesuffix("s") in _IN_FULL for _, unit in parts
     ):
         short = "".join(f"{count}{_IN_FULL.get(unit.removesuffix('s'), unit)}" for count, unit in parts)
-        raise ValueError(f"{text[:40]!r} is not a duration; write {short}")
+        raise CorrectableValue(f"invalid duration {text[:40]!r}; use {short}")
     if not _WHOLE.fullmatch(compact) or any(unit not in _LENGTHS and unit not in _CALENDAR for _, unit in parts):
-        raise ValueError(f"{text[:40]!r} is not a duration; write for example 30s, 5m, 1h30m or 7d")
+        raise CorrectableValue(f"invalid duration {text[:40]!r}; use a value such as 30s, 5m, 1h30m or 7d")
     return parts
 
 
@@ -309,8 +319,8 @@ def _coerce(value: object) -> object:
     if isinstance(value, timedelta):
         return value
     if isinstance(value, int | float) and not isinstance(value, bool):
-        raise ValueError(f"{value} has no unit; write {value}s, {value}min, {value}h or {value}d")  # noqa: TRY004 - for pydantic
-    raise ValueError("is not a duration; write for example 30s, 5m, 1h30m or 7d")
+        raise CorrectableValue(f"the duration {value} has no unit; use {value}s, {value}min, {value}h or {value}d")
+    raise CorrectableValue("invalid duration; use a value such as 30s, 5m, 1h30m or 7d")
 
 
 def _coerce_long(value: object) -> object:
@@ -338,7 +348,7 @@ LongDuration = Annotated[
 def complaints(error: ValidationError) -> Iterator[str]:
     """Yield one line for each mistake: where, and what is wrong, without the value (it may be a secret)."""
     for place, mistake in mistakes(error):
-        yield f"{place or 'the file'}: {mistake}"
+        yield f"{place}: {mistake}" if place else mistake
 
 
 class KindSection(Section):

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr.errors import ConfigError, StoreMisconfigured
+from etcd_dr.hints import ShellCommand, hint
 
 CHART_SECRETS = "chart_secrets"
 """The key of ChartSecrets in the validation context."""
@@ -44,19 +45,24 @@ class ChartSecrets:
 
     def missing_store_credentials(self) -> StoreMisconfigured:
         return StoreMisconfigured(
-            f"the store's credentials are not in this file, but in the Secret {self.store_secret}",
+            f"the store's credentials are in the Secret {self.store_secret}, not in this file",
             subject=self.file,
-            next_step="Set the credentials in the environment. If you use sudo, add -E to keep them.\n"
-            "export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=...",
+            next_step=hint(
+                "Set the credentials in the environment:",
+                ShellCommand("export AWS_ACCESS_KEY_ID=... AWS_SECRET_ACCESS_KEY=..."),
+                "If you use sudo, add -E to preserve them.",
+            ),
         )
 
     def missing_client_certificate(self) -> ConfigError:
         return ConfigError(
-            f"etcd's client certificate is not in this file, but in {self.etcd_source}",
+            f"etcd's client certificate is in {self.etcd_source}, not in this file",
             subject=self.file,
-            next_step="Run the command as root on a control-plane node, which has a client certificate.\n"
-            "To read the certificate from a node over ssh, add: --ssh-node ADDRESS\n"
-            "To use a copy of the certificate, add: --cacert FILE --cert FILE --key FILE",
+            next_step=hint(
+                "Run the command as root on a control-plane node, which has a client certificate.",
+                "To read the certificate from a node over ssh, add --ssh-node ADDRESS.",
+                "To use a copy of the certificate, add --cacert FILE --cert FILE --key FILE.",
+            ),
         )
 
 

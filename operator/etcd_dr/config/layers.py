@@ -27,7 +27,9 @@ from etcd_dr.config.fields import complaints, parse_duration
 from etcd_dr.config.stores import STRAY, StoreSection, read_store
 from etcd_dr.config.target import Discovery, Target
 from etcd_dr.domain.layout import is_cluster_name
+from etcd_dr.domain.text import for_count
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.config.cluster import (
@@ -70,7 +72,8 @@ def resolve_target(config: Config | None, said: Said, environment: Mapping[str, 
     name = said.get("cluster") or environment.get(CLUSTER_VARIABLE, "").strip(STRAY) or None
     if name is not None and not is_cluster_name(name):
         raise UsageError(
-            "is not a cluster name: use 1 to 63 of a-z, 0-9, '.', '_', '-', beginning and ending with a letter or digit",
+            "a cluster name must consist of 1 to 63 lowercase letters, digits, '.', '_' or '-', and must start and "
+            "end with a letter or digit",
             subject="--cluster" if said.get("cluster") else CLUSTER_VARIABLE,
         )
     target, talos = Target(name=name), {key: said[option] for option, key in _TALOS.items() if option in said}
@@ -117,16 +120,17 @@ def _from_file(config: Config, name: str | None, *, may_be_unknown: bool) -> Tar
     if name is None and len(known) > 1:
         raise UsageError(
             f"the configuration has {len(known)} clusters: {', '.join(known)}",
-            next_step=f"Say which one, such as: --cluster {known[0]}",
+            next_step=f"Select a cluster, for example with --cluster {known[0]}.",
         )
     for cluster in config.clusters:
         if name in (None, cluster.name):
             return _of_cluster(config, cluster)
     if known and not may_be_unknown:
         raise UsageError(
-            f"is not in the configuration, which has: {', '.join(known)}",
+            f"no such cluster in the configuration (configured clusters: {', '.join(known)})",
             subject=f"cluster {name}",
-            next_step=f"Say one of them, such as --cluster {known[0]}, or name another file with --config.",
+            next_step=f"Select a configured cluster, for example with --cluster {known[0]}, or specify another file "
+            "with --config.",
         )
     return _settings(config, name=name, store=config.stores[0] if len(config.stores) == 1 else None)
 
@@ -138,7 +142,10 @@ def _from_file_by_set(config: Config, name: str | None, statefulset: str) -> Tar
         return _from_file(config, name or same[0], may_be_unknown=True)
     names = ", ".join(cluster.name for cluster in config.clusters)
     notes = [
-        f"not used, because it does not name {statefulset}: {names} of the configuration. If it is that: --cluster NAME"
+        (
+            f"ignoring the configured clusters ({names}) because none of them specifies the StatefulSet "
+            f"{statefulset}. To use a configured cluster, add --cluster NAME."
+        )
     ]
     target = _settings(config, name=None, store=config.stores[0] if len(config.stores) == 1 else None)
     return target.but(notes=tuple(notes) if names else ())
@@ -175,23 +182,27 @@ def _with_pods(target: Target, pods: Layer, said: Said) -> Target:
     keys = {**(before.model_dump(exclude_unset=True) if before is not None else {}), **pods}
     if "statefulset" not in keys:
         if flags:
-            raise UsageError("is for etcd in pods", subject=flags[0], next_step="Add --statefulset NAMESPACE/NAME.")
+            raise UsageError(
+                "this option applies only to etcd that runs in a StatefulSet",
+                subject=flags[0],
+                next_step="Add --statefulset NAMESPACE/NAME.",
+            )
         return target
     kind = UsageError if "statefulset" in said else ConfigError
     blame = kind("", subject="--statefulset" if "statefulset" in said else PODS_VARIABLES["statefulset"])
     if said.keys() & _TALOS.keys():
         raise UsageError(
-            "--talosconfig, --context and --nodes are for Talos, and this etcd runs in pods",
-            next_step="A kubeconfig is named with --pods-kubeconfig FILE, its context with --pods-context NAME.",
+            "--talosconfig, --context and --nodes apply only to Talos, but this etcd runs in pods",
+            next_step="To specify a kubeconfig and its context, use --pods-kubeconfig FILE and --pods-context NAME.",
         )
     if target.talos is not None or (
         plane is not None and (before is None or before.statefulset != keys["statefulset"])
     ):
-        runs = f"in {before.statefulset}" if before is not None else f"on the platform {target.runs_on}"
+        runs = f"in the StatefulSet {before.statefulset}" if before is not None else f"on the platform {target.runs_on}"
         raise kind(
-            f"names {keys['statefulset']}, and by the configuration cluster {target.name} runs {runs}",
+            f"{keys['statefulset']} conflicts with the configuration, in which cluster {target.name} runs {runs}",
             subject=blame.subject,
-            next_step=f"Leave out {blame.subject} or the cluster's name.",
+            next_step=f"Omit either {blame.subject} or the cluster name.",
         )
     return _in_pods(
         target.but(control_plane=ControlPlaneSection(platform="pods", pods=_section(PodsSection, keys, blame)))
@@ -212,14 +223,14 @@ def _timeout(text: str) -> timedelta:
     """Return how long one question or connection may take. Raises ValueError."""
     length = parse_duration(text)
     if not timedelta(0) < length <= _LONGEST_TIMEOUT:
-        raise ValueError(f"{text[:40]!r} is no time to wait for an answer; write for example 500ms, 5s or 1m30s")
+        raise ValueError(f"invalid timeout {text[:40]!r}; use a value such as 500ms, 5s or 1m30s")
     return length
 
 
 def _truth(text: object) -> bool:
     """Read what Go's strconv.ParseBool does. Raises ValueError."""
     if str(text).lower() not in _TRUTH:
-        raise ValueError(f"{str(text)[:40]!r} is neither true nor false")
+        raise ValueError(f"invalid boolean {str(text)[:40]!r}; use true or false")
     return _TRUTH[str(text).lower()]
 
 
@@ -241,9 +252,9 @@ def _flags(said: Said) -> Layer:
         layer["username"], separator, _ = said["user"].partition(":")
         if separator:
             raise UsageError(
-                "a password on the command line can be read by every user of this machine",
+                "a password on the command line is visible to every user of this machine",
                 subject="--user",
-                next_step="Write --user NAME with --password-file FILE, or set ETCDCTL_USER=name:password instead.",
+                next_step="Use --user NAME with --password-file FILE, or set ETCDCTL_USER=name:password.",
             )
     return layer
 
@@ -257,9 +268,9 @@ def _variables(environment: Mapping[str, str]) -> Layer:
     separate = environment.get("ETCDCTL_PASSWORD")
     if separate is not None and separator:
         raise ConfigError(
-            "is set together with a password in ETCDCTL_USER",
+            "a password is set in both ETCDCTL_USER and ETCDCTL_PASSWORD",
             subject="ETCDCTL_PASSWORD",
-            next_step="Set one of them: ETCDCTL_USER=name:password, or ETCDCTL_USER=name and ETCDCTL_PASSWORD.",
+            next_step="Either set ETCDCTL_USER=name:password, or set ETCDCTL_USER=name and ETCDCTL_PASSWORD.",
         )
     layer = {name: _variable(name, environment) for name in (*ETCDCTL_FIELDS, *DISCOVERY_FIELDS)}
     layer["username"] = user or None
@@ -294,9 +305,15 @@ def _from_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]) 
     notes = []
     taken = [name for name in (*ETCDCTL_FIELDS, "username") if name in variables and name not in flags]
     if flags.get("endpoints") and variables.get("endpoints", flags["endpoints"]) != flags["endpoints"] and taken:
-        notes.append(f"--endpoints replaces ETCDCTL_ENDPOINTS. Of the environment is used with it: {_names(taken)}")
+        notes.append(
+            f"--endpoints overrides ETCDCTL_ENDPOINTS, but these environment variables still apply: {_names(taken)}"
+        )
     if unknown := [name for name in sorted(environment) if _UNKNOWN.fullmatch(name)]:
-        notes.append(f"not used, because etcd-dr does not know it: {', '.join(unknown)}")
+        notes.append(
+            "ignoring "
+            f"{for_count(len(unknown), 'an unsupported environment variable', 'unsupported environment variables')}: "
+            f"{', '.join(unknown)}"
+        )
     return _with_etcd(target, said, blame).but(etcd_notes=tuple(notes), discovery=_discovery(said, flags))
 
 
@@ -315,12 +332,15 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
         by = "the command line" if by_command_line else "the configuration"
         where = "through Talos"
         if etcd is not None:
-            where = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "as its StatefulSet says"
-        notes.append(f"not used: {_names(ignored)}. By {by} the cluster is reached {where}")
+            where = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through its StatefulSet"
+        notes.append(f"ignoring {_names(ignored)} because {by} takes precedence. Connecting to the cluster {where}.")
     if before is not None and before.endpoints and etcd is not None and not set(before.endpoints) & set(etcd.endpoints):
         kept = [name for name in ("cacert", "cert", "key", "username") if getattr(before, name) is not None]
         if kept := [name for name in kept if name not in flags]:
-            notes.append(f"--endpoints names no endpoint of the configuration, whose {', '.join(kept)} is used with it")
+            notes.append(
+                "--endpoints matches none of the configured endpoints, but these configured settings still apply: "
+                f"{', '.join(kept)}"
+            )
     return target.but(etcd_notes=tuple(notes), discovery=_discovery(flags, flags))
 
 
@@ -369,11 +389,12 @@ def _with_etcd(target: Target, said: Layer, blame: ConfigError | UsageError) -> 
     if "endpoints" not in after and target.etcd is None:
         return target
     if "password" in said and "username" not in after:
-        raise type(blame)("a password is given without a user", subject=blame.subject)
-    next_step = "See what goes together: etcd-dr docs cli"
+        raise type(blame)("a password is specified without a user name", subject=blame.subject)
+    next_step = "For the valid combinations of options, see `etcd-dr docs cli`."
     if "password_file" in after and "username" not in after:
         next_step = (
-            "It is for etcd's own login, with --user NAME. Snapshots are opened with an age key: --identity FILE"
+            "--password-file is for etcd authentication and requires --user NAME. To decrypt snapshots, specify an "
+            "age identity with --identity FILE."
         )
     etcd = _patient(_section(EtcdSection, after, blame, next_step), "request_timeout", said)
     return _in_pods(target.but(etcd=etcd, password=said.get("password", target.password)))
@@ -396,9 +417,8 @@ def _section(
     try:
         return kind.model_validate(keys)
     except ValidationError as error:
-        # What is wrong as a whole has no place, and there is no file that could be it.
-        told = "; ".join(line.removeprefix("the file: ") for line in complaints(error))
-        raise type(blame)(f"does not fit: {told}", subject=blame.subject, next_step=next_step) from error
+        told = "; ".join(complaints(error))
+        raise type(blame)(f"invalid settings: {told}", subject=blame.subject, next_step=next_step) from error
 
 
 def _patient(section: _Section, key: str, said: Layer) -> _Section:
@@ -415,10 +435,13 @@ def _patient(section: _Section, key: str, said: Layer) -> _Section:
 def _trust_notes(target: Target, flags: Layer) -> Iterator[str]:
     """Say where nobody checks who answers, and where that was asked for in vain."""
     if target.etcd is not None and target.etcd.trusts_anyone:
-        sent = " and is sent the password" if target.etcd.username is not None else ""
-        yield f"the members' certificates are not checked: whoever answers is believed{sent}"
+        sent = " and receive the password" if target.etcd.username is not None else ""
+        yield f"TLS certificate verification is disabled, so any server can impersonate a member{sent}"
     elif "insecure_skip_tls_verify" in flags and target.talos is not None:
-        yield "not used: --insecure-skip-tls-verify. The cluster is reached through Talos, whose nodes are checked"
+        yield (
+            "ignoring --insecure-skip-tls-verify because the cluster is accessed through Talos, whose node "
+            "certificates are always verified"
+        )
 
 
 def _with_store(target: Target, config: Config | None, said: Said, environment: Mapping[str, str]) -> Target:
@@ -464,7 +487,7 @@ def _with_ssh(target: Target, said: Said) -> Target:
     plane = target.control_plane
     if target.talos is not None or (plane is not None and plane.platform in ("local", "pods")):
         raise UsageError(
-            f"the platform {target.runs_on} is not reached over ssh",
+            f"the platform {target.runs_on} does not use ssh",
             next_step="Remove --ssh-node, --ssh-user and --ssh-option.",
         )
     settings = plane.ssh.model_dump(exclude_unset=True) if plane is not None else {}
@@ -491,13 +514,17 @@ def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
             node = NodeSection(name=name or "unnamed", address=address)
         except ValidationError as error:
             raise UsageError(
-                "is not a valid node",
+                "invalid node name or address",
                 subject=f"--ssh-node {text[:80]}",
-                next_step="Specify ADDRESS or NAME=ADDRESS, such as cp1=10.0.0.1. For another port, add "
+                next_step="Specify ADDRESS or NAME=ADDRESS, such as cp1=10.0.0.1. To use another port, add "
                 "--ssh-option Port=2222.",
             ) from error
         if any(node.address == other.address or (name and name == other.name) for other in nodes):
-            raise UsageError("is specified twice", subject=f"--ssh-node {text}", next_step="Specify each node once.")
+            raise UsageError(
+                "the node is specified more than once",
+                subject=f"--ssh-node {text}",
+                next_step="Specify each node once.",
+            )
         nodes.append(node.model_copy(update={"name": name}))
     return tuple(nodes)
 
@@ -537,7 +564,9 @@ def _encryption_with(section: EncryptionSection, said: Said) -> EncryptionSectio
     recipients, files = tuple(said.get("recipient", ())), tuple(said.get("recipients_file", ()))
     if "no_encryption" in said and (recipients or files):
         raise UsageError(
-            "contradicts --recipient and --recipients-file", subject="--no-encryption", next_step="Leave one out."
+            "this option cannot be combined with --recipient or --recipients-file",
+            subject="--no-encryption",
+            next_step="Remove either --no-encryption or the recipient options.",
         )
     identities = tuple(said.get("identity", ()))
     configured = [path for path in section.identity_files if not identities or path.exists()]
@@ -555,9 +584,12 @@ def _trust(said: Said) -> dict[str, object]:
     if (key := said.get("signing_key")) is not None:
         if not key.exists():  # what the file names may be on another machine
             raise UsageError(
-                "is not there",
+                "the file does not exist",
                 subject=f"--signing-key {key}",
-                next_step="Make a key that signs: etcd-dr keygen --signing --to signing.key",
+                next_step=hint(
+                    "Check the path, or create a signing key:",
+                    ShellCommand("etcd-dr keygen --signing --to signing.key"),
+                ),
             )
         changes["signing_key"] = key
     if signers := said.get("signer"):
@@ -569,9 +601,10 @@ def _trust(said: Said) -> dict[str, object]:
             _ = [Signer.parse(text) for text in keys]
         except ValueError as error:  # the text is not repeated: it may be a secret
             raise UsageError(
-                f"names no file that is there, and no public key: {error}",
+                f"the value is neither an existing file nor a valid public key: {error}",
                 subject="--signer",
-                next_step="Such as: --signer signing.key.pub, or --signer 'ssh-ed25519 AAAA… operator@prod'",
+                next_step="Specify a file or a public key, such as --signer signing.key.pub or --signer "
+                "'ssh-ed25519 AAAA… operator@prod'.",
             ) from error
         changes |= {"signers": tuple(keys), "signers_files": tuple(map(Path, files))}
     return changes

@@ -85,7 +85,7 @@ class _OnceLoader(yaml.SafeLoader):
             if isinstance(key_node, yaml.ScalarNode) and key_node.tag != "tag:yaml.org,2002:merge":
                 if key_node.value in seen:
                     line = key_node.start_mark.line + 1
-                    raise ValueError(f"key {key_node.value[:80]!r} stands twice, the second time in line {line}")
+                    raise ValueError(f"line {line}: duplicate key {key_node.value[:80]!r}")
                 seen.add(key_node.value)
         return super().construct_mapping(node, deep=deep)
 
@@ -102,7 +102,9 @@ def _construct_int(loader: _OnceLoader, node: yaml.ScalarNode) -> int | str:
     line = node.start_mark.line + 1
     if text.isdigit() and int(text) != abs(number):
         decimal = node.value[:40].replace(text, str(int(text)))
-        raise _Misread(f"line {line}: {node.value[:40]} is {number} to YAML; write {decimal}, or {number}")
+        raise _Misread(
+            f"line {line}: YAML reads {node.value[:40]} as the octal number for {number}; use {decimal} or {number}"
+        )
     return number
 
 
@@ -117,7 +119,7 @@ def _tidied(text: str) -> str:
     text = text.rstrip("\0\x1a") or text  # a file of zeros alone is no empty one
     if quote := _NO_QUOTE.search(text):
         line = text.count("\n", 0, quote.start(1)) + 1
-        raise _Misread(f"line {line}: {quote[1]} is no quote to YAML, but a part of the text; write \" or ' instead")
+        raise _Misread(f"line {line}: YAML does not treat {quote[1]} as a quotation mark; use \" or ' instead")
     return text
 
 
@@ -137,7 +139,7 @@ def _read_document(text: str) -> object:
     try:
         documents = [each for each in yaml.load_all(text, Loader=_OnceLoader) if each is not None]
         if len(documents) > 1:
-            raise _Misread(f"holds {len(documents)} documents, divided by ---; keep one of them")
+            raise _Misread(f"expected one YAML document, but found {len(documents)} separated by ---")
         return documents[0] if documents else None
     except (yaml.YAMLError, RecursionError) as error:
         mark = getattr(error, "problem_mark", None)
@@ -145,9 +147,9 @@ def _read_document(text: str) -> object:
         if mark is not None and (unquoted := _UNQUOTED.search(line)):
             key, value = unquoted["key"], unquoted["value"]
             raise ValueError(
-                f'line {mark.line + 1}: a text that begins with {value[0]} needs quotes in YAML; write {key}: "{value}"'
+                f'line {mark.line + 1}: a YAML string that starts with {value[0]} must be quoted; use {key}: "{value}"'
             ) from error
-        raise ValueError(f"is not YAML: {_reason(error)}") from error
+        raise ValueError(f"invalid YAML: {_reason(error)}") from error
 
 
 def _reason(error: Exception) -> str:
@@ -155,9 +157,9 @@ def _reason(error: Exception) -> str:
         return " ".join(str(error).split())[:300]
     line = error.problem_mark.line + 1
     if "'\\t'" in (error.problem or ""):
-        return f"line {line}: a tab stands where only spaces may; put spaces in its place"
+        return f"line {line}: tabs are not allowed here; use spaces"
     if error.context == "while scanning a simple key" and error.context_mark is not None:
-        return f"line {error.context_mark.line + 1}: it lacks a colon with a space behind it, as in key: value"
+        return f"line {error.context_mark.line + 1}: expected a colon followed by a space, as in key: value"
     return f"line {line}: {error.problem}{f', {error.context}' if error.context else ''}"[:300]
 
 
@@ -167,14 +169,14 @@ def load_config(path: Path, environment: Mapping[str, str]) -> Config:
         with path.open("rb") as file:
             body = file.read(_MAX_FILE_BYTES + 1)  # a device or a pipe tells no size beforehand
         if len(body) > _MAX_FILE_BYTES:
-            raise ConfigError("is too large to be a configuration", subject=str(path))
+            raise ConfigError("the file is too large to be a configuration file", subject=str(path))
         text = as_utf8(body).decode()
     except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "it is not UTF-8 text; save it as UTF-8"
+        reason = error.strerror if isinstance(error, OSError) else "the encoding is not UTF-8"
         raise ConfigError(
-            f"cannot be read: {reason}",
+            f"cannot read the configuration file: {reason}",
             subject=str(path),
-            next_step="Name another file with --config or ETCD_DR_CONFIG.",
+            next_step="Check the file, or specify another file with --config or ETCD_DR_CONFIG.",
         ) from error
     return parse_config(text, environment, subject=str(path), directory=path.parent.absolute())
 
@@ -187,7 +189,9 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
     except ValueError as error:
         raise ConfigError(str(error), subject=subject) from error
     if not isinstance(document, dict):
-        raise ConfigError("must be a mapping with keys such as clusters and stores", subject=subject)
+        raise ConfigError(
+            "the configuration must be a YAML mapping with keys such as clusters and stores", subject=subject
+        )
     secrets = None
     if (values := find_chart_values(document)) is not None:
         document, secrets = read_chart_values(values, environment, file=subject)
@@ -196,11 +200,11 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
         return Config.model_validate(document, context={DIRECTORY: directory, CHART_SECRETS: secrets})
     except ValidationError as error:
         told = told_mistakes(error, document)
-        beside = f" What lies over the file: {', '.join(overrides)}." if overrides else ""
+        beside = f" These environment variables override the file: {', '.join(overrides)}." if overrides else ""
         raise ConfigError(
-            f"has {'a mistake' if len(told) == 1 else f'{len(told)} mistakes'}: {'; '.join(told)}",
+            f"invalid configuration{'' if len(told) == 1 else f' ({len(told)} errors)'}: {'; '.join(told)}",
             subject=subject,
-            next_step=f"See every key: etcd-dr docs configuration.{beside}",
+            next_step=f"For all keys, see `etcd-dr docs configuration`.{beside}",
         ) from error
 
 
@@ -219,9 +223,9 @@ def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) 
             overrides.append(name)
         elif not _NOT_FIELDS.fullmatch(name.removeprefix(ENVIRONMENT_PREFIX)):
             raise ConfigError(
-                "names no configuration field",
+                "the variable does not match any configuration key",
                 subject=name,
-                next_step="Write the path of the field with two underscores between parts: ETCD_DR_LOG__LEVEL=debug",
+                next_step="Separate the parts of the key's path with two underscores, as in ETCD_DR_LOG__LEVEL=debug.",
             )
     return overrides
 
@@ -241,7 +245,7 @@ def _parse_value(name: str, text: str) -> object:
     except _Misread as error:
         raise ConfigError(str(error), subject=name) from error
     except ValueError as error:
-        raise ConfigError("is not a YAML value", subject=name) from error
+        raise ConfigError("the value is not valid YAML", subject=name) from error
     if isinstance(value, bool | int | float):
         # The field knows whether it is a number, as a name such as 123 is none. Comments are none of it, as in YAML.
         return FromEnvironment(text.partition(" #")[0].strip())
@@ -282,9 +286,9 @@ def _spelled(item_name: object) -> str:
 
 def _nowhere(name: str) -> ConfigError:
     return ConfigError(
-        "leads to no entry of the configuration",
+        "the variable does not match any entry in the configuration",
         subject=name,
-        next_step="Name an entry of a list by its name or index, as the file has it.",
+        next_step="Refer to a list entry by its name or its index in the configuration file.",
     )
 
 
@@ -297,8 +301,8 @@ def shareable_yaml(target: Target, *, cluster: str, signers: Sequence[Signer] = 
     described |= {name: said for name, section in sections.items() if (said := _said(section))}
     if target.etcd is None and "talos" not in described and target.server is None:
         raise ConfigError(
-            "nothing says how the cluster is reached, so a kit could not recover it",
-            next_step="Name its endpoints with --endpoints, or make the kit from its configuration: --config FILE",
+            "cannot create a break-glass kit because no connection to the cluster is configured",
+            next_step="Specify the endpoints with --endpoints, or the cluster's configuration file with --config FILE.",
         )
     stores = [each for each in (store, target.watched_store) if each is not None]
     document: dict[str, object] = {

@@ -19,7 +19,7 @@ from typing import Any, cast, get_args
 import yaml
 from pydantic import BaseModel, ValidationError
 
-from etcd_dr.config.fields import DIRECTORY, kinds_of
+from etcd_dr.config.fields import DIRECTORY, CorrectableValue, kinds_of
 from etcd_dr.config.model import Config
 from etcd_dr.config.stores import StoreSection, parse_store_url
 from etcd_dr.domain.layout import is_cluster_name
@@ -56,10 +56,20 @@ def told_mistakes(error: ValidationError, document: object) -> list[str]:
     """Return one line for each mistake in the document."""
     found = list(mistakes(error))
     missing = [place for place, mistake in found if mistake == MISSING]
-    return [_placed(place, mistake, document, missing=missing) for place, mistake in found]
+    empty = _empty_places(error)
+    return [_placed(place, mistake, document, missing=missing, is_empty=place in empty) for place, mistake in found]
 
 
-def _placed(place: str, mistake: str, document: object, *, missing: Sequence[str]) -> str:
+def _empty_places(error: ValidationError) -> set[str]:
+    """Return the paths of the known keys that require a value and have none."""
+    return {
+        ".".join(map(str, item["loc"]))
+        for item in error.errors()
+        if item["input"] is None and (item["type"].endswith("_type") or item["type"] == "literal_error")
+    }
+
+
+def _placed(place: str, mistake: str, document: object, *, missing: Sequence[str], is_empty: bool) -> str:
     """Return a mistake with its place, entries of lists by their names."""
     parts, named = place.split(".") if place else [], []
     for part in parts:
@@ -70,11 +80,11 @@ def _placed(place: str, mistake: str, document: object, *, missing: Sequence[str
         mistake += f" ({meant})"
     elif mistake == NO_MAPPING and parts:
         section, is_optional = _section_at(parts)
-        line = f"write {parts[-1]}: {{NAME: VALUE}}"
+        line = f"use {parts[-1]}: {{NAME: VALUE}}"
         mistake += f"; {line if section is None else _in_full(section, parts[-1], document, is_optional=is_optional)}"
-    elif document is None and mistake.startswith("must be "):
-        mistake = f"is empty, and {mistake}"
-    return f"{'.'.join(named) or 'the file'}: {mistake}"
+    elif is_empty:
+        mistake += ", but is empty"
+    return f"{'.'.join(named)}: {mistake}" if named else mistake
 
 
 def _entry(document: object, part: str) -> object:
@@ -93,18 +103,18 @@ def _meant_key(parts: Sequence[str], missing: Sequence[str]) -> str:
     key = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", parts[-1]).replace("-", "_").lower()
     known = section.model_fields
     if own := [name for name in known if name == key or key in _OTHER_NAMES.get(name, "").split()]:
-        return f"is {own[0]} meant?"
+        return f"did you mean {own[0]}?"
     holders = [part for part in parts[:-1] if not part.isdigit()]
     outer, _ = _section_at(holders[:-1])
     if holders and outer is not None and key in outer.model_fields:
-        return f"it belongs beside {holders[-1]}"
+        return f"move it up to the same level as {holders[-1]}"
     below = [name for name in known if (inner := _section_at([*parts[:-1], name])[0]) and key in inner.model_fields]
     meant = [
         *(f"{name}.{key}" for name in below if len(below) == 1),
         *get_close_matches(key, known, 1),
         *(place.rpartition(".")[2] for place in missing if place.rpartition(".")[0] == ".".join(parts[:-1])),
     ]
-    return f"is {meant[0]} meant?" if meant else ""
+    return f"did you mean {meant[0]}?" if meant else ""
 
 
 def _section_at(path: Sequence[str]) -> tuple[type[BaseModel] | None, bool]:
@@ -138,25 +148,21 @@ def _in_full(section: type[BaseModel], key: str, value: object, *, is_optional: 
     required = [name for name, field in fields.items() if field.is_required()]
     if isinstance(value, bool) and "enabled" not in fields and (is_optional or not value):
         if not value:
-            return f"write {begin}null" if is_optional else f"leave {key} out"
+            return f"use {begin}null" if is_optional else f"remove {key}"
         if not required:
-            return f"write {begin}{{}}"
+            return f"use {begin}{{}}"
     hints = []
     for name in required or fields:
         problems = _problems(section, name, value)
         own = [mistake for place, mistake in problems if place.split(".")[0] == name]
         if not own and _is_meant(section, name, value):
             also = [mistake for place, mistake in problems if not place]
-            return "; ".join([f"write {begin}{_line(section, name, value, is_whole=not problems)}", *also])
-        hints += [
-            f"as {name}, it {mistake}" if mistake[0].islower() else f"as {name}: {mistake}"
-            for mistake in own
-            if "write " in mistake
-        ]
+            return "; ".join([f"use {begin}{_line(section, name, value, is_whole=not problems)}", *also])
+        hints += [f"as a value of {name}: {correction}" for correction in _corrections(section, name, value)]
     if hints and not isinstance(value, bool):
         return hints[0]
     name = next(iter(required or fields))
-    return f"write for example {begin}{_line(section, name, _EXAMPLES.get(name, '…'), is_whole=len(required) < 2)}"
+    return f"for example, {begin}{_line(section, name, _EXAMPLES.get(name, '…'), is_whole=len(required) < 2)}"
 
 
 def _problems(section: type[BaseModel], name: str, value: object) -> list[tuple[str, str]]:
@@ -164,6 +170,16 @@ def _problems(section: type[BaseModel], name: str, value: object) -> list[tuple[
         section.model_validate({name: value}, context={DIRECTORY: None})
     except ValidationError as error:
         return list(mistakes(error))
+    return []
+
+
+def _corrections(section: type[BaseModel], name: str, value: object) -> list[str]:
+    """Return the errors for this value of a field that show what to write instead."""
+    try:
+        section.model_validate({name: value}, context={DIRECTORY: None})
+    except ValidationError as error:
+        causes = (item.get("ctx", {}).get("error") for item in error.errors() if item["loc"][:1] == (name,))
+        return [str(cause) for cause in causes if isinstance(cause, CorrectableValue)]
     return []
 
 
@@ -199,4 +215,4 @@ def _store(begin: str, text: str) -> str:
         return str(error)
     name = re.sub(r"[^a-z0-9-]", "-", store.s3.bucket) if store.s3 is not None else "backups"
     settings = {"prefix": store.prefix, store.kind: store.settings.model_dump(mode="json", exclude_unset=True)}
-    return f"write {begin}{_flow({'name': name, **{key: each for key, each in settings.items() if each}})}"
+    return f"use {begin}{_flow({'name': name, **{key: each for key, each in settings.items() if each}})}"

@@ -18,6 +18,7 @@ from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.connections import in_brackets
 from etcd_dr.config.fields import (
     ClusterName,
+    CorrectableValue,
     Duration,
     FilePath,
     ListenAddress,
@@ -64,13 +65,13 @@ class LeaseSection(Section):
         last_write = self.renew_deadline + 2 * self.request_timeout
         if last_write >= self.duration:
             raise ValueError(
-                f"renew_deadline and two request timeouts are {duration_text(last_write)}, which is not shorter than "
-                f"duration ({duration_text(self.duration)}): two replicas could lead at once"
+                f"renew_deadline plus twice request_timeout ({duration_text(last_write)}) must be shorter than "
+                f"duration ({duration_text(self.duration)}), or two replicas could be leaders at the same time"
             )
         if 2 * self.retry_period > self.renew_deadline:
             raise ValueError(
-                f"two retry periods are longer than renew_deadline ({duration_text(self.renew_deadline)}): one renewal "
-                "that fails would cost the lease"
+                f"renew_deadline ({duration_text(self.renew_deadline)}) must be at least twice retry_period, or a "
+                "single failed renewal would lose the lease"
             )
         return self
 
@@ -136,9 +137,9 @@ class NotificationSection(Section):
     @classmethod
     def _http(cls, text: str | None) -> str | None:
         if text and (not text.startswith(("http://", "https://")) or any(c.isspace() for c in text)):
-            raise ValueError("write it as https://host/path")
+            raise CorrectableValue("invalid URL; use the form https://host/path")
         if right := in_brackets(text or ""):
-            raise ValueError(f"an IPv6 address needs brackets: {right}")
+            raise ValueError(f"an IPv6 address must be enclosed in brackets: {right}")
         return text
 
     @model_validator(mode="after")
@@ -146,11 +147,11 @@ class NotificationSection(Section):
         is_pagerduty = self.format == "pagerduty"
         addresses = sum(where is not None for where in (self.url, self.url_file))
         if addresses > 1 or (addresses == 0 and not is_pagerduty):
-            raise ValueError(f"receiver {self.name!r}: give exactly one of url and url_file")
+            raise ValueError(f"receiver {self.name!r}: specify exactly one of url and url_file")
         if is_pagerduty and self.routing_key_file is None:
-            raise ValueError(f"receiver {self.name!r}: format pagerduty needs routing_key_file")
+            raise ValueError(f"receiver {self.name!r}: format: pagerduty requires routing_key_file")
         if self.routing_key_file is not None and not is_pagerduty:
-            raise ValueError(f"receiver {self.name!r}: routing_key_file is for format: pagerduty")
+            raise ValueError(f"receiver {self.name!r}: routing_key_file requires format: pagerduty")
         return self
 
 
@@ -158,9 +159,11 @@ def _network(text: str) -> str:
     try:
         found: IPv4Network | IPv6Network = ip_network(text)
     except ValueError as error:
-        raise ValueError(f"{text!r} is not an address such as 10.0.0.7 or a network such as 10.0.0.0/24") from error
+        raise ValueError(f"{text!r} must be an IP address such as 10.0.0.7 or a network such as 10.0.0.0/24") from error
     if found.prefixlen == 0:
-        raise ValueError(f"{text!r} is every address, so anyone could write the header; name the proxy's addresses")
+        raise ValueError(
+            f"{text!r} matches every address, so anyone could forge the user header; specify only the proxy's addresses"
+        )
     return str(found)
 
 
@@ -179,7 +182,7 @@ class ProxySection(Section):
     @classmethod
     def _header(cls, text: str) -> str:
         if not _HEADER.fullmatch(text):
-            raise ValueError(f"{text[:40]!r} is not the name of a header")
+            raise ValueError(f"invalid HTTP header name {text[:40]!r}")
         return text
 
 
@@ -201,15 +204,15 @@ class PageSection(Section):
     def _path(cls, text: str) -> str:
         path = text.rstrip("/")
         if not _BASE_PATH.fullmatch(path) or any(part in (".", "..") for part in path.split("/")):
-            raise ValueError("write it as /etcd-dr, without '.' and '..'")
+            raise CorrectableValue("invalid base path; use a path such as /etcd-dr, without '.' or '..' segments")
         return path
 
     @model_validator(mode="after")
     def _not_open_to_all(self) -> Self:
         if self.enabled and not self.is_on_loopback and self.token_file is None and self.proxy is None:
             raise ValueError(
-                f"listen {self.listen} can be reached from elsewhere without authentication: give "
-                "token_file or proxy, or listen on 127.0.0.1"
+                f"the listen address {self.listen} would expose the page to other hosts without authentication; "
+                "specify token_file or proxy, or listen on 127.0.0.1"
             )
         return self
 
@@ -370,21 +373,25 @@ class Config(Section):
             for name in filter(None, (cluster.store, cluster.watch.store if cluster.watch is not None else "")):
                 if name not in known:
                     example = (
-                        "" if cluster.watch is None else ". Say there where the backups lie: etcd-dr docs watching"
+                        ""
+                        if cluster.watch is None
+                        else "; add the location of the external backups to stores (see `etcd-dr docs watching`)"
                     )
                     raise ValueError(
-                        f"cluster {cluster.name!r}: store {name!r} is not under stores ({listed}){example}"
+                        f"cluster {cluster.name!r}: store {name!r} is not defined in stores (defined: "
+                        f"{listed}){example}"
                     )
             if cluster.watch is not None and cluster.watch.store == cluster.store:
                 raise ValueError(
-                    f"cluster {cluster.name!r}: nothing is written to the store that is watched, so its proofs need another one"
+                    f"cluster {cluster.name!r}: store must differ from watch.store, because verification results "
+                    "cannot be written to the read-only store of external backups"
                 )
             self.store_of(cluster)
             kept = cluster.companions
             if kept.is_asked_for and not (self.encryption.enabled or kept.allow_unencrypted):
                 raise ValueError(
-                    f"cluster {cluster.name!r}: companions hold private keys, and encryption is off; to keep them in "
-                    "clear, say companions.allow_unencrypted: true"
+                    f"cluster {cluster.name!r}: companion files contain private keys, but encryption is disabled; to "
+                    "store them unencrypted, set companions.allow_unencrypted: true"
                 )
         return self
 
@@ -406,13 +413,16 @@ class Config(Section):
         if len(others) == 1:
             return others[0]
         which = (
-            f"say which: {', '.join(each.name for each in others)}"
+            f"Set store in the cluster to one of: {', '.join(each.name for each in others)}"
             if others
-            else "there is none beside the watched one"
+            else (
+                "Add an entry such as {name: proofs, directory: {path: /var/lib/etcd-dr}} to stores, and set store: "
+                "proofs in the cluster"
+            )
         )
         raise ValueError(
-            f"cluster {cluster.name!r}: nothing is written to store {watched!r}, so its proofs need another one, and {which}. "
-            "Such as, under stores: {name: proofs, directory: {path: /var/lib/etcd-dr}}; and in the cluster: store: proofs"
+            f"cluster {cluster.name!r}: verification results require a separate store because store {watched!r} is "
+            f"read-only. {which}"
         )
 
     def store(self, name: str) -> StoreSection:
@@ -423,4 +433,4 @@ class Config(Section):
 def _no_twins(kind: str, names: list[str]) -> None:
     twins = sorted({name for name in names if names.count(name) > 1})
     if twins:
-        raise ValueError(f"{kind} name used twice: {', '.join(twins)}")
+        raise ValueError(f"duplicate {kind} name: {', '.join(twins)}")

@@ -22,6 +22,7 @@ from pydantic import BaseModel
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.config.cluster import (
@@ -200,10 +201,15 @@ class Target:
         """Raise UsageError where another tool takes the snapshots of this cluster: then etcd-dr takes none."""
         if self.watch is not None:
             raise UsageError(
-                "its backups are another tool's, which etcd-dr watches and proves; it takes none itself",
+                "etcd-dr does not take snapshots of this cluster because it is configured to monitor and verify "
+                "external backups",
                 subject=f"cluster {self.name}",
-                next_step=f"See them: etcd-dr watch --cluster {self.name}. For snapshots of our own, describe the cluster once more "
-                "in the configuration, by another name and without watch",
+                next_step=hint(
+                    "To list the external backups, run:",
+                    ShellCommand(f"etcd-dr watch --cluster {self.name}"),
+                    "To take snapshots with etcd-dr, add the cluster to the configuration again, under another name "
+                    "and without watch.",
+                ),
             )
 
     def need_etcd(self) -> EtcdSection:
@@ -213,9 +219,15 @@ class Target:
         return _needed(
             self.etcd,
             "no etcd endpoints are configured, and no etcd was detected on this machine",
-            "On a control-plane node, run the command as root. Otherwise, specify the cluster in one of these ways:\n"
-            "--endpoints https://HOST:2379 --cacert FILE --cert FILE --key FILE (or ETCDCTL_ENDPOINTS and related "
-            "variables)\n--ssh-node ADDRESS\n--statefulset NAMESPACE/NAME\n--config FILE",
+            hint(
+                "On a control-plane node, run the command as root. Otherwise, specify the cluster with one of these "
+                "options:",
+                "--endpoints https://HOST:2379 --cacert FILE --cert FILE --key FILE (or ETCDCTL_ENDPOINTS and "
+                "related variables)",
+                "--ssh-node ADDRESS",
+                "--statefulset NAMESPACE/NAME",
+                "--config FILE",
+            ),
         )
 
     @property
@@ -227,26 +239,28 @@ class Target:
         """Return how Talos is reached. Raises ConfigError where nothing says that this is Talos."""
         return _needed(
             self.talos,
-            "nothing says how the Talos nodes are reached",
-            "Name a talosconfig with --talosconfig FILE, or in a file given by --config (talos).",
+            "no connection to the Talos nodes is configured",
+            "Specify a talosconfig with --talosconfig FILE, or set clusters[].talos in the configuration file "
+            "(--config).",
         )
 
     def need_store(self) -> StoreSection:
         """Return where snapshots are kept. Raises ConfigError where nothing says it."""
         return _needed(
             self.store,
-            "no store is known",
-            "Name it with --store /DIRECTORY or --store s3://BUCKET/PREFIX, with ETCD_DR_STORE, or in a "
-            "file given by --config.",
+            "no store is configured",
+            "Specify a store with --store /DIRECTORY, --store s3://BUCKET/PREFIX, ETCD_DR_STORE or a configuration "
+            "file (--config).",
         )
 
     def need_control_plane(self) -> ControlPlaneSection:
         """Return how the nodes are reached. Raises ConfigError where nothing says it."""
         return _needed(
             self.control_plane,
-            "the nodes that run etcd are unknown",
-            "Specify each node with --ssh-node ADDRESS, a StatefulSet with --statefulset NAMESPACE/NAME, or "
-            "clusters[].control_plane in the file given by --config. For examples, run: etcd-dr docs control-planes",
+            "the nodes that run etcd are not configured",
+            "Specify each node with --ssh-node ADDRESS, specify a StatefulSet with --statefulset NAMESPACE/NAME, or "
+            "set clusters[].control_plane in the configuration file (--config). For examples, see `etcd-dr docs "
+            "control-planes`.",
         )
 
     def need_recipients(self) -> EncryptionSection:
@@ -254,13 +268,16 @@ class Target:
         encryption = self.encryption
         if encryption.enabled and not (encryption.recipients or encryption.recipients_files):
             raise ConfigError(
-                "encryption is on, but there is no recipient to encrypt to",
+                "encryption is enabled, but no recipient is configured",
                 subject="encryption.recipients",
-                next_step="Make a key with: etcd-dr keygen --to etcd-dr.key\n"
-                "Keep that file where you would recover, not beside the store, and give its public key: "
-                "--recipient age1...\n"
-                "To store snapshots in clear, with every Secret of the cluster readable by whoever reads the store: "
-                "--no-encryption",
+                next_step=hint(
+                    "Create an age identity (private key):",
+                    ShellCommand("etcd-dr keygen --to etcd-dr.key"),
+                    "Keep that file separate from the store, in a place that you can reach during a recovery. "
+                    "Specify its public key with --recipient age1...",
+                    "To store snapshots unencrypted instead, add --no-encryption. Anyone with read access to the "
+                    "store can then read every Secret in the cluster.",
+                ),
             )
         return encryption
 

@@ -77,7 +77,7 @@ class StoreSection(Section):
     @model_validator(mode="after")
     def _one(self) -> Self:
         if sum(getattr(self, kind) is not None for kind in self.kinds()) != 1:
-            raise ValueError(f"give exactly one of {' and '.join(self.kinds())}")
+            raise ValueError(f"specify exactly one of {' and '.join(self.kinds())}")
         return self
 
     @property
@@ -86,8 +86,8 @@ class StoreSection(Section):
         if self.name == SAID or self.prefix == (bare := self.prefix.strip(STRAY)):
             return ""
         return (
-            f"the prefix of store {self.name} has a blank, a quote or a line end around it, and snapshots are stored so. If "
-            f"there are none yet, write it as {bare!r}"
+            f"the prefix of store {self.name} starts or ends with a space, a quotation mark or a line break, which "
+            f"becomes part of the snapshot paths. If the store has no snapshots yet, change the prefix to {bare!r}."
         )
 
     def pasteable(self, url: str) -> str:
@@ -149,7 +149,7 @@ def read_store(text: str, *, known: Sequence[StoreSection] = ()) -> SaidStore:
     """
     word = text.strip(STRAY)
     if not word or "\0" in text:
-        raise ValueError("names no store")
+        raise ValueError("the store name or URL is empty or invalid")
     scheme = _SCHEME.match(word)
     if scheme is None or (is_directory(word) and scheme[1].lower() != "s3"):
         return _read_path(text, word, known=known)
@@ -162,10 +162,11 @@ def read_store(text: str, *, known: Sequence[StoreSection] = ()) -> SaidStore:
             return SaidStore(section, folder_of=_folder_of(section, is_url=True))
         return SaidStore(section, folder_of=section.around(), note=_left_out(text, url) or _not_filled_in(word))
     if spelled := next(filter(None, (each.respelled(kind, rest) for each in KINDS)), ""):
-        directory = f"; for a directory of that name: ./{word}" if is_directory(word) else ""
-        raise ValueError(f"is not how a bucket is written here; write {spelled}{directory}")
+        directory = f", or ./{word} for the directory of that name" if is_directory(word) else ""
+        raise ValueError(f"unsupported bucket URL format; use {spelled}{directory}")
     raise ValueError(
-        f"knows no stores of kind {scheme[1][:20]!r}; write a directory, {' or '.join(each.url_example for each in KINDS)}"
+        f"unsupported store type {scheme[1][:20]!r}; use a directory path, "
+        f"{' or '.join(each.url_example for each in KINDS)}"
     )
 
 
@@ -195,8 +196,9 @@ def _read_path(text: str, word: str, *, known: Sequence[StoreSection]) -> SaidSt
         is_twice = is_directory(word)
         return SaidStore(
             _directory(named_directory(text)),
-            doubt=f"can be read in two ways: the directory {text!r}, and the directory {word!r}" if is_twice else "",
-            next_step=f"For the second write it without what stands around it. For the first rename {text!r}.",
+            doubt=f"the store is ambiguous: both directories {text!r} and {word!r} exist" if is_twice else "",
+            next_step=f"To use {word!r}, remove the surrounding spaces or quotation marks. To use {text!r}, rename "
+            "that directory.",
         )
     section = _directory(named_directory(word))
     if word.startswith(("/", "~", "./", "../")) or word in (".", ".."):
@@ -205,28 +207,31 @@ def _read_path(text: str, word: str, *, known: Sequence[StoreSection]) -> SaidSt
     if named is not None:
         return _read_name(word, section, named)
     if not exists(word) and (note := _not_filled_in(word)):
-        return SaidStore(section, doubt=note, next_step="Fill it in, or let a shell do it.")
+        return SaidStore(
+            section, doubt=note, next_step="Replace the variable with its value, or let the shell expand it."
+        )
     if exists(word) or not _BUCKET.fullmatch(word):
         return SaidStore(section, folder_of=_folder_of(section))
     return SaidStore(
         section,
-        doubt=f"can be read in two ways: as ./{word}, but the directory does not exist, and as the bucket s3://{word}",
-        next_step=f"For the bucket write s3://{word}. For the directory write ./{word}, once it is there.",
+        doubt=f"the store is ambiguous: it could be the bucket s3://{word} or the directory ./{word}, which does not "
+        "exist",
+        next_step=f"To use the bucket, specify s3://{word}. To use the directory, create it and specify ./{word}.",
     )
 
 
 def _read_name(word: str, directory: StoreSection, named: StoreSection) -> SaidStore:
     """Return which of the two is meant: the directory of that name, or the store of the configuration."""
-    here, configured = f"the directory ./{word}", f"the store {word} of the configuration"
+    here, configured = f"the directory ./{word}", f"the configured store {word}"
     if not is_directory(word) or named.directory == directory.directory:
         return SaidStore(named)
     if is_directory(Path(word) / FORMAT_VERSION):  # it is in use, and stays so
-        return SaidStore(directory, note=f"{word} is read as {here}, which holds snapshots, and not as {configured}")
+        return SaidStore(directory, note=f"using {here}, which contains snapshots, instead of {configured}")
     return SaidStore(
         directory,
-        doubt=f"can be read in two ways: {here}, and {configured}",
-        next_step=f"For the directory write ./{word}. For the other one rename the directory, or leave this out where "
-        "the cluster has that store anyway.",
+        doubt=f"the store is ambiguous: it could be {here} or {configured}",
+        next_step=f"To use the directory, specify ./{word}. To use the configured store, rename the directory, or "
+        "omit the store if the cluster already uses it.",
     )
 
 
@@ -266,10 +271,13 @@ def _left_out(text: str, url: str) -> str:
     ending = "".join(text[len(text.rstrip(STRAY)) :].splitlines()).replace("\t", "")
     if not ending or "?" in url:
         return ""
-    return f"{ending!r} at the end is left out; to reach what was stored with it, write it as {quote(ending)}"
+    return (
+        f"ignoring the trailing {ending!r}. If it is part of the prefix of existing snapshots, encode it as "
+        f"{quote(ending)}"
+    )
 
 
 def _not_filled_in(word: str) -> str:
     """Return a note where the name of a variable stands, and not its value."""
     found = _VARIABLE.search(word)
-    return f"{found[0]} is taken as it stands, because nothing has filled that variable in" if found else ""
+    return f"the variable {found[0]} was not expanded and is treated as literal text" if found else ""

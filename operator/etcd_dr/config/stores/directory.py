@@ -30,7 +30,7 @@ class DirectorySection(KindSection):
         if rest.startswith("/") and exists(rest):
             return {"directory": {"path": named_directory(rest)}}
         if not rest.startswith("/") or "?" in rest or "#" in rest:
-            raise ValueError("write a directory as file:///absolute/path, without anything else")
+            raise ValueError("invalid directory URL; use file:///absolute/path, without a query or a fragment")
         return {"directory": {"path": named_directory(unquote(rest))}}
 
 
@@ -39,7 +39,7 @@ def named_directory(text: str) -> Path:
     try:
         return Path(text).expanduser().absolute()
     except RuntimeError as error:
-        raise ValueError("begins with ~ and names no home directory that is known") from error
+        raise ValueError("cannot expand ~ in the path: unknown home directory") from error
 
 
 def is_directory(path: str | Path) -> bool:

@@ -17,7 +17,8 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
-from etcd_dr.config.fields import STRAY, Duration, FilePath, KindSection, PositiveDuration, Text
+from etcd_dr.config.fields import STRAY, CorrectableValue, Duration, FilePath, KindSection, PositiveDuration, Text
+from etcd_dr.domain.text import for_count
 
 _MIB = 1 << 20
 _AWS_HOST = re.compile(r"s3(?:[.-](?P<region>[a-z0-9-]+))?\.amazonaws\.com")
@@ -117,40 +118,42 @@ class S3Section(KindSection):
             return text
         bucket, _, prefix = re.split("://|:::", text)[-1].strip("/").partition("/")
         if not text.startswith(("s3://", "S3://", "arn:", bucket)) or not _BUCKET.fullmatch(bucket):
-            raise ValueError("is not the name of a bucket: write the name alone, such as backups")
-        beside = f", and beside s3 prefix: {prefix}" if prefix else ""
-        raise ValueError(f"holds more than the name; write bucket: {bucket}{beside}")
+            raise CorrectableValue("invalid bucket name; specify only the name, such as backups")
+        beside = f", and set prefix: {prefix} at the same level as s3" if prefix else ""
+        raise CorrectableValue(f"must contain only the bucket name; use bucket: {bucket}{beside}")
 
     @field_validator("endpoint")
     @classmethod
     def _url(cls, text: str | None) -> str | None:
         if text is not None and "://" not in text and not re.search(r"[@\s]", text):
-            raise ValueError(f"lacks its beginning; write https://{text}, or http://{text} where it has no certificate")
+            raise CorrectableValue(
+                f"the URL has no scheme; use https://{text}, or http://{text} if the server does not use TLS"
+            )
         if text is not None and (not text.startswith(("http://", "https://")) or "@" in text):
-            raise ValueError("write it as https://host or https://host:port")
+            raise CorrectableValue("invalid URL; use https://host or https://host:port")
         if text is not None and text.count(":") > 2:
             from etcd_dr.config.connections import in_brackets  # noqa: PLC0415 - only for an address without a name
 
             if right := in_brackets(text):
-                raise ValueError(f"an IPv6 address needs brackets: {right}")
+                raise ValueError(f"an IPv6 address must be enclosed in brackets: {right}")
         return text
 
     @model_validator(mode="after")
     def _check(self) -> Self:
         if (self.object_lock_mode is None) != (self.object_lock_for is None):
-            raise ValueError("object_lock_mode and object_lock_for go together")
+            raise ValueError("object_lock_mode and object_lock_for must be specified together")
         if self.object_lock_for is not None and (not self.object_lock_for or self.object_lock_for % timedelta(days=1)):
-            raise ValueError("object_lock_for counts in whole days, such as 30d")
+            raise ValueError("object_lock_for must be a whole number of days, such as 30d")
         if (self.access_key_file is None) != (self.secret_key_file is None):
-            raise ValueError("access_key_file and secret_key_file go together")
+            raise ValueError("access_key_file and secret_key_file must be specified together")
         if self.session_token_file is not None and self.access_key_file is None:
-            raise ValueError("session_token_file needs access_key_file and secret_key_file")
+            raise ValueError("session_token_file requires access_key_file and secret_key_file")
         if self.credentials_file is not None and self.access_key_file is not None:
-            raise ValueError("give credentials_file or access_key_file and secret_key_file, not both")
+            raise ValueError("credentials_file cannot be combined with access_key_file and secret_key_file")
         if (self.sse == "customer") != (self.sse_customer_key_file is not None):
-            raise ValueError("sse: customer and sse_customer_key_file go together")
+            raise ValueError("sse: customer and sse_customer_key_file must be specified together")
         if self.sse_kms_key_id is not None and self.sse != "aws:kms":
-            raise ValueError("sse_kms_key_id needs sse: aws:kms")
+            raise ValueError("sse_kms_key_id requires sse: aws:kms")
         return self
 
     @property
@@ -174,15 +177,18 @@ class S3Section(KindSection):
             parts = urlsplit(text)
             said = parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))
         except ValueError as error:
-            raise ValueError(f"is not a URL: {error}") from error
+            raise ValueError(f"invalid URL: {error}") from error
         if "@" in parts.netloc:
-            raise ValueError("must not hold credentials; use the environment (AWS_ACCESS_KEY_ID …) or credentials_file")
+            raise ValueError(
+                "the URL must not contain credentials; use environment variables (such as AWS_ACCESS_KEY_ID) or "
+                "credentials_file"
+            )
         query = {name: value.strip(STRAY) for name, value in said}
         if unknown := sorted(set(query) - set(_URL_SETTINGS)):
             raise ValueError(_not_known(unknown))
         bucket = parts.netloc.strip(STRAY)
         if not bucket or parts.fragment:
-            raise ValueError("write a bucket as s3://bucket or s3://bucket/prefix")
+            raise ValueError("invalid bucket URL; use s3://bucket or s3://bucket/prefix")
         return {"prefix": unquote(parts.path.rstrip(STRAY)), "s3": {"bucket": bucket, **query}}
 
     @classmethod
@@ -224,8 +230,8 @@ def _not_known(names: Sequence[str]) -> str:
     from difflib import get_close_matches  # noqa: PLC0415 - only for a mistake
 
     if "tags" in names:
-        return "takes no tags: they need a configuration file, under stores[].s3.tags"
+        return "tags cannot be set in a URL; set stores[].s3.tags in a configuration file"
     near = {name: get_close_matches(name.lower().replace("-", "_"), _URL_SETTINGS, 1) for name in names}
-    told = ", ".join(f"{name[:80]} (is {meant[0]} meant?)" if meant else name[:80] for name, meant in near.items())
-    known = "" if all(near.values()) else f"; known are {', '.join(_URL_SETTINGS)}"
-    return f"has unknown parameters: {told}{known}"
+    told = ", ".join(f"{name[:80]} (did you mean {meant[0]}?)" if meant else name[:80] for name, meant in near.items())
+    known = "" if all(near.values()) else f"; supported parameters: {', '.join(_URL_SETTINGS)}"
+    return f"unknown URL {for_count(len(names), 'parameter', 'parameters')}: {told}{known}"
