@@ -28,10 +28,10 @@ TOOLS := $(BIN)/python -m tools
 .DEFAULT_GOAL := help
 .PHONY: help demo test test-all check format tools tools-quick tools-ci tools-all envtest kubeadm chart pages bench release lock stubs clean
 
-help: ## list the targets
+help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-demo: $(DEMO)/.made-from-lock ## a whole story on a real three-member etcd on this machine, in under a minute
+demo: $(DEMO)/.made-from-lock ## Back up, break and recover a local three-member etcd cluster (under a minute)
 	@$(DEMO)/bin/python -m tools
 	@$(DEMO)/bin/etcd-dr demo
 
@@ -41,13 +41,13 @@ tests-of-quick := -m "not slow and not matrix"
 tests-of-ci := -m "not matrix"
 tests-of-all := --hypothesis-profile=thorough
 
-test: $(READY) tools-$(SUITE) ## what a change breaks by accident, real etcd and S3 included; minutes
+test: $(READY) tools-$(SUITE) ## Run the quick test suite, including tests against real etcd and S3 (a few minutes)
 	$(PYTEST) $(tests-of-$(SUITE)) $(PYTEST_ARGS)
 
-test-all: ## every test, over every etcd version at hand; an hour or so
+test-all: ## Run all tests against every available etcd version (about an hour)
 	@$(MAKE) test SUITE=all
 
-check: $(READY) ## check style, types and import contracts
+check: $(READY) ## Check style, types and import contracts
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
@@ -55,35 +55,35 @@ check: $(READY) ## check style, types and import contracts
 	@test ! -e operator/__init__.py || { \
 	  echo 'operator/__init__.py must not exist: it would shadow the standard library module "operator"' >&2; exit 1; }
 
-format: $(READY) ## let ruff lay out the code and repair what it can
+format: $(READY) ## Format the code and apply ruff's automatic fixes
 	$(BIN)/ruff check --fix .
 	$(BIN)/ruff format .
 
-tools: $(READY) ## fetch the stock programs for demo and test (etcd 3.4 and 3.5, Prometheus, age, zstd); seconds
+tools: $(READY) ## Download etcd 3.4 and 3.5, Prometheus, age and zstd for the demo and the tests
 	@$(TOOLS) --tests
 
 tools-quick: tools
 
-tools-all: $(READY) ## the same, a browser, MinIO if micromamba is installed, and etcd 3.6 and 3.7 built where Go is installed; minutes, once for all clones
+tools-all: $(READY) ## Also install a browser, MinIO (requires micromamba), and etcd 3.6 and 3.7 (requires Go)
 	@$(TOOLS) --ci
 
 tools-ci: tools-all
 
-envtest: $(READY) ## a Kubernetes API with its controllers for the tests that need one: what is at hand, else built where Go is; minutes, once
+envtest: $(READY) ## Find kube-apiserver and kube-controller-manager for the tests, or build them with Go
 	@$(BIN)/python -m tools.envtest
 
-kubeadm: $(READY) ## what real kubeadm nodes are made of, for the tests on them; needs root and Go; 4 minutes with micromamba, otherwise 15
+kubeadm: $(READY) ## Build kubeadm test nodes (requires root and Go; 4 minutes with micromamba, otherwise 15)
 	@$(BIN)/python -m tools.kubeadm
 
-chart: $(READY) tools ## make anew what is made from the chart: schema, checks, README, plain manifests, golden rendering
+chart: $(READY) tools ## Regenerate the chart's schema, checks, README, plain manifests and golden rendering
 	@for made in chart_schema chart_checks chart_values_page chart_renderings; do $(BIN)/python -m tools.$$made || exit; done
 
-pages: $(READY) ## write anew the lists in docs/, from what they describe
+pages: $(READY) ## Regenerate the reference pages in docs/
 	@for made in configuration_page findings_page metrics_page commands_page errors_page answers_page records_page alerts_page; do $(BIN)/python -m tools.$$made || exit; done
 
-bench: $(READY) tools ## the measurements, side by side with etcd's own tools
+bench: $(READY) tools ## Run the benchmarks against etcdctl, etcdutl and other standard tools
 	@for script in tests/bench/bench_*.py; do \
-	  test -e "$$script" || { echo 'there is nothing in tests/bench yet' >&2; exit 1; }; \
+	  test -e "$$script" || { echo 'no benchmarks were found in tests/bench' >&2; exit 1; }; \
 	  echo "== $$script"; PYTHONPATH=tests:. $(BIN)/python "$$script" || exit; \
 	done
 
@@ -91,16 +91,16 @@ bench: $(READY) tools ## the measurements, side by side with etcd's own tools
 REGISTRY ?= ghcr.io/etcd-dr
 SIGN_KEY ?=
 
-release: $(READY) tools ## lay all that users install into dist/, signed with SIGN_KEY=FILE; needs Go (docs/releasing.md)
+release: $(READY) tools ## Build the release in dist/ and sign it with SIGN_KEY=FILE (requires Go; see docs/releasing.md)
 	@$(BIN)/python -m tools.release --registry '$(REGISTRY)' $(if $(SIGN_KEY),--sign-key '$(SIGN_KEY)')
 
-lock: ## resolve the locked versions anew (needs a package index; keeps what still fits)
+lock: ## Update the lock files, keeping versions that still fit (requires a package index)
 	@sh tools/lock.sh $(LOCK) $(UPGRADE)
 
-stubs: ## regenerate the gRPC stubs from our .proto files
+stubs: ## Regenerate the gRPC stubs from the .proto files
 	@PYTHON='$(PYTHON)' sh tools/stubs.sh
 
-clean: ## remove everything that was made here
+clean: ## Remove the virtual environments, downloaded programs, build output and caches
 	rm -rf $(VENV) .demo .tools .bench build dist .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis
 	find operator tests tools -name __pycache__ -type d -prune -exec rm -rf {} +
 

@@ -60,13 +60,13 @@ class Costs:
         folders: Counter[str] = Counter()
         for file, seconds in self._processor.items():
             folders["/".join(PurePosixPath(file).parts[:2])] += seconds
-        terminalreporter.section("processor time")
+        terminalreporter.section("CPU time")
         for folder, seconds in folders.most_common():
             may_take = BUDGET.get(folder) if has_budget else None
             told = f" of {may_take}" if may_take else ""
             is_over = may_take is not None and seconds > may_take
-            terminalreporter.line(f"{seconds:6.0f} s{told:7} {folder}{'  over its budget' * is_over}", yellow=is_over)
-        terminalreporter.line(f"the {_FILES} files that took most (and by the clock):")
+            terminalreporter.line(f"{seconds:6.0f} s{told:7} {folder}{'  over budget' * is_over}", yellow=is_over)
+        terminalreporter.line(f"{_FILES} slowest files by CPU time (wall time in parentheses):")
         for file, seconds in self._processor.most_common(_FILES):
             terminalreporter.line(f"{seconds:6.1f} s ({self._clock[file]:.0f} s)  {file}")
 

@@ -33,210 +33,259 @@ from etcd_dr.workflows.objects.dry_run import State
 
 Meaning = str | type[StrEnum] | tuple[type[StrEnum], str]
 
-_SEEN_NOW = "what is seen at this moment, where no recovery is unfinished; else null"
+_SEEN_NOW = "the current state of the cluster, or null if a recovery is unfinished"
 
 MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "<snapshot>": {
-        "level": (ProofLevel, "the highest proof that passed; null: none, or damaged"),
-        "data": (DataPresence, "what the listing tells of the data object; `is_damaged` is true unless it is present"),
-        "signature.standing": (Standing, "not-asked: no signer is trusted by name"),
-        "signature.signer": "who signed it; of an untrusted one the key's fingerprint",
+        "level": (
+            ProofLevel,
+            "the highest verification level that passed, or null if the snapshot is unverified or damaged",
+        ),
+        "data": (
+            DataPresence,
+            "the state of the data object in the store listing; `is_damaged` is true unless the object is present",
+        ),
+        "signature.standing": (Standing, "not-asked means that no trusted signers are configured"),
+        "signature.signer": "the name of the signer, or the key fingerprint if the signer is not trusted",
     },
     "<proof>": {
         "level": ProofLevel,
         "result": ProofResult,
-        "drill": "null at every level but restorable",
-        "drill.rto_seconds": "null where not every phase was run",
-        "drill.moment": "a moment behind the snapshot that was tried as well, or null",
+        "drill": "null unless the level is restorable",
+        "drill.rto_seconds": "null if the drill did not run every phase",
+        "drill.moment": "the point in time after the snapshot that was also tested, or null",
     },
     "<needed key>": {
-        "recipients": "any one of them is enough",
-        "snapshots": "how many this key opens, and those at hand do not",
-        "is_at_hand": "null where that [cannot be told](security.md)",
+        "recipients": "the identity of any of these recipients can decrypt the snapshots",
+        "snapshots": "the number of snapshots that this key can decrypt and the available keys cannot",
+        "is_at_hand": "whether the key is available, or null if that [cannot be determined](security.md)",
     },
-    "<member status>": {"role": (MemberRole, "voter: a listed one that does not answer")},
+    "<member status>": {"role": (MemberRole, "voter means a listed voting member that is not responding")},
     "<finding>": {
-        "code": "all of them: [findings](findings.md)",
+        "code": "see the [list of findings](findings.md)",
         "severity": Severity,
-        "member": "null: it is about the cluster",
+        "member": "null if the finding applies to the cluster",
     },
     "<way>": {
         "way": Way,
-        "obstacle": "why it cannot be taken; empty: it can",
-        "needs_hands": "what is left to you",
+        "obstacle": "why the method is not possible, or empty if it is possible",
+        "needs_hands": "the manual steps that the method requires",
     },
     "snapshot list": {
-        "snapshots": "the newest first",
-        "snapshots.caution": "null, or why it is probably not the snapshot to restore: `message`, and `kind`, which is "
-        "`emptied-cluster` or `before-recovery`",
-        "unsigned": "snapshots that no trusted signer vouches for, which are never among the others",
-        "hidden": "snapshots that delete markers hide, newest first: `snapshot_id`, `taken_at`, `hidden_at`",
+        "snapshots": "sorted from newest to oldest",
+        "snapshots.caution": (
+            "null, or a warning against restoring this snapshot, with `message` and `kind` (`emptied-cluster` or "
+            "`before-recovery`)"
+        ),
+        "unsigned": "snapshots without a trusted signature; they are not included in `snapshots`",
+        "hidden": "snapshots hidden by delete markers, newest first, with `snapshot_id`, `taken_at` and `hidden_at`",
         "hidden_warning": "null, or the warning about `hidden` or `hidden_check_failure`: `code`, `summary`, `next_step`",
         "hidden_check_failure": "null, or why the bucket could not be checked for hidden snapshots: `error_code`, "
         "`reason`, `next_step`, `is_versioned` (null if unknown)",
-        "vanished": "those that are gone, and that nobody says to have removed: `snapshot_id`, `named_by`",
+        "vanished": "snapshots that are missing and have no deletion record, with `snapshot_id` and `named_by`",
         "unreadable": "folders whose manifest cannot be read: `name`, `code`, `reason`",
         "uncommitted": "folders without a manifest: `name`, `newest_object_at`, `objects`, `bytes`",
-        "elsewhere": "where there are no snapshots, clusters nearby that have some: `cluster`, `store`",
-        "changes.covered": "of which times [every moment](changes.md) can be had; one entry more for each gap",
-        "changes.is_recorded": "whether changes are still recorded; null: there is no log",
+        "elsewhere": (
+            "if there are no snapshots, the other clusters in the store that have snapshots, with `cluster` and `store`"
+        ),
+        "changes.covered": "the periods in which [point-in-time recovery](changes.md) is possible; each gap starts a new entry",
+        "changes.is_recorded": "whether changes are still being recorded, or null if there is no change log",
     },
     "snapshot sign": {
-        "snapshots.problem": "what was found, and why it is not signed",
-        "snapshots.not_made": "as with `snapshot verify`",
-        "signed_before": "ids that were named and that a trusted signer vouches for already",
-        "removed": "ids of snapshots that were gone, and that are recorded as removed",
+        "snapshots.problem": "the problem that prevented the snapshot from being signed",
+        "snapshots.not_made": "same as in `snapshot verify`",
+        "signed_before": "the IDs of the specified snapshots that already had a trusted signature",
+        "removed": "the IDs of missing snapshots that are now recorded as deleted",
     },
     "snapshot import": {
-        "imported.is_new": "false: the same database was in the store before",
-        "refused": "objects below `--object PREFIX/` that could not be used: `file`, `code`, `message`",
+        "imported.is_new": "false if the store already contained the same database",
+        "refused": "objects under `--object PREFIX/` that could not be imported, with `file`, `code` and `message`",
     },
     "snapshot fetch": {
-        "file": "null without `--to`, as `size_bytes` and `digest` are",
-        "companions": "the files that `--companions` wrote",
-        "restore_command": "makes a cluster of one member; null where there is no file",
-        "member_commands": "restore several members as one cluster, each on its own node, by their names",
-        "moment": "what was built of the snapshot and the changes behind it; null: the snapshot as it is",
-        "moment.at": "when its last change came",
-        "raised_by": "by how much `--raised` raised the file's revisions",
+        "file": "null without `--to`; the same applies to `size_bytes` and `digest`",
+        "companions": "the files written by `--companions`",
+        "restore_command": "the command that restores a single-member cluster, or null if no file was written",
+        "member_commands": "the command to run on each node to restore a multi-member cluster, by member name",
+        "moment": (
+            "the point in time that was built from the snapshot and the change log, or null for an unmodified snapshot"
+        ),
+        "moment.at": "the time of the last applied change",
+        "raised_by": "the revision bump that `--raised` applied to the file",
     },
-    "snapshot pin": {"pin": "as it is [stored](stored-records.md)"},
-    "snapshot delete": {"moments_lost": "times of which the [log of changes](changes.md) had every moment"},
-    "drill list": {"drills": "the last one of each snapshot, the newest first"},
+    "snapshot pin": {"pin": "the pin as it is [stored](stored-records.md)"},
+    "snapshot delete": {
+        "moments_lost": "the periods of the [change log](changes.md) that are no longer available for point-in-time recovery"
+    },
+    "drill list": {"drills": "the latest drill of each snapshot, newest first"},
     "snapshot undelete": {
-        "snapshots": "the snapshots that were restored, or with `--dry-run` would be, newest first",
+        "snapshots": "the snapshots that were restored (or would be, with `--dry-run`), newest first",
         "objects": "the keys of all objects whose delete markers were removed, or would be",
     },
     "config check": {"asked_store": "with `--store`: `url`, `seen`, `advice`"},
-    "config show": {"settings.from": "a variable, file or default"},
-    "config unit": {"unit": "the whole unit as one text"},
+    "config show": {"settings.from": "the source of the setting: an environment variable, the file or the default"},
+    "config unit": {"unit": "the complete systemd unit as a string"},
     "keygen": {
-        "recipient": "with `--to` only, else the key pair itself is printed; with `--signing`: `file`, `public_key_file`, `signer`"
+        "recipient": (
+            "present only with `--to`; otherwise the key pair is printed. With `--signing`, the keys are `file`, "
+            "`public_key_file` and `signer`"
+        )
     },
     "error": {
-        "error.code": "all of them, and which are retryable: [exit statuses](exit-statuses.md#errors-and-their-codes)",
-        "error.context": "evidence, as pairs of its own",
-        "error": "with `recovery.nothing_possible` it has `ways` as well: of each `way`, `target`, `command`, what it `loses`, "
-        "`because` of what it needs a word, and its `obstacle`",
+        "error.code": "see the [list of error codes](exit-statuses.md#errors-and-their-codes)",
+        "error.context": "additional details as key-value pairs",
+        "error": (
+            "for `recovery.nothing_possible`, also contains `ways`, which lists each recovery method with `way`, "
+            "`target`, `command`, `loses` (the data loss), `because` (why it requires confirmation) and `obstacle`"
+        ),
     },
     "snapshot save": {
-        "proofs": "those made on the way",
-        "phases": "they overlap, so their seconds add up to more than the whole",
+        "proofs": "the verifications that ran while the snapshot was saved",
+        "phases": "phases overlap, so their durations can add up to more than the total",
     },
     "snapshot show": {
-        "manifest": "as it is [stored](stored-records.md), and so are proofs and pin",
-        "caution": "as in `snapshot list`",
-        "moment": "the one between two snapshots that was named, if one was",
-        "moment.revision": "null where a time was named",
-        "moment.stored_bytes": "those of the changes",
-        "usage": "[what fills it](../snapshots.md#what-fills-etcd); null: taken before this was kept",
+        "manifest": "the manifest as it is [stored](stored-records.md); the same applies to `proofs` and `pin`",
+        "caution": "same as in `snapshot list`",
+        "moment": "the specified point in time between two snapshots, if any",
+        "moment.revision": "null if a time was specified instead of a revision",
+        "moment.stored_bytes": "the stored size of the changes",
+        "usage": "the [database usage](../snapshots.md#what-fills-etcd), or null if an older release took the snapshot",
     },
     "snapshot status": {
-        "file": "of a moment between two snapshots, the one that it was built of",
-        "layers": "from the outside in",
+        "file": "for a point in time between two snapshots, the base snapshot",
+        "layers": "the encodings of the file, outermost first",
         "warnings": "reasons why `etcdutl` rejects an intact file, each with `code`, `summary`, `next_step` and `command` "
         "([padded snapshots](../import.md#padded-snapshots))",
-        "trailer.matches": "null: not compared, because the file is large (`--full`)",
-        "status": "null: a part of the database could not be read, so no number would be true",
-        "status.hash_kv": "null unless `--full` was said",
-        "status.usage": "[what fills it](../snapshots.md#what-fills-etcd); null: it is damaged, or large (`--full`)",
+        "trailer.matches": "null if the checksum was skipped because the file is large (see `--full`)",
+        "status": "null if part of the database is unreadable, because the figures would be wrong",
+        "status.hash_kv": "null unless `--full` is specified",
+        "status.usage": (
+            "the [database usage](../snapshots.md#what-fills-etcd), or null if the file is damaged or large (see "
+            "`--full`)"
+        ),
         "findings": "`code`, `severity` (" + ", ".join(DamageSeverity) + "), `where`, `detail`",
     },
     "snapshot verify": {
-        "verified.not_made": "levels that could not be carried out: `level`, `code`, `reason`",
-        "verified.not_recorded": "why the store refused to keep the proofs; null: it kept them",
-        "verified.companions": "the result of comparing the files beside the database; null: there are none",
-        "verified.key_files": "how many encrypted values the API server's key files open, where an identity opens the snapshot",
-        "verified.changes": "whether the snapshot before it and the [log of changes](changes.md) behind that one give this "
-        "snapshot; null: no log leads to it",
+        "verified.not_made": "verification levels that could not be checked, with `level`, `code` and `reason`",
+        "verified.not_recorded": "why the results could not be saved in the store, or null if they were saved",
+        "verified.companions": "the result of verifying the companion files, or null if the snapshot has no companion files",
+        "verified.key_files": (
+            "the number of encrypted values that the API server's key files can decrypt; requires an identity for "
+            "the snapshot"
+        ),
+        "verified.changes": (
+            "whether replaying the [change log](changes.md) on the previous snapshot produces this snapshot, or "
+            "null if no change log covers that period"
+        ),
     },
     "snapshot prune": {
-        "decisions": "one for each snapshot, with all of its reasons",
-        "decisions.spared_because": "why one that was to be removed was not: pinned meanwhile, or locked by the store",
-        "uploads": "interrupted ones: `name`, `action` (remove, keep, locked), `reason`",
-        "changes": "what goes of the [log of changes](changes.md)",
+        "decisions": "the retention decision for each snapshot, with all reasons",
+        "decisions.spared_because": "why a snapshot that was due for deletion was kept: it was pinned in the meantime, or the store locks it",
+        "uploads": "interrupted uploads, with `name`, `action` (remove, keep or locked) and `reason`",
+        "changes": "the parts of the [change log](changes.md) that are deleted",
     },
     "objects list": {
-        "counts": "empty where objects are listed, and the other way round",
-        "objects.encrypted": "set where the API server's key is missing",
-        "objects.deleted_at": "with `--deleted`",
-        "objects.went_with": "with `--deleted`: the namespace or definition that took it along",
+        "counts": "empty if `objects` is filled, and vice versa",
+        "objects.encrypted": "set if the API server's encryption key is missing",
+        "objects.deleted_at": "set with `--deleted`",
+        "objects.went_with": "with `--deleted`, the namespace or CRD whose deletion also deleted this object",
     },
     "objects show": {
-        "kind": "the object itself, as the API has it; a deleted one without its status. What no API server translates has "
-        "protobuf instead, with apiVersion, kind and metadata in it, and fields by their numbers",
+        "kind": (
+            "the output is the object as the API returns it, without the status if the object was deleted. If no "
+            "API server can decode the object, the output has `protobuf` instead, with apiVersion, kind, metadata "
+            "and numbered fields"
+        ),
     },
     "objects diff": {
         "objects.state": State,
-        "objects.problem": "why it could not be compared",
-        "objects.changes.then": "null: the field is not there; so for now",
+        "objects.problem": "why the object could not be compared",
+        "objects.changes.then": "null if the field does not exist; the same applies to `now`",
     },
     "objects history": {
-        "versions": "the newest first",
-        "versions.writes": "since the object was created",
-        "versions.source": "the id of a snapshot; etcd: its last minutes; log: the log of changes",
+        "versions": "sorted from newest to oldest",
+        "versions.writes": "the number of writes since the object was created",
+        "versions.source": "a snapshot ID, etcd (its uncompacted history) or log (the change log)",
     },
     "objects restore": {
         "plan.action": ObjectAction,
-        "plan.needs": (Word, "what `--allow` must say for an action ask"),
-        "plan.dry_run": "what the server said with `--dry-run`",
+        "plan.needs": (Word, "the `--allow` value that is required if the action is ask"),
+        "plan.dry_run": "the API server's response to `--dry-run`",
         "results": "empty with `--dry-run`",
         "results.outcome": Outcome,
-        "results.way_on": "what to do about that which holds an object",
-        "left_out": "what was meant and needs a person",
-        "left_out.command": "brings it back; null: it is from the plan",
+        "results.way_on": "how to resolve the problem that blocks the object",
+        "left_out": "selected objects that require a manual step",
+        "left_out.command": "the command that restores the object, or null for an entry of the plan",
     },
     "drill run": {
-        "meets_objective": "null: there is no objective, or no RTO",
-        "checks": "in the order in which they were made; one that fails ends the drill, except among the last five",
-        "checks.passed": "null: it could not be made",
-        "proof": "what was kept",
-        "key_files": "as with `snapshot verify`",
-        "differences": "in what the snapshot does not fit the nodes and logins of today: `code`, `summary`, `before`, `after`, "
-        "`hinders`; a plan has the same as `surroundings`. Codes: `login.of_then`, `login.changed`, `login.unknown`, `login.off`, "
-        "`kubernetes.old_addresses`, `kubernetes.gone_nodes`, `kubernetes.closed_webhooks`, `tokens.refused`, "
-        "`tokens.nodes_differ`, `authority.changed`, `authority.nodes_differ`, `encryption.keys_missing`, and `apiserver.` with a "
-        "flag of the API server that does not fit the database, such as `apiserver.etcd_prefix`",
+        "meets_objective": "null if no objective is configured or no RTO was measured",
+        "checks": "in the order in which they ran; a failed check stops the drill, unless it is among the last five",
+        "checks.passed": "null if the check could not run",
+        "proof": "the verification result that was saved",
+        "key_files": "same as in `snapshot verify`",
+        "differences": (
+            "differences between the snapshot and the current nodes and credentials, with `code`, `summary`, "
+            "`before`, `after` and `hinders`. A plan lists them in `surroundings`. The codes are `login.of_then`, "
+            "`login.changed`, `login.unknown`, `login.off`, `kubernetes.old_addresses`, `kubernetes.gone_nodes`, "
+            "`kubernetes.closed_webhooks`, `tokens.refused`, `tokens.nodes_differ`, `authority.changed`, "
+            "`authority.nodes_differ`, `encryption.keys_missing`, and `apiserver.` followed by an API server flag "
+            "that does not match the database, such as `apiserver.etcd_prefix`"
+        ),
     },
     "recover assess": {
         "standing": QuorumStatus,
-        "would_tell": "what would decide it, where the standing is may-return or cannot-tell",
+        "would_tell": "how to determine the quorum status if it is may-return or cannot-tell",
         "members.verdict": MemberVerdict,
-        "candidates": "the recommended method first, then the others by the data that they keep",
-        "candidates.needs": "the flags that a person must say before it is taken",
-        "candidates.because": "why they are needed",
-        "candidates.command": "makes its plan",
-        "dispute": "why only a person can decide: members' data differ, or the cluster had more before; else empty",
-        "urgent": "what to do before anything else, because data is about to vanish",
-        "owners": "what else writes a StatefulSet or its data; no recovery begins while one is not paused",
+        "candidates": "the recommended method first, then the other methods ordered by the data that they keep",
+        "candidates.needs": "the flags that you must specify to use the method",
+        "candidates.because": "why the flags are required",
+        "candidates.command": "the command that creates the plan for this method",
+        "dispute": (
+            "why you must choose the method yourself (the members' data differs, or the cluster had more data "
+            "earlier), or empty"
+        ),
+        "urgent": "actions to take first, because data is about to be lost",
+        "owners": (
+            "controllers and scripts that modify the StatefulSet or its data; all of them must be paused before a "
+            "recovery can start"
+        ),
         "owners.state": OwnerState,
-        "owners.say": "the command by which a person says that it is paused, where that cannot be seen",
-        "histories": "each history that the data is of, where there are several; this cluster's own first",
+        "owners.say": "the command that declares the owner as paused, if etcd-dr cannot detect that",
+        "histories": "the histories that the data belongs to if there are several, starting with the history of this cluster",
     },
     "recover plan": {
-        "digest": "of everything else in canonical form, so that a plan that was changed by hand is refused",
-        "steps.kind": "a step has what its kind needs, beside the first keys",
-        "source": "has `signed_by` where a trusted signer vouches for the snapshot",
-        "chosen": "has `moment`, as a step `fetch-snapshot` has, where the log of changes goes behind the snapshot: `revision`, `at` "
-        "(everything until then is in it), `stretch`, `changes`, `size_bytes`, `digest`. One to a moment that was named has `given_up`, "
-        "what came later: `since`, `until`, `revisions`, `summed_up` (Events and Leases), `notes`, `more_kinds`, and `kinds` with `kind`, "
-        "`namespace`, `gone_again`, `as_before`, `comes_back`",
-        "statements": "what a person said about members; where snapshots that nobody signed were trusted, the plan has "
-        "`trusted_unsigned` with their ids, too",
+        "digest": "the digest of all other fields in canonical form; a plan that was edited is rejected",
+        "steps.kind": "each kind of step has additional keys",
+        "source": "contains `signed_by` if the snapshot has a trusted signature",
+        "chosen": (
+            "if the change log is replayed on the snapshot, contains `moment` (as does the `fetch-snapshot` step) "
+            "with `revision`, `at` (all changes up to this time are included), `stretch`, `changes`, `size_bytes` "
+            "and `digest`. If you specified a point in time, `given_up` describes the discarded later writes with "
+            "`since`, `until`, `revisions`, `summed_up` (Events and Leases), `notes`, `more_kinds` and `kinds`. "
+            "Each entry of `kinds` has `kind`, `namespace`, `gone_again`, `as_before` and `comes_back`"
+        ),
+        "statements": (
+            "the member states that you declared. If you trusted unsigned snapshots, the plan also lists their IDs "
+            "in `trusted_unsigned`"
+        ),
     },
     "restore --dry-run": {"result": (KitResult, "the worst result of the checks")},
     "recover run": {
         "state": (
             RecoveryState,
-            "after an abort aborted. One that never began has `recovery_id`, `cluster`, `state` and `warnings` alone",
+            (
+                "aborted after an abort. A recovery that never started has only `recovery_id`, `cluster`, `state` "
+                "and `warnings`"
+            ),
         ),
-        "journal_lag": "how many entries the store lacks",
-        "now": "null after what this command did. Where the recovery was over before, nothing is resumed or taken back, and this "
-        "is what is seen at this moment",
-        "now.standing": (QuorumStatus, "as with `recover assess`"),
-        "now.next_step": "empty while the cluster serves with all that it had; else the exit status is 69",
-        "report": "what was kept beside the journal; history where it has `ended_at`",
-        "report.still_out": "members that a finished recovery did not bring back",
+        "journal_lag": "the number of journal entries that have not been copied to the store",
+        "now": (
+            "null if this command ran the recovery. If the recovery had already finished, nothing is resumed or "
+            "undone, and this key contains the current state of the cluster"
+        ),
+        "now.standing": (QuorumStatus, "same as in `recover assess`"),
+        "now.next_step": "empty if the cluster is serving requests with all of its data; otherwise the exit status is 69",
+        "report": "the report that is stored with the journal; if it has `ended_at`, it describes a past state",
+        "report.still_out": "members that the finished recovery did not restore",
         "report.real_loss_revisions": "the number of discarded revisions, or null if it is unknown; never a lower bound",
         "report.safety_snapshot": "the `snapshot_id` and `revision` of the snapshot that contains the discarded writes; "
         "empty if none was taken",
@@ -245,107 +294,115 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     },
     "recover status": {
         "now": _SEEN_NOW,
-        "recoveries": "all of the cluster; with an id one of them by itself",
-        "recoveries.lock": "who holds the cluster's lock, for this recovery or another one",
-        "recoveries.steps.standing": "done, open (begun and not ended), failed, undone or to-do",
+        "recoveries": "all recoveries of the cluster; if you specify an ID, the output is that single recovery",
+        "recoveries.lock": "the holder of the cluster's lock, for this or another recovery",
+        "recoveries.steps.standing": "done, open (started but not finished), failed, undone or to-do",
     },
     "kit create": {
-        "needed": "files that the configuration names and the kit does not hold",
-        "recipients": "public halves of the keys that open the newest proven snapshot",
-        "snapshot_id": "that snapshot; null: there is none yet",
-        "needed_keys": "they open the others",
-        "signers": "trusted by the kit",
+        "needed": "files that the configuration refers to and that are not included in the kit",
+        "recipients": "the public keys to which the latest verified snapshot is encrypted",
+        "snapshot_id": "the latest verified snapshot, or null if no snapshot is verified yet",
+        "needed_keys": "the keys that are required to decrypt the other snapshots",
+        "signers": "the signers that the kit trusts",
     },
-    "kit check": {"result": (KitResult, "the worst of the checks")},
+    "kit check": {"result": (KitResult, "the worst result of the checks")},
     "request snapshot": {
-        "phase": (RequestPhase, "as it is when the command ends"),
+        "phase": (RequestPhase, "the phase at the time the command exits"),
         "snapshot": "null for a drill, and with `--no-wait`",
         "drill": "null for a snapshot, and with `--no-wait`",
     },
-    "notify test": {"receivers": "in the order of the configuration; no answer has their addresses"},
+    "notify test": {"receivers": "in the order of the configuration; the output never includes their URLs"},
     "health": {
-        "version": "with `--watch` there is one such document a line, for each change",
+        "version": "with `--watch`, each change prints one document on a single line",
         "severity": Severity,
-        "quorum.verdict": (QuorumVerdict, "[what they mean](health.md)"),
-        "defragmented": "the last [defragmentation](upkeep.md) of each member; `after_bytes` is null where it failed",
+        "quorum.verdict": (QuorumVerdict, "see [health](health.md)"),
+        "defragmented": "the last [defragmentation](upkeep.md) of each member; `after_bytes` is null if it failed",
     },
-    "recover release": {"started": "the pods that waited behind the gate"},
+    "recover release": {"started": "the pods that were blocked by the scheduling gate"},
     "members defragment": {
-        "plan": "as it was before the first member; `skipped` says why one is left out",
-        "obstacle": "what [forbids it](upkeep.md#what-forbids-it), or ended it early; else null",
+        "plan": "the plan before the first member was defragmented; `skipped` gives the reason for skipping a member",
+        "obstacle": "the condition that [prevented or stopped](upkeep.md#what-forbids-it) the defragmentation, or null",
         "obstacle.reason": Reason,
         "alarm": "the [NOSPACE alarm](upkeep.md#the-nospace-alarm) if it is still active, with the step that clears it; else null",
     },
     "doctor": {
-        "has_quorum": "null: no member could be asked",
-        "nodes": "as the platform has them; these are Talos'",
-        "findings": "one that [once had another code](findings.md#former-codes) comes twice on Talos: the second has the former "
-        "code, and the present one in `same_as`",
-        "not_looked_at": "every question that a node left open, with the reason",
-        "summary": "`doctor --explain CODE` answers with `code`, `symptom`, `checked` and `remedy` instead",
+        "has_quorum": "null if no member could be queried",
+        "nodes": "the keys depend on the platform; this example is for Talos",
+        "findings": (
+            "on Talos, a finding with a [former code](findings.md#former-codes) appears twice. The second entry has "
+            "the former code, and the current code in `same_as`"
+        ),
+        "not_looked_at": "the checks that could not run on a node, with the reason",
+        "summary": "`doctor --explain CODE` prints `code`, `symptom`, `checked` and `remedy` instead",
     },
     "doctor over ssh": {
         "platform": "static-pod or systemd",
-        "nodes.etcd_running": "null: that could not be told",
-        "nodes.member_id": "null: the member list has no member for the node",
+        "nodes.etcd_running": "null if it could not be determined",
+        "nodes.member_id": "null if the member list has no member for the node",
     },
     "upgrade check": {
-        "findings": "in the order of their cure",
-        "running": "only a minor where a file does not tell the patch",
-        "not_looked_at": "what a verdict of sound lacks",
-        "not_looked_at.member": "null: it is of the whole cluster",
+        "findings": "in the order in which to fix them",
+        "running": "only the minor version if the patch version cannot be determined from a file",
+        "not_looked_at": "the checks that could not run and are required for the verdict sound",
+        "not_looked_at.member": "null if the check applies to the cluster",
         "way_back": "the pinned snapshot: `snapshot`, `taken_at`, `etcd`",
     },
     "upgrade status": {
-        "stage": (Stage, "last-moment: all members run the new release, and the cluster still goes by the old one"),
-        "returned_members": "by member, whom its list shows again though they were removed",
-        "ways": "of `upgrade back`, the best open one first; empty for `upgrade status`",
+        "stage": (
+            Stage,
+            "last-moment means that all members run the new release, but the cluster version is still the old one",
+        ),
+        "returned_members": "for each member, the removed members that have reappeared in its member list",
+        "ways": "for `upgrade back`, the rollback paths with the best available path first; empty for `upgrade status`",
         "ways.name": WayName,
     },
     "upgrade rehearse": {
-        "passed": "null: that could not be told",
-        "does_not_prove": "what a rehearsal from a snapshot leaves open; else null",
+        "passed": "null if it could not be determined",
+        "does_not_prove": "the limitations of a rehearsal from a snapshot, or null",
     },
     "watch": {
-        "interval_seconds": "how often the other tool writes; null: too few files tell it",
-        "files": "those that were read, the newest first",
-        "files.fault": "what is wrong with one, and `reason` says why",
-        "files.proven": "as level of a snapshot",
-        "files.warnings": "as in `snapshot status`",
+        "interval_seconds": "the interval between external backups, or null if there are too few files to determine it",
+        "files": "the files that were read, newest first",
+        "files.fault": "the type of problem with the file; `reason` has the details",
+        "files.proven": "same as the `level` of a snapshot",
+        "files.warnings": "same as in `snapshot status`",
         "passed_over": "the number of skipped files in each category",
         "skipped": "the `name` and category (`what`) of each file that was inspected and skipped",
-        "findings": "their codes: [watching](watching.md)",
-        "restored_in_seconds": "null without `--drill`, and where that could not be tried",
-        "drill_problem": "why it could not be tried",
+        "findings": "for the codes, see [external backups](watching.md)",
+        "restored_in_seconds": "null without `--drill`, or if the drill could not run",
+        "drill_problem": "why the drill could not run",
     },
     "readiness": {
         "recoverable": (Recoverable, "[why](status-page.md)"),
         "as_of": "when the store was last read",
-        "loss_at_worst_seconds": "what would be lost just before the next snapshot is proven; null: no next one is known",
-        "estimate.basis": (RtoBasis, "measured and scaled by size, or typical rates that were never tried here"),
-        "estimate.nodes_seconds": "what is done on the nodes, which no drill measures",
+        "loss_at_worst_seconds": "the data loss window just before the next snapshot is verified, or null if no snapshot is scheduled",
+        "estimate.basis": (
+            RtoBasis,
+            "either measured in a drill and scaled by database size, or based on typical rates",
+        ),
+        "estimate.nodes_seconds": "the estimated time of the steps on the nodes, which a drill does not measure",
         "reasons.weight": Weight,
     },
     "objectives": {
-        "status": (ObjectiveStatus, "the worse of the two ([objectives](objectives.md))"),
-        "rto.basis": (RtoBasis, "as in `readiness`"),
-        "rto.growth": "how much larger the database is than the drilled one",
-        "history": "null: no RPO is configured. Its shares are of 1",
-        "history.budget_left": "below 0: it is overdrawn",
-        "drills": "as in `drill list`, the last ones first",
+        "status": (ObjectiveStatus, "the worse of the RPO and RTO statuses (see [objectives](objectives.md))"),
+        "rto.basis": (RtoBasis, "same as in `readiness`"),
+        "rto.growth": "the growth of the database since the drill",
+        "history": "null if no RPO is configured; shares are fractions of 1",
+        "history.budget_left": "negative if the error budget is exceeded",
+        "drills": "same as in `drill list`, newest first",
     },
     "report": {
-        "signer": "null: nothing was signed",
+        "signer": "null if the reports are not signed",
         "reports.answer": Answer,
         "refused": "clusters without a report, each with its error",
     },
     "report file": {
-        "answer": (Answer, "unknown: there is no evidence"),
-        "since": "it speaks of the time from here to `until`",
-        "snapshots.kept": "how many are still there, and `encrypted` says how many of them are",
-        "rpo.kept_share": "of the known time",
-        "rpo.gaps.end": "null: it was not over",
-        "rpo.gaps.seconds": "what lies in the month",
-        "rpo.unknown": "time of which there is no evidence",
+        "answer": (Answer, "unknown means that no data is available"),
+        "since": "the start of the reporting period, which lasts until `until`",
+        "snapshots.kept": "the number of retained snapshots; `encrypted` is the number of those snapshots that are encrypted",
+        "rpo.kept_share": "the fraction of the time with data in which the RPO was met",
+        "rpo.gaps.end": "null if the gap was ongoing",
+        "rpo.gaps.seconds": "the duration of the gap within the month",
+        "rpo.unknown": "periods for which no data is available",
     },
 }

@@ -45,15 +45,22 @@ _LINKED_WITH = re.compile(rb"\0GLIBC_(\d+)\.(\d+)(?=[.\0])")
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="tools.archive", description="Make the archive that runs without Python.")
-    parser.add_argument("dist", type=Path, metavar="DIST", help="the directory to write it to")
-    parser.add_argument("--etcd", type=Path, metavar="DIRECTORY", help="take etcd's programs from here, as from .tools")
-    parser.add_argument("--glibc", metavar="2.28", help="fail where the archive would ask for a newer one")
+    parser = argparse.ArgumentParser(
+        prog="tools.archive", description="Build the self-contained archive, which runs without a Python installation."
+    )
+    parser.add_argument("dist", type=Path, metavar="DIST", help="the output directory")
+    parser.add_argument(
+        "--etcd",
+        type=Path,
+        metavar="DIRECTORY",
+        help="use the etcd binaries in this directory, which has the same layout as .tools",
+    )
+    parser.add_argument("--glibc", metavar="2.28", help="fail if the archive requires a newer glibc version")
     asked = parser.parse_args()
     try:
         build(asked.dist, os.environ, etcd=asked.etcd, newest_glibc=asked.glibc)
     except NotServed as reason:
-        say(f"no archive was made: {reason}")
+        say(f"cannot build the archive: {reason}")
         return 1
     return 0
 
@@ -78,7 +85,7 @@ def build(
         _lay_out(root, Path(scratch), environ, etcd=etcd)
         needed, needed_by_etcd = glibc_of(root / "python"), glibc_of(root / "etcd")
         if newest_glibc and needed > _version(newest_glibc):
-            raise NotServed(f"it would need glibc {_written(needed)}, and {newest_glibc} was asked for")
+            raise NotServed(f"the archive requires glibc {_written(needed)}, but the maximum is {newest_glibc}")
         readme = (_PARTS / "README").read_text()
         facts = {"NAME": NAME, "GLIBC": _written(needed), "GLIBC_OF_ETCD": _written(needed_by_etcd)}
         (root / "README").write_text(re.sub("@([A-Z_]+)@", lambda word: facts[word[1]], readme))

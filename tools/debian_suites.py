@@ -80,7 +80,7 @@ def mirror() -> str:
         release, component, address = target.split(" ", 2)
         if release in _DEBIAN_RELEASES and component == "main":
             return address
-    raise NotServed("this machine's apt has no Debian archive")
+    raise NotServed("apt is not configured with a Debian repository on this machine")
 
 
 def fetch(place: Place, suite: str, *, archive: str, with_etcd: bool, programs: tuple[str, ...]) -> list[Path]:

@@ -91,9 +91,12 @@ def main() -> int:
         return 0
     if not is_installed():
         lacking = PROGRAM if found is None else CONTROLLERS
-        say(f"no {lacking} at hand, and Go is not installed: name a directory with both in KUBEBUILDER_ASSETS")
+        say(
+            f"cannot find {lacking}, and Go is not installed. Set KUBEBUILDER_ASSETS to a directory that contains "
+            f"{PROGRAM} and {CONTROLLERS}."
+        )
         return 1
-    say(f"building the newest {PROGRAM} and {CONTROLLERS} {MINOR} (some ten minutes)")
+    say(f"building the latest {PROGRAM} and {CONTROLLERS} {MINOR} (about 10 minutes)")
     began = time.monotonic()
     try:
         program = build(shared_cache(os.environ) / "envtest")

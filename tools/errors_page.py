@@ -20,26 +20,26 @@ PAGE = REFERENCE / "exit-statuses.md"
 _INTRODUCTION = """\
 # Exit statuses and errors
 
-<!-- Made from the errors and the commands by `python -m tools.errors_page`. -->
+<!-- Generated from the error classes and the commands by `python -m tools.errors_page`. -->
 
 {statuses}
 
-Some commands say more:
+Some commands have additional exit statuses:
 
 {commands}
 
-The first Ctrl-C, SIGTERM or SIGHUP ends every command with 130 and a line that says what was left and what to do next.
-Where a store or a member does not answer, the process ends after 1.5 s all the same; what it leaves then is invisible,
-and a later `snapshot save` removes it. `operator` and `demo` take the time that their clean end needs; a second signal
-hurries them.
+On the first Ctrl-C, SIGTERM or SIGHUP, a command exits with status 130 and prints the state that it left and the next
+step. If a store or member is not responding, the process still exits after 1.5 s. Partial uploads are not visible, and a
+later `snapshot save` deletes them. `operator` and `demo` take as long as they need to shut down cleanly. Send a second
+signal to stop them sooner.
 
 ## Errors and their codes
 
-An error is two lines on standard error: what happened to what, and what to do next. With `-o json` and `-o yaml` it is
-[one JSON object](json-output.md#error) in one line. `--log-level debug` adds the evidence and the traceback.
+An error is printed to standard error, followed by a hint. Each command in the hint is on a separate line. With `-o json`
+or `-o yaml`, the error is [a JSON object](json-output.md#error) on a single line. `--log-level debug` adds details and the
+traceback.
 
-`code` is stable: alerts and scripts may match it. "Again" means that the same call may go through later without anyone
-changing anything.
+`code` is stable, so alerts and scripts can match it. A retryable error may go away without any change on your part.
 
 {errors}
 """
@@ -49,11 +49,11 @@ def page() -> str:
     """Return the whole page."""
     return _INTRODUCTION.format(
         statuses=_table(
-            "status | means | what to do",
+            "Status | Meaning | Action",
             (f"{code} | {' | '.join(map(_one_line, told))}" for code, told in STATUSES.items()),
         ),
-        commands=_table("command | exit status", _of_commands()),
-        errors=_table("code | status | again | when", _of_errors(EtcdDrError)),
+        commands=_table("Command | Exit status", _of_commands()),
+        errors=_table("Code | Status | Retryable | Cause", _of_errors(EtcdDrError)),
     )
 
 

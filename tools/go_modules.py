@@ -42,7 +42,7 @@ def fetch_etcd(place: Place, minor: str, *, cache: Place) -> Path:
                 raise
         else:
             if built is None or built.name != f"etcd-{version.removeprefix('v')}":
-                say(f"building etcd {version}, once for all clones (one to three minutes)")
+                say(f"building etcd {version} (1 to 3 minutes; the result is cached for all clones)")
                 built = _build_etcd(cache, minor, version=version, scratch=scratch)
     return place.link_directory(f"go-{minor}", built)
 
@@ -125,7 +125,7 @@ def newest_release(module: str, minor: str, *, cwd: Path) -> str:
     known = run("go", "list", "-m", "-versions", module, cwd=cwd, seconds=120).split()
     patches = [int(match[1]) for version in known if (match := re.fullmatch(rf"v{re.escape(minor)}\.(\d+)", version))]
     if not patches:
-        raise NotServed(f"the module proxy knows no release of {module} {minor}")
+        raise NotServed(f"the Go module proxy has no release of {module} {minor}")
     return f"v{minor}.{max(patches)}"
 
 

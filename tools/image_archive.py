@@ -53,14 +53,14 @@ _FILES = {
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="tools.image_archive", description="Make the image as a file.")
-    parser.add_argument("dist", type=Path, metavar="DIST", help="the directory to write it to")
-    parser.add_argument("--registry", default="ghcr.io/etcd-dr", help="where the image is going to be")
+    parser = argparse.ArgumentParser(prog="tools.image_archive", description="Build the container image as a tar file.")
+    parser.add_argument("dist", type=Path, metavar="DIST", help="the output directory")
+    parser.add_argument("--registry", default="ghcr.io/etcd-dr", help="the registry to which the image will be pushed")
     asked = parser.parse_args()
     try:
         build(asked.dist, os.environ, name=f"{asked.registry}/etcd-dr:{__version__}")
     except NotServed as reason:
-        say(f"no image was made: {reason}")
+        say(f"cannot build the image: {reason}")
         return 1
     return 0
 
@@ -140,7 +140,7 @@ def _parts(environ: Mapping[str, str]) -> Path:
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in made_of) + sys.version.encode()).hexdigest()[:12]
     with cache.held():
         if (whole := cache.given_by(f"parts-{digest}")) is None:
-            say("laying out the image, once for all clones")
+            say("building the image layers (the result is cached for all clones)")
             with cache.partial() as scratch:
                 whole = scratch / f"parts-{digest}"
                 whole.mkdir()

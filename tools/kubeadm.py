@@ -51,11 +51,11 @@ def build(environ: Mapping[str, str]) -> Kit:
         if programs is None:
             if not is_installed():
                 raise NotServed("Go is not installed")
-            say("installing the Kubernetes programs, once for all clones")
+            say("installing the Kubernetes binaries (the result is cached for all clones)")
             programs = kubernetes_programs.build(cache)
         node = cache.given_by(_disk_of(programs))
         if node is None:
-            say("making the nodes' disk (one to four minutes)")
+            say("building the node disk (1 to 4 minutes)")
             began = time.monotonic()
             with cache.partial() as scratch:
                 whole = scratch / _disk_of(programs)
@@ -63,7 +63,7 @@ def build(environ: Mapping[str, str]) -> Kit:
                 for name, part in node_disk.build(scratch, programs=programs).items():
                     part.rename(whole / name)
                 node = cache.put_directory(_disk_of(programs), whole)
-            say(f"the nodes' disk: {node} ({time.monotonic() - began:.0f} s)")
+            say(f"node disk: {node} ({time.monotonic() - began:.0f} s)")
     return Kit(programs, node)
 
 

@@ -24,4 +24,4 @@ resolve pyproject.toml --constraints "$lock" --no-annotate --output-file $image/
 resolve - --constraints "$lock" --no-annotate --output-file tools/kubernetes-validate.lock --upgrade <<END
 kubernetes-validate>=1.37
 END
-echo "make: $lock, $image/requirements.lock and $image/build.lock are resolved; install the first with: make test" >&2
+echo "make: $lock, $image/requirements.lock and $image/build.lock were updated. Run make test to install the new versions." >&2

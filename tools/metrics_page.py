@@ -15,23 +15,23 @@ PAGE = REFERENCE / "metrics.md"
 _INTRODUCTION = """\
 # Metrics
 
-<!-- Made from the metrics by `python -m tools.metrics_page`. -->
+<!-- Generated from the metric definitions by `python -m tools.metrics_page`. -->
 
-The operator serves them at `/metrics` (`operator.listen`). Gauges are made at each scrape: about snapshots they say
-what the *store* holds, not what a job believes it did, and a member or finding that is gone leaves no series behind.
-"Not known" is the absence of a series; "never" is 0.
+The operator serves Prometheus metrics at `/metrics` on `operator.listen`. Gauges are computed at each scrape. Snapshot
+gauges reflect the contents of the store, not the results of jobs. If a member or finding disappears, so does its series.
+An absent series means "unknown", and 0 means "never".
 
-`cluster` and `store` are the names in the configuration. Counters begin at 0 with each start of the process; each has a
-`…_created` series with that moment. Every result of every cluster is there from the start, so `increase()` sees the
-first failure, too; only a series with a `code` appears with its first error. The chart has [alerts](../alerts.md) and
-[dashboards](../dashboards.md) for them.
+The `cluster` and `store` labels are the names from the configuration. Counters start at 0 when the process starts, and
+each counter has a `…_created` series with that time. Every result of every cluster is initialized at startup, so
+`increase()` also detects the first failure. The exception is a series with a `code` label, which appears with its first
+error. The chart includes [alerts](../alerts.md) and [dashboards](../dashboards.md) for these metrics.
 """
 
 
 def page() -> str:
     """Return the whole page."""
     rows: dict[str, list[str]] = {section: [] for section in SECTIONS}
-    rows["Schedule and runs"].append("| `etcd_dr_build_info` | version | always 1; alert on its absence |")
+    rows["Schedule and jobs"].append("| `etcd_dr_build_info` | version | Always 1. Alert if this metric is absent. |")
     for table in GAUGES:
         for each in table.rows:
             labels = f"{table.labels} {each.labels}".split()
@@ -42,7 +42,7 @@ def page() -> str:
     parts = [_INTRODUCTION]
     for section, lines in rows.items():
         note = textwrap.fill(linked(SECTIONS.get(section, "")), 120, break_on_hyphens=False, break_long_words=False)
-        table_text = "\n".join(["| metric | labels | meaning |", "| --- | --- | --- |", *lines])
+        table_text = "\n".join(["| Metric | Labels | Description |", "| --- | --- | --- |", *lines])
         parts.append("\n\n".join(filter(None, (f"## {section}", note, f"{linked(table_text)}\n"))))
     return "\n".join(parts)
 

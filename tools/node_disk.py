@@ -118,7 +118,7 @@ def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
     what is large in it is never written to again. `disk` is the rest, of which each node needs a copy.
     """
     if os.geteuid() != 0:
-        raise NotServed("only root can make the nodes' disk")
+        raise NotServed("building the node disk requires root")
     disk = scratch / "disk"
     _unpack_debian(scratch, disk)
     for unit in _MASKED_UNITS:

@@ -27,7 +27,7 @@ def gather_etcd(target: Path, environ: Mapping[str, str], *, given: Path | None 
     """
     found = _given(given) if given else _released(Place(shared_cache(environ) / "packed-etcd"))
     if not found:
-        raise NotServed(f"{given}: no etcd and etcdctl in there, nor in directories called etcd-*")
+        raise NotServed(f"cannot find etcd and etcdctl in {given} or in its etcd-* subdirectories")
     for minor, directory in found.items():
         copied = target / f"etcd-{minor}"
         copied.mkdir(parents=True)
@@ -61,7 +61,7 @@ def _built(cache: Place, module: Path) -> Path:
     digest = hashlib.sha256(made_of + run("go", "version").encode()).hexdigest()[:12]
     source = f"{module.name}-{digest}"
     if (built := cache.given_by(source)) is None:
-        say(f"building etcd {module.name}, once for all clones (prints nothing for up to five minutes)")
+        say(f"building etcd {module.name} (up to 5 minutes without output; the result is cached for all clones)")
         with cache.partial() as scratch:
             run("sh", _SCRIPT, scratch, module.name, seconds=1800)
             built = cache.put_directory(source, (scratch / f"etcd-{module.name}").rename(scratch / source))

@@ -32,7 +32,7 @@ def draw(place: Path, *, whole: bool = False) -> list[Path]:
     """Write all pictures below `place` and return their paths. `whole`: each as long as its page."""
     program = find_chromium()
     if program is None:
-        raise SystemExit("no chromium on PATH or in .tools: run `make tools-all`, or install it")
+        raise SystemExit("cannot find chromium in PATH or in .tools. Install it, or run `make tools-all`.")
     written = []
     with served() as client, tempfile.TemporaryDirectory() as scratch, Chromium(program, Path(scratch)) as browser:
         for name, (path, look) in PICTURES.items():

@@ -52,7 +52,7 @@ def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | 
     except FileNotFoundError as error:
         raise NotServed(f"{command[0]} is not installed") from error
     except subprocess.TimeoutExpired as error:
-        raise NotServed(f"{command[0]} took longer than {seconds} s") from error
+        raise NotServed(f"{command[0]} timed out after {seconds} s") from error
     if done.returncode != 0:
         raise NotServed(f"{Path(str(command[0])).name}: {_complaint(done.stderr) or f'exit status {done.returncode}'}")
     return done.stdout
@@ -89,7 +89,7 @@ class Place:
             try:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
-                say(f"waiting for another process that fills {self.root}")
+                say(f"waiting for another process to finish installing into {self.root}")
                 fcntl.flock(lock, fcntl.LOCK_EX)
             for stale in self.root.glob(".partial-*"):
                 shutil.rmtree(stale, ignore_errors=True)
@@ -108,7 +108,7 @@ class Place:
         """
         found = {name: path for name in ETCD_PROGRAMS if (path := find(name)) is not None}
         if "etcd" not in found:
-            raise NotServed(f"{source} holds no etcd program")
+            raise NotServed(f"{source} does not contain an etcd binary")
         found["etcd"].chmod(0o755)
         entry = self.root / f"etcd-{reported_version(found['etcd'])}"
         if not entry.exists():

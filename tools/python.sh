@@ -7,7 +7,7 @@ for candidate in ${PYTHON:-python3 python3.14 python3.13 python3.12 python3.11};
   if fit "$candidate"; then python=$candidate; break; fi
 done
 if [ -z "$python" ]; then
-  echo "make: Python 3.11 or newer is needed, and ${PYTHON:-python3} is not one." >&2
-  echo "      Install it (Debian: apt-get install python3 python3-venv), or name one: make PYTHON=/path/to/python3.12" >&2
+  echo "make: Python 3.11 or newer is required, but ${PYTHON:-python3} is older or missing." >&2
+  echo "      Install it (Debian: apt-get install python3 python3-venv), or specify an interpreter: make PYTHON=/path/to/python3.12" >&2
   exit 1
 fi

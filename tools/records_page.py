@@ -55,10 +55,11 @@ RECORDS: Mapping[str, type[Model]] = {
 _INTRODUCTION = """\
 # Records in the store
 
-<!-- Made from the models by `python -m tools.records_page`; change the descriptions there. -->
+<!-- Generated from the models by `python -m tools.records_page`. Edit the descriptions in the models. -->
 
-Every field of the JSON records that [lie in a store](../stored-format.md), which says what holds for all of them. `[]` is
-for each entry of a list. What may be absent was not looked at, or was written by an earlier etcd-dr.
+This page lists every field of the JSON records in a store. For the rules that apply to all records, see the
+[stored format](../stored-format.md). `[]` marks the entries of a list. An optional field is absent if its value was not
+collected, or if an earlier release wrote the record.
 """
 _WORDS: Mapping[Any, str] = {
     str: "text",

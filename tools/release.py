@@ -34,7 +34,7 @@ _SIGNER = "releases@etcd-dr"
 _VERSIONS = {
     "the package": ("operator/etcd_dr/__init__.py", r'^__version__ = "(.+)"$'),
     "the chart": ("charts/etcd-dr/Chart.yaml", r"^version: (.+)$"),
-    "the chart's program": ("charts/etcd-dr/Chart.yaml", r'^appVersion: "(.+)"$'),
+    "the chart's appVersion": ("charts/etcd-dr/Chart.yaml", r'^appVersion: "(.+)"$'),
     "the image": ("deploy/Dockerfile", r"^ARG VERSION=(.+)$"),
 }
 _TO_FILL_IN = {
@@ -47,16 +47,20 @@ _TO_FILL_IN = {
 }
 """What the example names, and no cluster has."""
 _MANIFEST = """\
-# {name} for a cluster that kubeadm made: a proven snapshot every hour, encrypted, in a bucket of S3, and a watch over etcd.
+# {name} for a kubeadm cluster. It saves a verified, encrypted snapshot to S3 every hour and monitors etcd.
 #
-# Replace each CHANGE-ME below: the store's keys, the addresses of the control-plane nodes (fewer or more lines, as you have
-# nodes), the bucket and its region (another store than AWS also needs `endpoint: https://...` beside them), and the recipient,
-# which `etcd-dr keygen` prints: keep the key that it makes outside the cluster. Then:
+# Replace each CHANGE-ME below:
+# - The access key and secret key of the store.
+# - The addresses of the control-plane nodes, one line per node.
+# - The bucket and its region. For a store other than AWS, also add `endpoint: https://...`.
+# - The recipient (public key) that `etcd-dr keygen` prints. Keep the private key outside the cluster.
+#
+# Then run:
 #
 #   kubectl apply --server-side -f {name}-kubeadm.yaml
 #   kubectl -n kube-system logs deployment/etcd-dr
 #
-# Talos, an etcd outside the cluster, two replicas, alerts: {name}.tgz, the chart.
+# For Talos, an external etcd, two replicas or alerts, use the Helm chart ({name}.tgz).
 ---
 apiVersion: v1
 kind: Secret
@@ -70,19 +74,19 @@ stringData:
 """
 _PUBLISHING = """\
 #!/bin/sh
-# Publishes {release.name}, made from commit {release.commit}:
-# the image, the chart, and the release on GitHub with all files. Log in first:
+# Publishes {release.name}, built from commit {release.commit}:
+# the image, the chart, and the GitHub release with all files. Log in first:
 #
 #   skopeo login {host}; helm registry login {host}; gh auth login
 #
-# If it stops, mend the cause and run it again: the same may be pushed twice.
+# If the script fails, fix the cause and run it again. Pushing the same files twice is safe.
 set -eu
 cd "$(dirname "$0")"
 sha256sum --check --quiet SHA256SUMS
 skopeo copy oci-archive:{image_file} docker://{release.image}
 helm push {release.name}.tgz oci://{release.registry}/charts
 gh release create v{release.version} --target {release.commit} --title {release.name} \\
-  --notes 'What changes for you is in CHANGELOG.md; how to check these files in docs/releasing.md.' \\
+  --notes 'See CHANGELOG.md for the changes, and docs/releasing.md for how to verify these files.' \\
   SHA256SUMS* {files}
 """
 
@@ -122,7 +126,7 @@ def read_release(project: Path, *, registry: str) -> Release:
     if changed := run("git", "status", "--porcelain", cwd=project).splitlines():
         listed = ", ".join(line[3:] for line in changed[:5])
         raise NotServed(
-            f"{len(changed)} files are not committed ({listed}); commit them, or: git stash --include-untracked"
+            f"the working tree has uncommitted changes ({listed}). Commit them, or run `git stash --include-untracked`."
         )
     commit, committed_at = run("git", "log", "-1", "--format=%H %ct", cwd=project).split()
     tagged = run(
@@ -130,7 +134,8 @@ def read_release(project: Path, *, registry: str) -> Release:
     ).split()
     if tagged and tagged[-1] != commit:
         raise NotServed(
-            f"{version} is released already: the tag v{version} is {tagged[-1][:12]}. Raise the version, or check that out"
+            f"version {version} is already released: tag v{version} points to {tagged[-1][:12]}. Increase the "
+            "version, or check out that tag."
         )
     return Release(version, commit, int(committed_at), registry.strip("/"))
 
@@ -165,7 +170,7 @@ def lay_out(release: Release, dist: Path, *, scratch: Path, parts: Sequence[Part
 
 def _need_empty(dist: Path) -> None:
     if dist.exists() and (there := sorted(path.name for path in dist.iterdir())):
-        raise NotServed(f"{dist} holds {there[0]} and {len(there) - 1} more already; move them away, or: rm -r {dist}")
+        raise NotServed(f"{dist} is not empty (it contains {there[0]}). Move the files, or run `rm -r {dist}`.")
 
 
 def _digest(file: Path) -> str:
@@ -199,7 +204,9 @@ def _replace(file: Path, texts: Mapping[str, str]) -> None:
     body = file.read_text(encoding="utf-8")
     for old, new in texts.items():
         if body.count(old) != 1:
-            raise NotServed(f"{file.name} has {old.strip()!r} {body.count(old)} times, and not once")
+            raise NotServed(
+                f"expected exactly one occurrence of {old.strip()!r} in {file.name}, found {body.count(old)}"
+            )
         body = body.replace(old, new)
     file.write_text(body, encoding="utf-8")
 
@@ -214,7 +221,7 @@ def make_manifest(release: Release, directory: Path) -> None:
     rendered = render(_helm(), directory / f"{release.name}.tgz", values=example, namespace="kube-system")
     for known, asked in _TO_FILL_IN.items():
         if known not in rendered:
-            raise NotServed(f"{example.name} does not name {known} any more")
+            raise NotServed(f"{example.name} no longer contains {known}")
         rendered = rendered.replace(known, asked)
     documents = rendered.removeprefix("---\n").split("\n---\n")
     documents.sort(key=lambda each: "\nkind: ConfigMap\n" not in each)
@@ -248,7 +255,7 @@ def _tool(release: Release, name: str, *arguments: str | Path) -> None:
         [sys.executable, "-m", f"tools.{name}", *arguments], cwd=_PROJECT, env=release.environment, check=False
     )
     if done.returncode != 0:
-        raise NotServed(f"python -m tools.{name} ended with {done.returncode}")
+        raise NotServed(f"python -m tools.{name} exited with status {done.returncode}")
     say(f"{name}: {time.monotonic() - began:.0f} s")
 
 
@@ -259,15 +266,22 @@ def sign(dist: Path, key: Path) -> str:
     """
     command: list[str | Path] = ["ssh-keygen", "-Y", "sign", "-n", "file", "-f", key, SUMS]
     if subprocess.run(command, cwd=dist, check=False).returncode != 0:
-        raise NotServed(f"{dist} is complete, but not signed. Again: cd {dist} && {shlex.join(map(str, command))}")
+        raise NotServed(
+            f"the release in {dist} was built, but signing failed. To retry, run:\n  cd {dist} && "
+            f"{shlex.join(map(str, command))}"
+        )
     signature = SshSignature.parse(from_armor((dist / f"{SUMS}.sig").read_bytes()))
     return f"{_SIGNER} {signature.key_text}"
 
 
 def main() -> None:
-    arguments = argparse.ArgumentParser(prog="make release", description="Lay a release into dist/.")
-    arguments.add_argument("--registry", default="ghcr.io/etcd-dr", help="where image and chart are going to be")
-    arguments.add_argument("--sign-key", type=lambda path: Path(path).expanduser().absolute(), help="an SSH key")
+    arguments = argparse.ArgumentParser(prog="make release", description="Build the release artifacts in dist/.")
+    arguments.add_argument(
+        "--registry", default="ghcr.io/etcd-dr", help="the registry to which the image and the chart will be pushed"
+    )
+    arguments.add_argument(
+        "--sign-key", type=lambda path: Path(path).expanduser().absolute(), help="the SSH key that signs the checksums"
+    )
     asked = arguments.parse_args()
     dist = _PROJECT / "dist"
     try:
@@ -278,16 +292,17 @@ def main() -> None:
         signer = sign(dist, asked.sign_key) if asked.sign_key is not None else None
     except NotServed as reason:
         sys.exit(f"make release: {reason}")
-    say(f"dist/ has {release.name} of commit {release.commit[:12]}:")
+    say(f"built {release.name} from commit {release.commit[:12]} in dist/:")
     for file in sorted(dist.iterdir()):
         say(f"  {file.stat().st_size / 1e6:6.1f} MB  {file.name}")
     if signer is None:
-        say("nothing is signed. Before you publish: ssh-keygen -Y sign -n file -f ~/.ssh/id_ed25519 dist/SHA256SUMS")
-    say(
-        f"users put `{signer or f'{_SIGNER} YOUR-PUBLIC-KEY'}` into allowed_signers, and check it with (docs/releasing.md):"
-    )
+        say(
+            "the release is not signed. Before you publish it, run:\n  ssh-keygen -Y sign -n file -f "
+            "~/.ssh/id_ed25519 dist/SHA256SUMS"
+        )
+    say(f"to verify the release, users add `{signer or f'{_SIGNER} YOUR-PUBLIC-KEY'}` to allowed_signers and run:")
     say(f"  ssh-keygen -Y verify -f allowed_signers -I {_SIGNER} -n file -s {SUMS}.sig < {SUMS}")
-    say("publish it, where you are logged in: sh dist/publish.sh")
+    say("to publish the release, log in to the registry and to GitHub, then run:\n  sh dist/publish.sh")
 
 
 if __name__ == "__main__":

@@ -10,7 +10,7 @@ generator=$("$python" -c 'import tomllib; print(*tomllib.load(open("pyproject.to
 # grpcio-tools 1.66 still imports pkg_resources, which newer setuptools no longer carry.
 "$scratch/bin/python" -m pip install --quiet $generator 'setuptools<80'
 protos=$(find operator -name '*.proto')
-[ -n "$protos" ] || { echo 'make: there are no .proto files' >&2; exit 1; }
+[ -n "$protos" ] || { echo 'make: no .proto files were found' >&2; exit 1; }
 # Talos is spoken to over grpclib, because grpcio cannot (docs/decisions.md, 1); everything else over grpcio.
 PATH=$scratch/bin:$PATH "$scratch/bin/python" -m grpc_tools.protoc -I operator \
   --python_out=operator --pyi_out=operator --grpclib_python_out=operator $(find operator -name '*.proto' -path '*/talos/*')
@@ -24,4 +24,4 @@ for pool in $(find operator -name pool.py -path '*/proto/*'); do
   package=$(echo "${folder#operator/}" | tr / .)
   sed -i "s/^from google.protobuf import descriptor_pool as/from $package import pool as/" "$folder"/*_pb2.py
 done
-echo "make: regenerated beside" $protos >&2
+echo "make: regenerated the stubs for" $protos >&2

@@ -14,15 +14,15 @@ fi
 
 if ! "$venv/bin/python" -m pip --version >/dev/null 2>&1; then
   if ! "$python" -c 'import venv, ensurepip' 2>/dev/null; then
-    echo "make: $python cannot make virtual environments: its venv or ensurepip module is missing." >&2
-    echo "      Install them first (Debian: apt-get install python3-venv)." >&2
+    echo "make: $python cannot create a virtual environment: the venv or ensurepip module is missing." >&2
+    echo "      Install the module first (Debian: apt-get install python3-venv)." >&2
     exit 1
   fi
   echo "make: building $venv with $("$python" --version)" >&2
   "$python" -m venv "$venv"
 fi
 total=$(cat "$lock" ${build_lock:+"$build_lock"} | grep -c '^[A-Za-z0-9].*==')
-echo "make: installing the $total packages of $lock (a minute the first time)" >&2
+echo "make: installing $total packages from $lock (about 1 minute on the first run)" >&2
 # What pip says of each package would be a page; the status comes last, because a pipe has that of its end only.
 {
   status=0
@@ -35,8 +35,8 @@ echo "make: installing the $total packages of $lock (a minute the first time)" >
     case $word in
       Collecting)
         count=$((count + 1))
-        if [ $((count % 20)) -eq 0 ]; then echo "make: $count of $total fetched" >&2; fi ;;
-      Installing) echo "make: all fetched, putting them in place" >&2 ;;
+        if [ $((count % 20)) -eq 0 ]; then echo "make: downloaded $count of $total packages" >&2; fi ;;
+      Installing) echo "make: download complete, installing the packages" >&2 ;;
       status) exit "$rest" ;;
     esac
   done

@@ -26,10 +26,18 @@ from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin
 from etcd_dr.domain.readiness.rpo_history import Stretch
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.domain.text import age, duration, is_ahead, long_duration, plain, size
-from etcd_dr.hints import ShellCommand, hint_parts
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.paste import Paste
 
 DASH = "\N{EN DASH}"
+_LABELS = {
+    "unproven": "unverified",
+    "sound": "ready",
+    "unsound": "not ready",
+    "obstacle": "blocker",
+    "doubt": "unknown",
+    "reservation": "warning",
+}
 _MOST_GAPS = 8
 _MOST_DRILLS = 31
 _MOST_ODD = 6
@@ -66,6 +74,16 @@ def commands(text: str, cluster: str = "") -> list[tuple[str, str]]:
     """
     parts = hint_parts(Paste({"cluster": cluster or None}).completed(text))
     return [(part.text, "command") if isinstance(part, ShellCommand) else (f"{part} ", "") for part in parts]
+
+
+def with_command(sentence: str, line: str) -> str:
+    """Return a hint that consists of a sentence and a command. Either can be empty."""
+    return hint(sentence, ShellCommand(line))
+
+
+def label(value: str) -> str:
+    """Return the text to display for an enumerated value of the API."""
+    return _LABELS.get(value, value)
 
 
 def clock(moment: datetime | None) -> str:
@@ -108,6 +126,8 @@ def _visible(value: Any) -> Any:
 
 
 _FILTERS: dict[str, Any] = {
+    "label": label,
+    "with_command": with_command,
     "ago": ago,
     "clock": clock,
     "commands": commands,
@@ -222,7 +242,7 @@ def _line_of(report: MonthlyReport) -> dict[str, Any]:
                 height = round(_BAR_HEIGHT * number / most, 1)
                 text = f"{when(begin).rsplit(' ', 1)[0]}: {day.taken} taken, {day.proven} verified"
                 bars.append(Bar(x + 0.3, round(width - 0.6, 2), kind, text, _BAR_HEIGHT - height, height))
-    held = [Bar(*place(report.since, report.until), "held", "held")] if report.since is not None else []
+    held = [Bar(*place(report.since, report.until), "held", "covered")] if report.since is not None else []
     marks = [
         (
             round(100 * ((drill.at - month.begin) / whole), 2),

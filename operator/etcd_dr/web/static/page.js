@@ -30,8 +30,8 @@
       if (time.textContent !== text) time.textContent = text;
     }
     if (failures > 1) {
-      lost.textContent = "Connection lost. What you see is as of " + liveTime.textContent + ", " +
-        ageText((now - Date.parse(liveTime.dateTime)) / 1000) + "; it may be different now.";
+      lost.textContent = "Connection lost. This page was last updated at " + liveTime.textContent + ", " +
+        ageText((now - Date.parse(liveTime.dateTime)) / 1000) + ". The current state may be different.";
     }
   };
 
