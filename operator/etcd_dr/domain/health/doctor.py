@@ -6,13 +6,15 @@ they stay explained, and the doctor's JSON has each of these findings under both
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 
 from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.health.report import Code, Finding, Severity, finding_document, worst_severity
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
-from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.nodes.talos import TalosReport, TalosRole
+from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout
 
 _SINGLE = "etcd.single"
@@ -30,40 +32,97 @@ _FOUND_BY_RULES = frozenset({"kubernetes_authority"})
 
 
 def _now(now: str, former: Code) -> Code:
-    return replace(former, remedy=f"Found as {now} now. {former.remedy}")
+    return replace(former, remedy=f"This problem is now reported as {now}. {former.remedy}")
 
 
 FORMER = (
-    _now("`quorum.lost`", Code(
-        "etcd.quorum_lost", "critical", "The API server answers nothing, every etcd call hangs.",
-        "Bring back nodes with their disks. A restore is the last way, because it loses what came after the snapshot.")),
-    _now("`quorum.no_tolerance`", Code(
-        "etcd.no_tolerance", "warning", "All works, and one node is down.",
-        "Take a snapshot, then bring the node back or replace it, before anything else is changed.")),
-    _now("`quorum.no_tolerance`", Code(
-        "etcd.single", "info", "There is one control plane node.",
-        "Its disk is the cluster: take snapshots often, and test a restore.")),
-    _now("`leader.several`", Code(
-        "etcd.several_leaders", "critical", "Members disagree about the leader.",
-        "Normal for seconds during an election. If it stays, there are two clusters: decide by hand which one lives.")),
-    _now("`leader.none`, or `member.isolated` where others know a leader,", Code(
-        "etcd.no_leader", "warning", "etcd runs and no write goes through.",
-        "See which members are silent, and the network between them.")),
-    _now("`alarm.nospace`, `alarm.corrupt` or `alarm.other`", Code(
-        "etcd.alarm", "critical", "etcdserver: mvcc: database space exceeded; or writes are refused.",
-        "NOSPACE: compact, defragment one by one, disarm, in this order. CORRUPT: snapshot a healthy member, replace the "
-        "other.")),
-    _now("`member.applied_lag`", Code(
-        "etcd.behind", "warning", "A member answers with old data.",
-        "Look at its disk; a snapshot is not taken from it.")),
-    _now("`db.near_quota` or `db.fragmented`", Code(
-        "etcd.database_size", "info, warning", "The database nears its quota, or is mostly free space.",
-        "Defragment one member at a time; find out what writes so much.")),
-    _now("`certificate.expired` or `certificate.expiring`", Code(
-        "talos.certificate", "warning, critical", "Everything is refused from one day to the next.",
-        "Certificates of talosctl live for a year. Make a new one while the old one works, and keep one with os:admin "
-        "outside of the cluster, because those in pods live for six hours and die with etcd.")),
-)  # fmt: skip
+    _now(
+        "`quorum.lost`",
+        Code(
+            "etcd.quorum_lost",
+            "critical",
+            "The API server does not respond, and all etcd requests hang.",
+            "Bring the nodes back online with their disks. Restore a snapshot only as a last resort, because a "
+            "restore discards all writes after the snapshot.",
+        ),
+    ),
+    _now(
+        "`quorum.no_tolerance`",
+        Code(
+            "etcd.no_tolerance",
+            "warning",
+            "The cluster works, but one node is down.",
+            "Take a snapshot, then repair or replace the node before you make any other change.",
+        ),
+    ),
+    _now(
+        "`quorum.no_tolerance`",
+        Code(
+            "etcd.single",
+            "info",
+            "The cluster has only one control plane node.",
+            "The node's disk holds the only copy of the data. Take frequent snapshots and test a restore.",
+        ),
+    ),
+    _now(
+        "`leader.several`",
+        Code(
+            "etcd.several_leaders",
+            "critical",
+            "Members report different leaders.",
+            "This is normal for a few seconds during an election. If it persists, the members form two separate "
+            "clusters, and you must decide which cluster to keep.",
+        ),
+    ),
+    _now(
+        "`leader.none` (or `member.isolated` if other members have a leader)",
+        Code(
+            "etcd.no_leader",
+            "warning",
+            "etcd is running, but all writes fail.",
+            "Check which members are unreachable, and check the network between the members.",
+        ),
+    ),
+    _now(
+        "`alarm.nospace`, `alarm.corrupt` or `alarm.other`",
+        Code(
+            "etcd.alarm",
+            "critical",
+            "Writes are rejected, for example with `etcdserver: mvcc: database space exceeded`.",
+            "For NOSPACE, compact, defragment one member at a time, and then disarm the alarm. For CORRUPT, take a "
+            "snapshot from a healthy member and replace the corrupt member.",
+        ),
+    ),
+    _now(
+        "`member.applied_lag`",
+        Code(
+            "etcd.behind",
+            "warning",
+            "A member returns stale data.",
+            "Check the member's disk. etcd-dr does not take snapshots from a lagging member.",
+        ),
+    ),
+    _now(
+        "`db.near_quota` or `db.fragmented`",
+        Code(
+            "etcd.database_size",
+            "info, warning",
+            "The database is close to its quota, or consists mostly of free space.",
+            "Defragment one member at a time, and identify the source of the writes.",
+        ),
+    ),
+    _now(
+        "`certificate.expired` or `certificate.expiring`",
+        Code(
+            "talos.certificate",
+            "warning, critical",
+            "All requests are suddenly rejected.",
+            "talosctl certificates are valid for one year. Create a new certificate before the old one expires. "
+            "Keep an os:admin certificate outside the cluster, because certificates in pods are valid for only six "
+            "hours and are not renewed while etcd is down.",
+        ),
+    ),
+)
 
 _NAMES: Mapping[str, str] = {
     "quorum.lost": "etcd.quorum_lost",
@@ -96,17 +155,17 @@ class Unseen:
     question: str
     host: str
     failure: Failure
+    needed_role: str = ""
 
     def __str__(self) -> str:
-        return f"{self.question}{f' of {self.host}' if self.host else ''}: {self.failure.message}"
+        return f"{self.question}{f' on {self.host}' if self.host else ''}: {self.failure.message}"
 
     @property
     def reason(self) -> str:
         """The failure without the name of the call, so that questions with the same one can stand in one line."""
-        _, words, role = self.failure.message.partition("needs the role ")
-        if words:
-            return f"this takes the role {role}"
-        return "no answer in time" if self.failure.code == MemberTimeout.code else self.failure.message
+        if self.needed_role:
+            return f"requires the role {self.needed_role}"
+        return "the request timed out" if self.failure.code == MemberTimeout.code else self.failure.message
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,11 +202,11 @@ class DoctorReport:
     def summary(self) -> str:
         """The report in one line."""
         nodes, answering = self.observation.control_planes, self.observation.answering
-        text = f"{len(answering)} of {len(nodes)} control plane nodes answer"
+        text = f"{len(answering)} of {count(len(nodes), 'control plane node')} reachable"
         worst = [f for f in self.findings if f.severity.rank > Severity.INFO.rank]
         if worst:
             about = f"{worst[0].member}: " if worst[0].member else ""
-            more = f", and {len(worst) - 1} more" if len(worst) > 1 else ""
+            more = f" (and {count(len(worst) - 1, 'more finding')})" if len(worst) > 1 else ""
             text += f"; {about}{worst[0].summary}{more}"
         return f"{self.severity.upper()} {self.cluster}: {text}"
 
@@ -185,9 +244,16 @@ def _unseen(seen: TalosObservation) -> Iterator[Unseen]:
             failure = getattr(node, question).failure
             if failure is not None and node.answers:
                 is_ours = failure.code == AccessDenied.code
-                yield Unseen(question, "" if is_ours else node.host, failure)
+                yield Unseen(question, "" if is_ours else node.host, failure, _needed_role(failure, seen.roles))
     if seen.kubernetes.failure is not None:
-        yield Unseen("kubernetes", "", seen.kubernetes.failure)
+        yield Unseen("kubernetes", "", seen.kubernetes.failure, _needed_role(seen.kubernetes.failure, seen.roles))
+
+
+def _needed_role(failure: Failure, own_roles: Sequence[str]) -> str:
+    """Return the Talos role that a denial mentions and that the certificate lacks, or an empty string."""
+    if failure.code != AccessDenied.code:
+        return ""
+    return next((role for role in re.findall("|".join(TalosRole), failure.message) if role not in own_roles), "")
 
 
 def _talos_node(node: TalosReport) -> dict[str, object]:

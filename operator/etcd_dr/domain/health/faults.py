@@ -14,13 +14,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from etcd_dr.domain.health.cluster_view import place_of, same_place
-from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.health.log_causes import Cause, fill_hint
 from etcd_dr.domain.health.report import Code
 from etcd_dr.domain.nodes.etcd import DataState, Launch
+from etcd_dr.hints import ShellCommand, hint
 
 _FULL_BYTES = 16 << 20  # below this etcd cannot allocate its next WAL file for long
 _FIRST_REVISION = 1  # of a database to which no key was ever written
-ONLY_LOG = "the database is gone and the log is there, from which etcd makes a new one when it is started, if it can"
+ONLY_LOG = "the database is missing, but etcd may be able to rebuild it from the write-ahead log at startup"
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +37,8 @@ class Fault:
     """One fault. `summary` and `next_step` are the doctor's; `on_talos` is the next step there, where
     it is another one.
 
-    `evidence` is what a recovery notes of the member. `by_hand` is what a person does first where no step of a recovery
-    can remove it; beside its facts it may name the commands of a platform, as {platform.renew_all}.
+    `evidence` is what a recovery notes of the member. `by_hand` is a hint for the manual step if no recovery step
+    can fix the fault; beside its facts it may name the commands of a platform, as {platform.renew_all}.
     """
 
     codes: tuple[Code, ...] = ()
@@ -51,88 +52,182 @@ class Fault:
 FAULTS: Mapping[Cause, Fault] = {
     # A flag that was left from a rescue does nothing until the next start, and then ends every other member.
     Cause.FORCES_NEW_CLUSTER: Fault(
-        codes=(Code("etcd.forces_new_cluster", "warning",
-                    "After a reboot of one node the others end: the member has been permanently removed.",
-                    "It was left from a rescue. Take it out while all is well; no recovery starts etcd with it.",
-                    "--force-new-cluster in flags, variables, units, manifests, a --config-file, and Talos' extraArgs."),),
-        summary="etcd is set to start with --force-new-cluster ({place}), which throws every other member out",
-        next_step="Take it out before this node starts etcd again: {show}",
-        on_talos="Take it out before this node boots again: {edit}",
-        evidence="it is set to start with --force-new-cluster ({place}): its next start would throw every other member out of "
-        "the cluster",
-        by_hand="take --force-new-cluster out of {place}"),
+        codes=(
+            Code(
+                "etcd.forces_new_cluster",
+                "warning",
+                "After one node reboots, the other members exit with `the member has been permanently removed`.",
+                "The flag is left over from a manual recovery. Remove it while the cluster is healthy. etcd-dr "
+                "never starts etcd with this flag during a recovery.",
+                "Whether --force-new-cluster is set in flags, environment variables, systemd units, manifests, a "
+                "--config-file or the Talos extraArgs.",
+            ),
+        ),
+        summary="etcd is configured with --force-new-cluster ({place}), so its next start will remove all other "
+        "members",
+        next_step=hint(
+            "Remove the flag before etcd starts again on this node. To locate the flag, run:", ShellCommand("{show}")
+        ),
+        on_talos=hint("Remove the flag before this node reboots:", ShellCommand("{edit}")),
+        evidence="etcd is configured with --force-new-cluster ({place}), so its next start would remove all other "
+        "members from the cluster",
+        by_hand="Remove --force-new-cluster from {place}.",
+    ),
     # The process has its files open still, and what is in them may be the last copy (`COPY_HELD_OPEN`).
     Cause.FILES_GONE: Fault(
-        codes=(Code("data.missing", "critical", "etcd begins anew, or waits for members that do not come.",
-                    "An unmounted disk first: etcd writes into the mount point below it. Never start a member on an empty "
-                    "directory by hand.", "The directory that the manifest or unit names."),
-               Code("data.damaged", "critical", "A directory with a database and no WAL, or the other way round.",
-                    "A copy that was cut off, files that were deleted, or a disk with errors. Replace the member, or restore.",
-                    "Its files, the head of its first WAL file, and a few pages of a database that is not in use.")),
-        summary="the data directory {directory} {said}, and etcd still runs with what it holds open: that is gone when it ends",
-        next_step="Do not stop or restart it. It ends by itself within 30 s where a directory is gone, so make them anew: {make}\n"
-        "Then copy what it holds open: {copy}\n"
-        "Only then ask it for a snapshot, which older releases cannot send and may end from: "
-        "etcd-dr snapshot save --endpoint {url} {node}.db\n"
-        "Then let it be replaced, or rebuilt from: etcd-dr recover plan",
-        evidence="{lost} deleted from {directory} under the running process, which goes on with what it holds open: that is gone "
-        "when the process ends{soon}, at a restart{probe}, or when etcd begins its next file. Do not stop it"),
+        codes=(
+            Code(
+                "data.missing",
+                "critical",
+                "etcd starts with empty data, or waits indefinitely for other members.",
+                "First check whether the data disk is mounted. If it is not, etcd writes to the directory under the "
+                "mount point. Do not start a member manually on an empty directory.",
+                "The data directory that the manifest or systemd unit specifies.",
+            ),
+            Code(
+                "data.damaged",
+                "critical",
+                "The data directory has a database but no WAL, or a WAL but no database.",
+                "Common causes are an interrupted copy, deleted files and disk errors. Replace the member, or "
+                "restore a snapshot.",
+                "The files in the data directory, the header of the first WAL file, and a few database pages if the "
+                "database is not in use.",
+            ),
+        ),
+        summary="the data directory {directory} {said}, and etcd is running on deleted files that will be lost when "
+        "it exits",
+        next_step=hint(
+            "Do not stop or restart etcd. etcd exits within 30 s if one of its directories is missing, so recreate "
+            "the directories now:",
+            ShellCommand("{make}"),
+            "Then copy the deleted files that etcd still has open:",
+            ShellCommand("{copy}"),
+            "Take a snapshot only after the copy has finished. Older etcd releases cannot send a snapshot in this "
+            "state and may crash:",
+            ShellCommand("etcd-dr snapshot save --endpoint {url} {node}.db"),
+            "Then replace the member, or rebuild the cluster from it:",
+            ShellCommand("etcd-dr recover plan"),
+        ),
+        evidence="{lost} deleted from {directory} while etcd was running. Do not stop etcd. The deleted data is "
+        "still open, but will be lost when the process exits{soon}, when it is restarted{probe}, or when "
+        "etcd creates its next file",
+    ),
     Cause.DISK_FULL: Fault(
-        codes=(Code("disk.full", "warning, critical", "Writes fail, then etcd ends.",
-                    "Images, logs and journals first. A recovery needs the database's size once more.",
-                    "Free bytes on the file system of the data."),
-               Code("disk.inodes", "warning, critical", "No space left, though df shows some.",
-                    "Many small files: overlay layers, logs, sessions.",
-                    "Free inodes on the file system of the data.")),
-        summary="{free} are free under {directory}",
-        next_step="Make room (images, logs, journals; never files of etcd), or etcd stops: {look}",
-        evidence="{node} has {free} free beside its data",
-        by_hand="make room on its disk, and touch no file of etcd's own: df -h {directory}; "
-        "du -xh --max-depth=2 $(findmnt -no TARGET -T {directory}) | sort -h | tail"),
+        codes=(
+            Code(
+                "disk.full",
+                "warning, critical",
+                "Writes fail, and then etcd exits.",
+                "Delete images, logs and journals first. A recovery needs free disk space equal to the size of the "
+                "database.",
+                "The free space on the file system that contains the data directory.",
+            ),
+            Code(
+                "disk.inodes",
+                "warning, critical",
+                "Writes fail with `no space left on device`, although `df` shows free space.",
+                "Look for large numbers of small files, such as overlay layers, logs and session files.",
+                "The free inodes on the file system that contains the data directory.",
+            ),
+        ),
+        summary="low disk space: {free} free in {directory}",
+        next_step=hint(
+            "Free disk space, or etcd will stop. Delete images, logs or journals. Do not delete etcd's files. To "
+            "find large directories, run:",
+            ShellCommand("{look}"),
+        ),
+        evidence="the data disk on {node} is full ({free} free)",
+        by_hand=hint(
+            "Free disk space on the data disk. Do not modify or delete etcd's files. To find large directories, run:",
+            ShellCommand("df -h {directory}"),
+            ShellCommand("du -xh --max-depth=2 $(findmnt -no TARGET -T {directory}) | sort -h | tail"),
+        ),
+    ),
     Cause.ADDRESS_CHANGED: Fault(
-        codes=(Code("etcd.readdressed", "critical, warning, info",
-                    "Nodes came up with other addresses, and members do not find each other.",
-                    "While the quorum is held, the others are told the new ones. Without it they cannot be (siderolabs/talos#12720): "
-                    "give the old addresses back, or build a new cluster from the data.",
-                    "The addresses that etcd advertises on the node against the member's peer URLs."),),
-        summary="the others look for its member at {known}, and etcd is started here with {own}",
-        next_step="If the node's address changed, a recovery tells the others: etcd-dr recover plan. If the list is right, only the "
-        "flag is out of date, and etcd reads it no more. See which is the node's: {look}",
-        on_talos="Give the node its old address back. Where that cannot be, replace the member while there is quorum; without it: "
-        "etcd-dr recover plan",
-        evidence="{node} has another address: the others look for it at {known}, and it is started with {own}. Give it the old "
-        "address back, or, while the quorum is held, {way_out}"),
+        codes=(
+            Code(
+                "etcd.readdressed",
+                "critical, warning, info",
+                "Members cannot reach each other after nodes restarted with different addresses.",
+                "If the cluster has quorum, update the peer URLs. Without quorum, peer URLs cannot be changed "
+                "(siderolabs/talos#12720). In that case, restore the old addresses or rebuild the cluster from the "
+                "existing data.",
+                "The addresses that etcd advertises on the node, compared with the member's peer URLs.",
+            ),
+        ),
+        summary="the member is registered with the peer URL {known}, but etcd on this node is configured with {own}",
+        next_step=hint(
+            "Check the node's addresses:",
+            ShellCommand("{look}"),
+            "If the registered URL is correct, only the flag is out of date, and etcd no longer uses it. If the "
+            "node's address has changed, update the member list with a recovery:",
+            ShellCommand("etcd-dr recover plan"),
+        ),
+        on_talos=hint(
+            "Restore the node's previous address. If that is not possible, replace the member while the cluster has "
+            "quorum. If quorum is already lost, plan a recovery:",
+            ShellCommand("etcd-dr recover plan"),
+        ),
+        evidence="the address of {node} has changed. The member is registered at {known}, but etcd is configured "
+        "with {own}. Restore the previous address or, if the cluster has quorum, {way_out}",
+    ),
     Cause.NO_SPACE: Fault(
-        codes=(Code("alarm.nospace", "critical", "The quota was reached, and the whole cluster refuses writes.",
-                    "Compact, defragment, disarm, in this order: etcd-dr docs runbooks/space"),),
-        summary="alarm NOSPACE: the database reached its quota, and the whole cluster refuses writes",
+        codes=(
+            Code(
+                "alarm.nospace",
+                "critical",
+                "The database has reached its quota, and the cluster rejects all writes.",
+                "Compact, defragment, and then disarm the alarm. See `etcd-dr docs runbooks/space`.",
+            ),
+        ),
+        summary="alarm NOSPACE: the database has reached its quota, and the cluster rejects all writes",
         next_step="{make_room}",
-        evidence="it has the alarm NOSPACE: the database reached its quota"),
+        evidence="the NOSPACE alarm is active because the database has reached its quota",
+    ),
     # Older releases raise it falsely: etcd-io/etcd#15919, #18274.
     Cause.FALSE_CORRUPT: Fault(
-        codes=(Code("alarm.corrupt", "critical", "etcd found its data to differ between members.",
-                    "Compare hashes before disarming: etcd-dr docs runbooks/divergence"),),
-        summary="alarm CORRUPT: its data differs from the other members', and the cluster refuses requests",
-        next_step="Do not disarm yet. Older versions raise it falsely (etcd#15919, etcd#18274): compare the hashes first, then "
-        "replace the odd member: {compare}",
-        evidence="it has the alarm CORRUPT, but its hash equals the majority's: the alarm is false"),
+        codes=(
+            Code(
+                "alarm.corrupt",
+                "critical",
+                "etcd detected that the data differs between members.",
+                "Compare the members' hashes before you disarm the alarm. See `etcd-dr docs runbooks/divergence`.",
+            ),
+        ),
+        summary="alarm CORRUPT: this member's data differs from the other members' data, and the cluster rejects "
+        "requests",
+        next_step=hint(
+            "Do not disarm the alarm yet. Older etcd versions can raise false CORRUPT alarms (etcd#15919, "
+            "etcd#18274). Compare the hashes first:",
+            ShellCommand("{compare}"),
+            "Then replace the member whose hash differs.",
+        ),
+        evidence="the CORRUPT alarm is a false alarm, because the member's hash matches the majority",
+    ),
     # The codes are those of the rules on certificates, which say more of each one.
     Cause.CERTIFICATE_EXPIRED: Fault(
-        evidence="the certificate behind {source} expired at {ended_at}",
-        by_hand="renew its certificates{platform.renew_all}"),
+        evidence="the certificate of {source} expired at {ended_at}",
+        by_hand=hint("Renew the certificates.", "{platform.renew_all}"),
+    ),
     Cause.MANIFEST_WRONG: Fault(
-        evidence="nothing on {node} says how etcd is started: its manifest or unit is missing",
-        by_hand="correct how etcd is started, its certificates included, by what its log says: {platform.start_and_log}"),
+        evidence="the etcd manifest or systemd unit is missing on {node}",
+        by_hand=hint(
+            "Correct the errors in the etcd configuration or certificates that the log reports. To show the "
+            "configuration and the log, run:",
+            ShellCommand("{platform.start_and_log}"),
+        ),
+    ),
     Cause.LEARNER_BEHIND: Fault(
-        evidence="it has {share:.0%} of the leader's log; it may vote from 90% on"),
-}  # fmt: skip
+        evidence="the learner has applied {share:.0%} of the leader's log and needs at least 90% to be promoted"
+    ),
+}
 """By what they mean for a recovery."""
 
 
 def told(cause: Cause, *, on_talos: bool = False, **facts: object) -> tuple[str, str]:
     """Return what the doctor says of a fault, and its next step."""
     fault = FAULTS[cause]
-    return fault.summary.format(**facts), (fault.on_talos if on_talos else fault.next_step).format(**facts)
+    return fault.summary.format(**facts), fill_hint(fault.on_talos if on_talos else fault.next_step, facts)
 
 
 def noted(cause: Cause, **facts: object) -> Noted:
@@ -144,7 +239,9 @@ def what_is_damaged(*, has_wal: bool, has_database: bool, unreadable: Sequence[s
     """Return why no member starts on this data; without both parts it is empty, not damaged."""
     damage = list(unreadable)
     if has_wal != has_database:
-        damage.append("there is a WAL and no database" if has_wal else "there is a database and no WAL")
+        damage.append(
+            "the WAL exists but the database is missing" if has_wal else "the database exists but the WAL is missing"
+        )
     return "; ".join(damage)
 
 

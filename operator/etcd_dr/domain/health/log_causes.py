@@ -31,13 +31,14 @@ When a line was written, by etcd, the kubelet, Talos or a program of Kubernetes:
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 
 from etcd_dr.domain.health.report import Code
 from etcd_dr.domain.text import one_line
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 # embed/etcd.go, print, and etcdmain/etcd.go where 3.4 logs plain text; pkg/osutil/interrupt_unix.go, HandleInterrupts
 _STARTED = re.compile(
@@ -57,7 +58,10 @@ _SOUND_FILE = (
     r"(?!.*(no space left|quota exceeded|file too large|permission denied|read-only file system|too many open files"
     r"|cannot allocate memory))"
 )
-_KEEP = "Keep its data as it is: etcd-dr recover plan, which moves it aside before anything replaces it"
+_KEEP = hint(
+    "Do not modify the data directory. Plan a recovery, which moves the data aside before replacing it:",
+    ShellCommand("etcd-dr recover plan"),
+)
 # embed/config_logging.go: another client's certificate was refused, which ends no member
 _OF_OTHERS = re.compile("rejected connection.*(bad certificate|unknown (certificate )?authority)", re.IGNORECASE)
 _MOST_LINES = 3
@@ -104,13 +108,16 @@ class Consequence:
 
 
 _WRONG_START = Consequence(Cause.MANIFEST_WRONG)
+SLOW_DISK = (
+    "Another process is writing to the disk, or the disk is too slow for etcd. An fsync should take less than 10 ms."
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogCause(Code):
     """A cause with the pattern of its words; case does not matter.
 
-    `summary` follows "etcd's log says that" and "its log says that", so it names neither again. `next_step` may name
+    `summary` is a complete clause that can follow "the etcd log shows that". `next_step` is a hint that may name
     commands for the node, such as {flags} and {df} (`findings.logs`); `on_talos` is the next step where Talos does by
     itself what is done by hand elsewhere. `while_running`: counts against a member that runs, too; what does not is
     over once it has served. `repeated_within`: while it lasts, a program that runs says it again within this time, None
@@ -119,7 +126,7 @@ class LogCause(Code):
     overlooks causes without it.
     """
 
-    checked: str = "The end of etcd's log: the container's files, crictl, or the journal."
+    checked: str = "The end of the etcd log, read from the container's log files, crictl or the journal."
     pattern: str
     summary: str
     next_step: str
@@ -165,236 +172,465 @@ class LogCause(Code):
 
 CAUSES: tuple[LogCause, ...] = (
     # rafthttp/peer.go and etcdserver/server.go, ErrMemberRemoved
-    LogCause("log.removed", "warning", "the member has been permanently removed from the cluster.",
-        "The others have quorum: it joins anew with an empty directory. A full recovery would be wrong.",
+    LogCause(
+        "log.removed",
+        "warning",
+        "etcd logs `the member has been permanently removed from the cluster`.",
+        "The other members have quorum, so do not run a full recovery. Rejoin the member with an empty data directory.",
         pattern=r"permanently removed from the cluster",
         summary="the member was removed from the cluster",
-        next_step="The others are fine, this is no disaster. See that its id is no member any more (etcd-dr members), then "
-        "let it join anew with an empty directory: etcd-dr recover plan",
-        for_recovery=Consequence(is_removed=True)),
+        next_step=hint(
+            "The other members are not affected. Verify that this member's ID is no longer in the member list:",
+            ShellCommand("etcd-dr members"),
+            "Then rejoin the member with an empty data directory:",
+            ShellCommand("etcd-dr recover plan"),
+        ),
+        for_recovery=Consequence(is_removed=True),
+    ),
     # rafthttp/http.go, errClusterIDMismatch
-    LogCause("log.cluster_id", "critical", "request cluster ID mismatch.",
-        "Some members were restored and others were not. All must come from the same restore.",
+    LogCause(
+        "log.cluster_id",
+        "critical",
+        "etcd logs `request cluster ID mismatch`.",
+        "Only some of the members were restored. All members must come from the same restore.",
         pattern=r"cluster ID mismatch",
-        summary="it meets members of another cluster",
-        next_step="Its data, or theirs, is of another cluster: a restore on one node only, or a node that was not wiped. Wipe "
-        "nothing before it is clear which one is right: etcd-dr members; etcd-dr recover plan",
+        summary="the member and its peers have different cluster IDs",
+        next_step=hint(
+            "Either this member or its peers have data from another cluster. This happens if only one node was "
+            "restored, or if a reused node was not wiped. Do not wipe any node until you know which data is "
+            "correct. Compare the members, then plan a recovery:",
+            ShellCommand("etcd-dr members"),
+            ShellCommand("etcd-dr recover plan"),
+        ),
         while_running=True,
-        for_recovery=Consequence()),
+        for_recovery=Consequence(),
+    ),
     # bbolt freelist.go and db.go; bbolt#335, etcd-io/etcd#18642. A file that was cut short ends in a memory fault, and a
     # page of nonsense in an index that is out of range.
-    LogCause("log.database_damaged", "critical", "panic: freepages, page already freed, invalid database.",
-        "A power loss or a bad disk. With quorum, replace the member; without, its readable part may still be the best "
-        "that there is: recover plan compares.",
+    LogCause(
+        "log.database_damaged",
+        "critical",
+        "etcd crashes with `panic: freepages`, `page already freed` or `invalid database`.",
+        "The usual cause is a power loss or a faulty disk. If the cluster has quorum, replace the member. Without "
+        "quorum, the readable part of this database may still be the best available data. `etcd-dr recover plan` "
+        "compares the sources.",
         pattern=r"freepages: |freelist: .*panic|invalid freelist|page \d+ already freed|invalid database|unexpected page"
         r"|assertion failed: page|file size too small|invalid page type|open database.*(checksum error|version mismatch)"
         r"|unexpected fault address|panic: runtime error: (slice bounds|index) out of range",
-        summary="its database is damaged",
-        next_step=f"Restarting does not help. {_KEEP}. While the others hold quorum, it is replaced and nothing is lost.",
+        summary="the database is damaged",
+        next_step=hint(
+            "Restarting etcd does not help. If the other members have quorum, this member can be replaced without "
+            "data loss.",
+            _KEEP,
+        ),
         repeated_within=None,
-        for_recovery=Consequence(is_damage=True, spoils_database=True)),
+        for_recovery=Consequence(is_damage=True, spoils_database=True),
+    ),
     # wal/wal.go, wal/decoder.go, raft/log.go; raft/raft.go, validate: a WAL without its first record has no member id. 3.7
     # ends in a memory fault before that, and only etcdserver/bootstrap.go has said whom it restarts.
     # etcd puts a damaged snapshot file aside by itself and goes on ("snap: crc mismatch").
-    LogCause("log.wal_damaged", "critical", "walpb: crc mismatch; wal: file not found; tocommit is out of range.",
-        "Files of the WAL are damaged or were deleted. With quorum, replace the member.",
+    LogCause(
+        "log.wal_damaged",
+        "critical",
+        "etcd logs `walpb: crc mismatch`, `wal: file not found` or `tocommit is out of range`.",
+        "WAL files are damaged or were deleted. If the cluster has quorum, replace the member.",
         pattern=r"(?<!snap: )crc mismatch|wal: (file not found|max entry size|slice bounds)|cannot use none as id"
         r'|restarting local member","cluster-id":"0"'
         rf"|(failed to (open|read) WAL|(open|read) wal error){_SOUND_FILE}"
         r"|tocommit\(\d+\) is out of range|\.wal: (no such file|file does not exist)",
-        summary="its write-ahead log is damaged or incomplete",
-        next_step=f"Restarting does not help, and deleting WAL files makes it worse. {_KEEP}.",
+        summary="the write-ahead log is damaged or incomplete",
+        next_step=hint(
+            "Restarting etcd does not help. Do not delete WAL files, because that makes the damage worse.", _KEEP
+        ),
         repeated_within=None,
-        for_recovery=Consequence(is_damage=True)),
+        for_recovery=Consequence(is_damage=True),
+    ),
     # etcdserver/storage/backend.go, recoverSnapshotBackend
-    LogCause("log.snapshot_missing", "critical", "failed to recover v3 backend from snapshot.",
-        "A directory that was copied while etcd ran, or a part of it. With quorum, replace the member.",
+    LogCause(
+        "log.snapshot_missing",
+        "critical",
+        "etcd logs `failed to recover v3 backend from snapshot`.",
+        "The data directory was copied while etcd was running, or is incomplete. If the cluster has quorum, replace "
+        "the member.",
         pattern=r"failed to (find|recover).*(database|backend).*snapshot|recovering backend from snapshot error"
         r"|no available snapshot",
-        summary="its database does not fit its write-ahead log",
-        next_step=f"A part of the directory was deleted or copied from elsewhere. {_KEEP}.",
+        summary="the database does not match the write-ahead log",
+        next_step=hint("Part of the data directory was deleted or copied from another location.", _KEEP),
         repeated_within=None,
-        for_recovery=Consequence(is_damage=True)),
+        for_recovery=Consequence(is_damage=True),
+    ),
     # etcdserver/bootstrap.go, bootstrapNewClusterNoWAL
-    LogCause("log.already_bootstrapped", "critical", "member … has already been bootstrapped.",
-        "Its directory is empty, and it is told to begin a new cluster. Replace it while the others hold quorum.",
+    LogCause(
+        "log.already_bootstrapped",
+        "critical",
+        "etcd logs `member … has already been bootstrapped`.",
+        "The data directory is empty, and etcd is configured to bootstrap a new cluster. Replace the member while "
+        "the other members have quorum.",
         pattern=r"has already been bootstrapped",
-        summary="it is a member already and has no data: it is started with --initial-cluster-state=new",
-        next_step="Its data was lost or its path changed. If the data is elsewhere, correct --data-dir; if it is gone, "
-        "replace the member while the others hold quorum: etcd-dr recover plan"),
+        summary="an existing member was started with no data and --initial-cluster-state=new",
+        next_step=hint(
+            "The member's data was lost, or the path of the data directory changed. If the data is in another "
+            "location, correct --data-dir. If the data is lost, replace the member while the other members have "
+            "quorum:",
+            ShellCommand("etcd-dr recover plan"),
+        ),
+    ),
     # etcdserver/api/membership/cluster.go, ValidateClusterAndAssignIDs; config/config.go, advertiseMatchesCluster;
     # cluster_util.go, GetClusterFromRemotePeers, which may have failed for a certificate, too
-    LogCause("log.initial_cluster", "critical", "member count is unequal; couldn't find local name.",
-        "--initial-cluster must list the members as etcd knows them, when a member joins.",
+    LogCause(
+        "log.initial_cluster",
+        "critical",
+        "etcd logs `member count is unequal` or `couldn't find local name`.",
+        "When a member joins, its --initial-cluster must match the cluster's member list.",
         pattern=r"couldn't find local name|member count is unequal|unmatched member|mismatch member id"
         r"|error validating peerURLs|missing from --initial-|initial cluster .* has duplicate url"
         r"|could not retrieve cluster information",
-        summary="its --initial-cluster does not fit the member list, or no member in it answers",
-        next_step="It may list only members that exist, this one included, with the peer URLs that etcd knows. Compare: "
-        "etcd-dr members; {flags}",
+        summary="--initial-cluster does not match the member list, or none of the listed members is reachable",
+        next_step=hint(
+            "--initial-cluster must list only existing members, including this member, with their registered peer "
+            "URLs. Compare the member list with the etcd configuration:",
+            ShellCommand("etcd-dr members"),
+            ShellCommand("{flags}"),
+        ),
         vague="could not retrieve cluster information",
-        for_recovery=_WRONG_START),
+        for_recovery=_WRONG_START,
+    ),
     # etcdmain/config.go and etcd.go; embed/config.go, Validate
-    LogCause("log.flag_unknown", "critical", "flag provided but not defined.",
-        "Undo the last change of the manifest or unit; flags go away with new versions.",
+    LogCause(
+        "log.flag_unknown",
+        "critical",
+        "etcd logs `flag provided but not defined`.",
+        "Revert the last change to the manifest or systemd unit. New etcd versions remove some flags.",
         pattern=r"flag provided but not defined|unknown flag|invalid value .* for flag|conflicting environment variable"
         r"|(failed to verify|error verifying) flags(?!.*(no such file|permission denied))|(unrecognized|unknown) level",
-        summary="it does not accept a flag",
-        next_step="A flag of another version, a value that does not fit the others, or the same setting as flag and variable. "
-        "See what was changed: {flags}",
-        for_recovery=_WRONG_START),
+        summary="a flag is invalid",
+        next_step=hint(
+            "Look for a flag from another etcd version, a value that conflicts with other values, or a setting that "
+            "is specified both as a flag and as an environment variable. Check the configuration for recent changes:",
+            ShellCommand("{flags}"),
+        ),
+        for_recovery=_WRONG_START,
+    ),
     # etcdserver/apply_v2.go, v2ToV3Request, and bootstrap.go, recoverSnapshot; apply.go of 3.7.0 to 3.7.3
-    LogCause("log.v2_refused", "critical", "detected disallowed v2 WAL; detected disallowed custom content in v2store.",
-        "The release before starts on the same data, and nothing is lost. The cure is done there.",
+    LogCause(
+        "log.v2_refused",
+        "critical",
+        "etcd logs `detected disallowed v2 WAL` or `detected disallowed custom content in v2store`.",
+        "No data is lost. Start the previous etcd version on the same data, and fix the problem while that version "
+        "is running.",
         pattern=r"disallowed v2 WAL|disallowed custom content in v2store|unmarshal should never fail",
-        summary="its release does not take what the v2 API left in its files",
-        next_step="Start the release that ran before on the same directory: etcd-dr upgrade back. What to do there before the next try: "
-        "etcd-dr docs upgrades",
-        for_recovery=_WRONG_START),
+        summary="this etcd version rejects v2 API data in the member's files",
+        next_step=hint(
+            "Start the previous etcd version on the same data directory:",
+            ShellCommand("etcd-dr upgrade back"),
+            "Before you retry the upgrade, follow the steps in `etcd-dr docs upgrades`.",
+        ),
+        for_recovery=_WRONG_START,
+    ),
     # etcdserver/api/membership/cluster.go, RemoveMember, and ValidateMaxLearnerConfig at a start
-    LogCause("log.members_wrong", "critical", "failed to delete member from store; too many learner members at a start.",
-        "The member list in its database is wrong, which 3.6 believes. 3.5.26 and newer start on it and correct it.",
+    LogCause(
+        "log.members_wrong",
+        "critical",
+        "etcd logs `failed to delete member from store`, or fails to start with `too many learner members`.",
+        "The member list in the database is wrong, and etcd 3.6 relies on that list. etcd 3.5.26 and later 3.5 "
+        "releases start with this database and correct the list.",
         pattern=r'failed to delete member from store|"level":"(fatal|panic)".*too many learner members',
-        summary="it believes a member list that has been wrong for long",
-        next_step="Nothing is lost. Start etcd 3.5.26 or a newer 3.5 on the same directory, on every member, which corrects it. Where that ends "
-        "with `invalid downgrade`, a new cluster is made of the members' own data: etcd-dr recover plan",
-        for_recovery=_WRONG_START),
+        summary="the member list in the database is out of date",
+        next_step=hint(
+            "No data is lost. On every member, start etcd 3.5.26 or a later 3.5 release on the same data directory. "
+            "These releases correct the member list. If etcd exits with `invalid downgrade`, rebuild the cluster "
+            "from the members' own data:",
+            ShellCommand("etcd-dr recover plan"),
+        ),
+        for_recovery=_WRONG_START,
+    ),
     # api/membership/downgrade.go, mustDetectDowngrade
-    LogCause("log.downgrade_open", "critical", "server version is not allowed to join when downgrade is enabled.",
-        "Stop no other member. End the downgrade, start this member with etcd 3.6 on its own data, and then with 3.5 again.",
+    LogCause(
+        "log.downgrade_open",
+        "critical",
+        "etcd logs `server version is not allowed to join when downgrade is enabled`.",
+        "Do not stop any other member. Cancel the downgrade, start this member with etcd 3.6 on its existing data, "
+        "and then start it with etcd 3.5 again.",
         pattern=r"not allowed to join when downgrade is enabled",
-        summary="a downgrade was enabled and has not ended, and no member of 3.5 starts while that is so",
-        next_step="Stop no other member: it would not start again, either. How the downgrade is ended, and this member started: "
-        "etcd-dr docs EtcdDRFindingCritical",
-        for_recovery=_WRONG_START),
+        summary="an unfinished downgrade prevents etcd 3.5 members from starting",
+        next_step=hint(
+            "Do not stop any other member, because it would also fail to start. Follow the runbook to cancel the "
+            "downgrade and start this member:",
+            ShellCommand("etcd-dr docs EtcdDRFindingCritical"),
+        ),
+        for_recovery=_WRONG_START,
+    ),
     # etcdserver/version, decideClusterVersion and mustDetectDowngrade; storage/schema, schemaChangesForVersion: 3.6 on a
     # database that 3.7 has written to
-    LogCause("log.downgrade", "critical", "invalid downgrade; server version is lower than determined cluster version.",
-        "Start the newer version again. etcd goes back by one minor version, and only by etcdctl downgrade.",
+    LogCause(
+        "log.downgrade",
+        "critical",
+        "etcd logs `invalid downgrade` or `server version is lower than determined cluster version`.",
+        "Start the newer etcd version again. etcd can be downgraded by only one minor version, and only with "
+        "`etcdctl downgrade`.",
         pattern=r"invalid downgrade(?!.*when downgrade is enabled)|cannot downgrade|server version is lower than determined cluster version"
         r"|version \\?\"\d+\.\d+\.\d+\\?\" is not supported",
-        summary="its version is older than the cluster's",
-        next_step="Start the version that it ran before; etcd goes back only by etcdctl downgrade. See the image or program: "
-        "{flags}",
-        for_recovery=_WRONG_START),
+        summary="the member's etcd version is older than the cluster version",
+        next_step=hint(
+            "Start the etcd version that the member ran before. A downgrade requires `etcdctl downgrade`. Check "
+            "which image or binary is configured:",
+            ShellCommand("{flags}"),
+        ),
+        for_recovery=_WRONG_START,
+    ),
     # not "etcdserver: permission denied", which answers a client without the right; etcdmain/etcd.go of 3.4, identifyDataDir,
     # does not say why it cannot list it
-    LogCause("log.permission", "critical", "permission denied.",
-        "Owner and mode of the data directory or of a key; after a restore as another user, or SELinux.",
+    LogCause(
+        "log.permission",
+        "critical",
+        "etcd logs `permission denied`.",
+        "Check the owner and mode of the data directory and the key files. Common causes are SELinux and a restore "
+        "that ran as another user.",
         pattern=r"(?<!etcdserver: )permission denied|error listing data dir|read-only file system",
-        summary="it may not read or write a file",
-        next_step="Owner and mode must be those of the user that runs it, the directory 0700. Where the file system became "
-        "read-only, dmesg tells its errors. See: {ls}",
-        for_recovery=_WRONG_START),
-    LogCause("log.address", "critical", "bind: address already in use; cannot assign requested address.",
-        "Another process has the port, or the node lost the address.",
+        summary="permission to read or write a file was denied",
+        next_step=hint(
+            "The user that runs etcd must own the files and have access to them, and the data directory must have "
+            "mode 0700. If the file system has become read-only, check `dmesg` for errors. Check the owner and mode:",
+            ShellCommand("{ls}"),
+        ),
+        for_recovery=_WRONG_START,
+    ),
+    LogCause(
+        "log.address",
+        "critical",
+        "etcd logs `bind: address already in use` or `cannot assign requested address`.",
+        "Another process is using the port, or the node no longer has the address.",
         pattern=r"address already in use|cannot assign requested address",
-        summary="it cannot listen on its address",
-        next_step="An older etcd still runs, or the node's address changed. See: {ports}",
-        for_recovery=_WRONG_START),
-    LogCause("log.disk_full", "critical", "no space left on device.",
-        "Make room; etcd's own files are never what may go.",
+        summary="the member cannot listen on its address",
+        next_step=hint(
+            "An old etcd process is still running, or the node's address has changed. Check the node's network state:",
+            ShellCommand("{ports}"),
+        ),
+        for_recovery=_WRONG_START,
+    ),
+    LogCause(
+        "log.disk_full",
+        "critical",
+        "etcd logs `no space left on device`.",
+        "Free disk space. Do not delete etcd's files.",
         pattern=r"no space left on device|disk quota exceeded",
-        summary="its disk is full",
-        next_step="Make room on that file system (images and logs first, never etcd's files), then it starts by itself: {df}",
-        for_recovery=Consequence(Cause.DISK_FULL)),
+        summary="the disk is full",
+        next_step=hint(
+            "Free disk space on the file system, starting with images and logs. Do not delete etcd's files. etcd "
+            "then starts automatically. Check the disk usage:",
+            ShellCommand("{df}"),
+        ),
+        for_recovery=Consequence(Cause.DISK_FULL),
+    ),
     # etcdserver/server.go and apply.go: clients are told "mvcc: database space exceeded", and the log has other words. From
     # 3.6 on a member logs the alarm only where it finds no room for what was agreed on already, and never that it was
     # disarmed; the database is defragmented before that.
-    LogCause("log.quota", "critical", "etcdserver: mvcc: database space exceeded.",
-        "Compact, defragment one member after the other, disarm, in this order; then find out what writes so much.",
+    LogCause(
+        "log.quota",
+        "critical",
+        "Writes fail with `etcdserver: mvcc: database space exceeded`.",
+        "Compact, defragment one member at a time, and then disarm the alarm. Afterward, identify the source of the "
+        "writes.",
         pattern=r"database space exceeded|alarm raised.*NOSPACE|alarm NOSPACE raised|etcdserver: no space",
-        summary="its database reached its quota, and writes are refused",
-        next_step="Compact, defragment one member after the other, then disarm the alarm: etcd-dr recover plan, which offers it as "
-        "steps. Or by hand: {make_room}",
-        while_running=True, repeated_within=None, ends=r"alarm disarmed.*NOSPACE|finished defragmenting",
-        for_recovery=Consequence(Cause.NO_SPACE)),
+        summary="the database has reached its quota, so writes are rejected",
+        next_step=hint(
+            "Compact, defragment one member at a time, and then disarm the alarm. To plan these steps, run:",
+            ShellCommand("etcd-dr recover plan"),
+            "Alternatively, run the steps manually:",
+            ShellCommand("{make_room}"),
+        ),
+        while_running=True,
+        repeated_within=None,
+        ends=r"alarm disarmed.*NOSPACE|finished defragmenting",
+        for_recovery=Consequence(Cause.NO_SPACE),
+    ),
     # crypto/x509
-    LogCause("log.certificate_expired", "critical", "x509: certificate has expired or is not yet valid.",
-        "kubeadm renews at upgrades only: without one, certificates end after a year. Renew on every node.",
+    LogCause(
+        "log.certificate_expired",
+        "critical",
+        "etcd logs `x509: certificate has expired or is not yet valid`.",
+        "Renew the certificates on every node. kubeadm renews them only during an upgrade, so they expire after a "
+        "year without an upgrade.",
         pattern=r"certificate has expired|not yet valid|expired certificate",
-        summary="a certificate has expired, or a clock is wrong",
-        next_step="Renew them on every node (kubeadm: kubeadm certs renew all, then restart kube-apiserver). etcd takes up new "
-        "files by itself. See the dates: {certs}",
-        on_talos="Talos renews them by itself, so look for a wrong clock first: {time}",
+        summary="a certificate has expired or a clock is wrong",
+        next_step=hint(
+            "Check the validity dates:",
+            ShellCommand("{certs}"),
+            "Renew the certificates on every node. etcd loads the new files automatically. On kubeadm, run this "
+            "command and then restart kube-apiserver:",
+            ShellCommand("kubeadm certs renew all"),
+        ),
+        on_talos=hint(
+            "Talos renews these certificates automatically, so check the node's clock first:", ShellCommand("{time}")
+        ),
         while_running=True,
-        for_recovery=Consequence(Cause.CERTIFICATE_EXPIRED)),
-    LogCause("log.certificate_name", "critical", "x509: certificate is valid for …, not ….",
-        "The node's address changed. Make its server and peer certificates anew.",
+        for_recovery=Consequence(Cause.CERTIFICATE_EXPIRED),
+    ),
+    LogCause(
+        "log.certificate_name",
+        "critical",
+        "etcd logs `x509: certificate is valid for …, not …`.",
+        "The node's address has changed. Reissue its server and peer certificates.",
         pattern=r"x509: (certificate is valid for|cannot validate certificate for|certificate is not valid for any)",
-        summary="a certificate does not name the address that it is used at",
-        next_step="The address changed, or was never in it. Make it anew with the right names (kubeadm: remove that .crt and "
-        ".key of this node to another place, then kubeadm init phase certs etcd-server and etcd-peer). See: {certs}",
-        on_talos="Talos makes them for the node's own addresses, anew when it boots: {ports}; {reboot}",
+        summary="a certificate is not valid for the address in use",
+        next_step=hint(
+            "The address has changed, or the certificate never included it. Check the names in the certificates:",
+            ShellCommand("{certs}"),
+            "Reissue the certificate with the correct names. On kubeadm, move its .crt and .key files to another "
+            "directory on this node, then run:",
+            ShellCommand("kubeadm init phase certs etcd-server"),
+            ShellCommand("kubeadm init phase certs etcd-peer"),
+        ),
+        on_talos=hint(
+            "Talos reissues the certificates for the node's addresses at boot. Check the addresses:",
+            ShellCommand("{ports}"),
+            "Then reboot the node:",
+            ShellCommand("{reboot}"),
+        ),
         while_running=True,
-        for_recovery=_WRONG_START),
+        for_recovery=_WRONG_START,
+    ),
     # crypto/tls, alert.go: "bad certificate" is all that one is told whose certificate the other side refuses
-    LogCause("log.certificate_authority", "critical",
-        "x509: certificate signed by unknown authority; remote error: tls: bad certificate.",
-        "All nodes must have the same etcd CA: kubeadm init on a second node makes another one.",
+    LogCause(
+        "log.certificate_authority",
+        "critical",
+        "etcd logs `x509: certificate signed by unknown authority` or `remote error: tls: bad certificate`.",
+        "All nodes must use the same etcd CA. Running `kubeadm init` on a second node creates a different CA.",
         pattern=r"signed by unknown authority|unknown certificate authority|bad certificate",
-        summary="a certificate is refused: another authority signed it, or it has expired",
-        next_step="Where its dates and names are right, the nodes do not share one CA: one was made anew, or copied from "
-        "another cluster. Compare on every node: {certs}; {ca}",
-        on_talos="cluster.etcd.ca must be the same in the configuration of every control plane node: one of them has the secrets of "
-        "another cluster. Compare the issuers on every node: {ca}",
-        while_running=True, at_least=2, vague="bad certificate",
-        for_recovery=_WRONG_START),
+        summary="a certificate was rejected because it is signed by an unknown CA or has expired",
+        next_step=hint(
+            "If the certificate's dates and names are correct, the nodes do not use the same CA. A CA was "
+            "regenerated or copied from another cluster. Compare the certificates and the CA on every node:",
+            ShellCommand("{certs}"),
+            ShellCommand("{ca}"),
+        ),
+        on_talos=hint(
+            "cluster.etcd.ca must be identical in the machine configuration of all control plane nodes. One node "
+            "has the secrets of another cluster. Compare the issuer on every node:",
+            ShellCommand("{ca}"),
+        ),
+        while_running=True,
+        at_least=2,
+        vague="bad certificate",
+        for_recovery=_WRONG_START,
+    ),
     # crypto/tls, tls.go, X509KeyPair: a file that is there and is not what it should be
-    LogCause("log.file_missing", "critical", "open /etc/kubernetes/pki/…: no such file or directory.",
-        "Snapshots can keep these files as companions: bring them back from there.",
+    LogCause(
+        "log.file_missing",
+        "critical",
+        "etcd logs `open /etc/kubernetes/pki/…: no such file or directory`.",
+        "If your snapshots include companion files, restore the missing file from a snapshot.",
         pattern=r"(open|stat) \S+\.(crt|pem|key|ya?ml|json|conf): no such file"
         r"|tls: (private key (type )?does not match|failed to (find|parse) )",
-        summary="a file that it needs to start is missing or damaged",
-        next_step="Restore it from another node or from a snapshot's companions (etcd-dr snapshot fetch --companions NEW-DIRECTORY). "
-        "See: {certs}",
-        for_recovery=_WRONG_START),
+        summary="a file that is required at startup is missing or damaged",
+        next_step=hint(
+            "Check the certificate files:",
+            ShellCommand("{certs}"),
+            "Restore the affected file from another node or from a snapshot's companion files. To download the "
+            "companion files, run:",
+            ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
+        ),
+        for_recovery=_WRONG_START,
+    ),
     # rafthttp/probing_status.go
-    LogCause("log.clock", "warning", "the clock difference against peer … is too high.",
-        "One set of time servers for all nodes.",
+    LogCause(
+        "log.clock",
+        "warning",
+        "etcd logs `the clock difference against peer … is too high`.",
+        "Configure the same time servers on all nodes.",
         pattern=r"clock (difference|drift)",
-        summary="another member's clock is far from its own",
-        next_step="Give all nodes the same time servers: {time}",
-        while_running=True),
+        summary="the clock skew between this member and a peer is too high",
+        next_step=hint(
+            "Configure the same time servers on all nodes. Check the time synchronization on this node:",
+            ShellCommand("{time}"),
+        ),
+        while_running=True,
+    ),
     # wal/wal.go, syncFile; etcdserver/util.go; etcdserver/raft.go. Reads that fail had waited for a quorum, on any disk.
-    LogCause("log.slow_disk", "warning", "slow fdatasync; apply request took too long.",
-        "A disk of its own for etcd, and nothing else on it; a slow one costs elections.",
+    LogCause(
+        "log.slow_disk",
+        "warning",
+        "etcd logs `slow fdatasync` or `apply request took too long`.",
+        "Give etcd a dedicated disk. A slow disk causes leader elections.",
         pattern=r"slow fdatasync|failed to send out heartbeat on time"
         r'|^(?!.*(ReadIndex response |"error":"|with result "error:)).*took too long',
-        summary="its disk is often too slow",
-        next_step="Something else writes to that disk, or it is too slow for etcd (a sync should take under 10 ms). See: "
-        "{iostat}",
-        while_running=True, at_least=5, repeated_within=timedelta(minutes=15)),
+        summary="disk latency is frequently too high",
+        next_step=hint(SLOW_DISK, "Check the disk activity:", ShellCommand("{iostat}")),
+        while_running=True,
+        at_least=5,
+        repeated_within=timedelta(minutes=15),
+    ),
     # etcdserver/api/v3rpc/rpctypes, ErrGRPCLearnerNotReady, as clients are told; membership/cluster.go, AddMember and Recover,
     # as a learner logs it from some 3.5 on. What ends it is there, too, and in raft.go, switchToConfig; at a restart 3.7 goes
     # through the old changes without raft, and names nobody who was promoted.
-    LogCause("log.learner", "warning", "can only promote a learner member which is in sync.",
-        "It has no vote until it is promoted.",
+    LogCause(
+        "log.learner",
+        "warning",
+        "etcd logs `can only promote a learner member which is in sync`.",
+        "A learner cannot vote until it is promoted.",
         pattern=r"can only promote a learner member which is in sync|rpc not supported for learner"
         r'|"local-member-id":"(?P<itself>\w+)","(added|recovered-remote)-peer-id":"(?P=itself)".*-peer-is-learner":true',
-        summary="it is a learner that was not promoted",
-        next_step="It has no vote. Once it has caught up, promote it: etcd-dr recover plan; by hand: etcdctl member "
-        "promote ID (its id: etcd-dr members)",
-        on_talos="Talos promotes it by itself, which takes a quorum. See which members are silent: etcd-dr members",
-        while_running=True, repeated_within=None,
+        summary="the member is a learner that has not been promoted",
+        next_step=hint(
+            "A learner cannot vote. After it has caught up with the leader, promote it:",
+            ShellCommand("etcd-dr recover plan"),
+            "To promote it manually, look up its ID and pass the ID to etcdctl:",
+            ShellCommand("etcd-dr members"),
+            ShellCommand("etcdctl member promote ID"),
+        ),
+        on_talos=hint(
+            "Talos promotes learners automatically, but promotion requires quorum. Check which members are "
+            "unreachable:",
+            ShellCommand("etcd-dr members"),
+        ),
+        while_running=True,
+        repeated_within=None,
         ends=r"switched to configuration voters=\([\da-f ]+\)(?! learners)|permanently removed from the cluster"
-        r'|already promoted member"|"local-member-id":"(?P<itself>\w+)","promoted-member-id":"(?P=itself)"'),
-    LogCause("log.memory", "critical", "cannot allocate memory.",
-        "etcd maps its whole database: memory should exceed its size.",
+        r'|already promoted member"|"local-member-id":"(?P<itself>\w+)","promoted-member-id":"(?P=itself)"',
+    ),
+    LogCause(
+        "log.memory",
+        "critical",
+        "etcd logs `cannot allocate memory`.",
+        "etcd maps its entire database into memory, so the node should have more memory than the database size.",
         pattern=r"out of memory|cannot allocate memory|failed to reserve .*memory|oom-kill|killed by the OOM killer",
-        summary="it ran out of memory",
-        next_step="The node is too small for its database, or something else fills it: {memory}"),
-)  # fmt: skip
+        summary="the member ran out of memory",
+        next_step=hint(
+            "The node has too little memory for the database, or another process is using the memory. Check the "
+            "memory usage:",
+            ShellCommand("{memory}"),
+        ),
+    ),
+)
 
 
 # pkg/kubelet/images and container runtimes. The kubelet says it again whenever it looks at the pod: every ten to fifteen seconds.
-NO_IMAGE = LogCause("log.image", "critical", "ImagePullBackOff for etcd.",
-    "Pull it by hand, or name the mirror; a recovery pulls nothing.", checked="The kubelet's journal.",
+NO_IMAGE = LogCause(
+    "log.image",
+    "critical",
+    "The etcd pod is in ImagePullBackOff.",
+    "Pull the image manually, or configure a registry mirror. A recovery does not pull images.",
+    checked="The kubelet's journal.",
     pattern=r"ImagePullBackOff|ErrImagePull|failed to pull image|manifest unknown|pull access denied",
-    summary="its image cannot be pulled",
-    next_step="Its registry must be reachable, or the image be there already: {images}",
+    summary="the etcd image cannot be pulled",
+    next_step=hint(
+        "The registry must be reachable, or the image must already be on the node. Compare the available images "
+        "with the image in the manifest:",
+        ShellCommand("{images}"),
+    ),
     ends=r"successfully pulled image|(created|started) container",
-    for_recovery=_WRONG_START)  # fmt: skip
+    for_recovery=_WRONG_START,
+)
+
+
+def fill_hint(template: str, values: Mapping[str, object]) -> str:
+    """Return a hint with its `{placeholders}` filled in. In a command, each line of a value becomes a separate command."""
+    return hint(
+        *(
+            ShellCommand(part.text.format_map(values)) if isinstance(part, ShellCommand) else part.format_map(values)
+            for part in hint_parts(template)
+        )
+    )
 
 
 def since_last_start(log: Sequence[str]) -> Sequence[str]:
@@ -457,7 +693,7 @@ def log_end(log_tail: Sequence[str]) -> str:
     crash = next((place for place in reversed(range(len(log_tail))) if _CRASH.match(log_tail[place])), len(log_tail))
     last = log_tail[crash : crash + _LAST_LINES] or log_tail[-_LAST_LINES:]
     lines = said[::-1] or [one_line(line)[:_LONGEST_LINE] for line in last]
-    return "".join(["\nIts log ends with:", *(f"\n  {line}" for line in lines)]) if lines else ""
+    return "".join(["\nThe log ends with:", *(f"\n> {line}" for line in lines)]) if lines else ""
 
 
 def find_damage(findings: Sequence[LogFinding]) -> LogFinding | None:

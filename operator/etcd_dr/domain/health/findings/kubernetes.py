@@ -35,30 +35,47 @@ from etcd_dr.domain.health.report import Code, Severity
 from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, talosctl
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
 from etcd_dr.domain.nodes.talos import TalosReport, items, mapping
-from etcd_dr.domain.text import host_and_port, one_line
+from etcd_dr.domain.text import count, for_count, host_and_port, one_line
+from etcd_dr.hints import ShellCommand, hint
 
 _PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 
 
-@rule.host(Code("apiserver.down", "warning", "kubectl says connection refused.",
-                "It ends when etcd does not answer, so look at etcd first.",
-                "kube-apiserver's process and container."))  # fmt: skip
+@rule.host(
+    Code(
+        "apiserver.down",
+        "warning",
+        "kubectl reports `connection refused`.",
+        "kube-apiserver exits if etcd is unreachable, so check etcd first.",
+        "The kube-apiserver process and container.",
+    )
+)
 def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     container = node.container("kube-apiserver")
     is_down = node.apiserver_runs is False or (container is not None and not container.is_running)
     if is_down and any(manifest.pod == "kube-apiserver" for manifest in node.manifests.value or ()):
         logs = "/var/log/pods/kube-system_kube-apiserver-*/*/*.log"
         yield Found(
-            "kube-apiserver does not run",
-            "Without etcd it cannot: mend that first. Then see it: "
-            f"{node.command(f'crictl ps -a --name kube-apiserver; tail -n 30 {logs}')}",
+            "kube-apiserver is not running",
+            hint(
+                "kube-apiserver cannot run without etcd, so fix any etcd problem first. Then check the container "
+                "and its log:",
+                ShellCommand(node.command("crictl ps -a --name kube-apiserver")),
+                ShellCommand(node.command(f"tail -n 30 {logs}")),
+            ),
             evidence={"attempts": container.attempt if container else None},
         )
 
 
-@rule.host(Code("apiserver.etcd_servers", "critical, warning", "etcd is healthy, and kube-apiserver finds none.",
-                "Correct it on the node. kubeadm's own is the node's etcd at 127.0.0.1:2379.",
-                "--etcd-servers against the members' client URLs."))  # fmt: skip
+@rule.host(
+    Code(
+        "apiserver.etcd_servers",
+        "critical, warning",
+        "etcd is healthy, but kube-apiserver cannot connect to it.",
+        "Correct --etcd-servers on the node. The kubeadm default is the local etcd member at 127.0.0.1:2379.",
+        "The --etcd-servers flag, compared with the members' client URLs.",
+    )
+)
 def etcd_servers(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.why_unknown:
         return  # 127.0.0.1 may well lead to its etcd
@@ -75,9 +92,16 @@ def etcd_servers(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if wrong:
         path = f"{node.manifests_dir}/kube-apiserver.yaml"
         yield Found(
-            "--etcd-servers of kube-apiserver names an etcd that is none of these members: "
+            (
+                "kube-apiserver's --etcd-servers includes "
+                f"{for_count(len(wrong), 'an endpoint that does', 'endpoints that do')} not belong to this etcd "
+                "cluster: "
+            )
             + listing(host_and_port(host, port) for host, port in sorted(wrong)),
-            f"Correct --etcd-servers in {path} on this node: {node.command(f'grep etcd-servers {path}')}",
+            hint(
+                f"Correct --etcd-servers in {path} on this node. To show the current value, run:",
+                ShellCommand(node.command(f"grep etcd-servers {path}")),
+            ),
             evidence={"etcd_servers": said},
             severity=Severity.CRITICAL if wrong == named else Severity.WARNING,
         )
@@ -88,15 +112,30 @@ def _places(urls: Iterable[str]) -> set[tuple[str, int]]:
 
 
 @rule.talos_node(
-    Code("kubernetes.static_pods", "warning, info", "No API server, though etcd is healthy.",
-         "Talos defines them once etcd is healthy; its controllers' log says what is missing.",
-         "StaticPods."),
-    Code("kubernetes.pod_not_ready", "warning", "A control plane pod restarts.", "Look at its containers and their logs.",
-         "StaticPodStatuses."),
-    Code("kubernetes.api_server", "warning",
-         'an error on the server ("") has prevented the request from succeeding.',
-         "Normal for minutes after a bootstrap; else the pod, then the load balancer or VIP.", "Port 6443 of each node."),
-)  # fmt: skip
+    Code(
+        "kubernetes.static_pods",
+        "warning, info",
+        "etcd is healthy, but no API server is running.",
+        "Talos creates the static pods after etcd becomes healthy. Check the controller-runtime log for missing "
+        "prerequisites.",
+        "The Talos StaticPods resource.",
+    ),
+    Code(
+        "kubernetes.pod_not_ready",
+        "warning",
+        "A control plane pod keeps restarting.",
+        "Check the pod's containers and their logs.",
+        "The Talos StaticPodStatuses resource.",
+    ),
+    Code(
+        "kubernetes.api_server",
+        "warning",
+        'kubectl reports `an error on the server ("") has prevented the request from succeeding`.',
+        "This is normal for a few minutes after a bootstrap. Otherwise, check the kube-apiserver pod, and then the "
+        "load balancer or VIP.",
+        "Port 6443 on each node.",
+    ),
+)
 def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or not service.is_healthy:
@@ -108,24 +147,35 @@ def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         may_be_meant = _PODS[0] not in missing
         yield Found(
             f"etcd is healthy, but there is no static pod for {listing(missing)}",
-            ("Nothing is wrong if machine.controlPlane turns it off. Else see" if may_be_meant else "See")
-            + f" why Talos does not define it: {talosctl(node.host, 'logs', 'controller-runtime', '--tail', '100')}",
+            hint(
+                "This is expected if the component is disabled in machine.controlPlane." if may_be_meant else None,
+                "Check the controller log to find out why Talos has not created the pod:",
+                ShellCommand(talosctl(node.host, "logs", "controller-runtime", "--tail", "100")),
+            ),
             code="kubernetes.static_pods",
             severity=Severity.INFO if may_be_meant else Severity.WARNING,
         )
     not_ready = [row.id for row in node.pod_statuses.value or () if not _is_ready(row.spec)]
     if not_ready:
         yield Found(
-            f"not ready: {listing(not_ready)}",
-            f"Find the container that ended, then read its log by the ID in that list: {containers}; "
-            f"{talosctl(node.host, 'logs', '-k', 'ID')}",
+            f"{for_count(len(not_ready), 'a static pod is', 'static pods are')} not ready: {listing(not_ready)}",
+            hint(
+                "Find the ID of the container that exited:",
+                ShellCommand(containers),
+                "Then read the container's log:",
+                ShellCommand(talosctl(node.host, "logs", "-k", "ID")),
+            ),
             code="kubernetes.pod_not_ready",
         )
     if node.kubernetes_authority.failure is not None:
         yield Found(
-            f"port 6443 {node.kubernetes_authority.failure.what_it_does}: {node.kubernetes_authority.failure.message}",
-            f"Early after a bootstrap this is normal. Else see: {containers}, and the load balancer or VIP of the "
-            "cluster's endpoint.",
+            f"the API server (port 6443) {node.kubernetes_authority.failure.what_it_does}: "
+            f"{node.kubernetes_authority.failure.message}",
+            hint(
+                "This is normal shortly after a bootstrap. Otherwise, check the containers:",
+                ShellCommand(containers),
+                "Also check the load balancer or VIP of the cluster endpoint.",
+            ),
             code="kubernetes.api_server",
         )
 
@@ -135,108 +185,195 @@ def _is_ready(spec: object) -> bool:
     return not ready or str(ready[0].get("status")) == "True"
 
 
-@rule.talos_node(Code("kubernetes.foreign_authority", "critical", "Some requests fail with x509 errors, others do not.",
-                      "One node belongs to another cluster: take it out of the load balancer, then wipe it.",
-                      "Who signed each API server's certificate."))  # fmt: skip
+@rule.talos_node(
+    Code(
+        "kubernetes.foreign_authority",
+        "critical",
+        "Some requests fail with x509 errors, while others succeed.",
+        "One node belongs to another cluster. Remove the node from the load balancer, then wipe it.",
+        "The issuer of each API server's certificate.",
+    )
+)
 def foreign_authority(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     signers = Counter(n.kubernetes_authority.value for n in seen.control_planes if n.kubernetes_authority.value)
     if len(signers) > 1 and node.kubernetes_authority.value == signers.most_common()[-1][0]:
         yield Found(
-            "its API server's certificate is signed by another authority than the others'",
-            "The node belongs to another cluster, or was recycled without a wipe. Compare: "
-            f"openssl s_client -connect {host_and_port(node.host, 6443)} </dev/null | openssl x509 -noout -issuer -dates",
+            "the API server certificate on this node is signed by a different CA than on the other nodes",
+            hint(
+                "The node belongs to another cluster, or was reused without being wiped. Compare the issuer with "
+                "the other nodes:",
+                ShellCommand(
+                    f"openssl s_client -connect {host_and_port(node.host, 6443)} </dev/null | openssl x509 -noout "
+                    "-issuer -dates"
+                ),
+            ),
         )
 
 
-@rule.talos_node(Code("node.trustd", "warning", "Workers' API does not come up.",
-                      "Workers get their certificates there.", "Port 50001 of control plane nodes."))  # fmt: skip
+@rule.talos_node(
+    Code(
+        "node.trustd",
+        "warning",
+        "The Talos API does not start on worker nodes.",
+        "Check the trustd service, which issues certificates to worker nodes.",
+        "Port 50001 on the control plane nodes.",
+    )
+)
 def trustd(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     if node.trustd.value is False and node.answers:
         yield Found(
-            "port 50001 (trustd) does not answer: workers get no certificate for their API from this node",
-            f"See its service: {talosctl(node.host, 'service', 'trustd')}",
+            "trustd (port 50001) is not responding, so workers cannot get Talos API certificates from this node",
+            hint("Check the trustd service:", ShellCommand(talosctl(node.host, "service", "trustd"))),
         )
 
 
-@rule.talos_node(Code("kubernetes.manifests", "info", "CNI, kube-proxy or CoreDNS are missing.",
-                      "Talos repeats it by itself.", "ManifestStatuses."))  # fmt: skip
+@rule.talos_node(
+    Code(
+        "kubernetes.manifests",
+        "info",
+        "The CNI plugin, kube-proxy or CoreDNS is missing.",
+        "Talos retries automatically.",
+        "The Talos ManifestStatuses resource.",
+    )
+)
 def bootstrap_manifests(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     specs = [mapping(row.spec) for row in node.manifests.value or ()]
     if seen.has_quorum and any(spec and not items(spec.get("manifestsApplied")) for spec in specs):
         yield Found(
             "Talos has not applied its bootstrap manifests",
-            "It repeats that by itself once the cluster's endpoint answers: "
-            f"{talosctl(node.host, 'logs', 'controller-runtime', '--tail', '100')}",
+            hint(
+                "Talos retries automatically when the cluster endpoint is reachable. Check the controller log:",
+                ShellCommand(talosctl(node.host, "logs", "controller-runtime", "--tail", "100")),
+            ),
         )
 
 
 _Cause = partial(
     LogCause,
-    checked="The end of the logs controller-runtime and kubelet, as far as they are some minutes old.",
+    checked="The last few minutes of the controller-runtime and kubelet logs.",
     # client-go's reflectors wait for up to a minute, with what a connection takes
     repeated_within=timedelta(minutes=2),
 )
 EDIT = "talosctl -e {node} -n {node} edit machineconfig --mode=no-reboot"
-REGISTERS_AGAIN = "If the node was deleted by mistake, its kubelet registers it again when it starts: "
+REGISTERS_AGAIN = "If the node was deleted by mistake, restart the kubelet to register the node again:"
 
 CONTROLLER_CAUSES: tuple[LogCause, ...] = (
     # internal/app/machined/pkg/controllers/k8s/nodeip.go. Every node says it while it boots, until it has an address.
-    _Cause("kubelet.no_address", "critical", "no suitable node IP found; the kubelet stays Initialized.",
-        "The address filters leave none of its addresses.",
-        pattern=r"no suitable node IP found", repeated_within=None,
-        summary="none of its addresses may be the kubelet's, so the kubelet does not start",
-        next_step="Compare the networks that it may take with those that it is in; addresses in the networks of pods and "
-        "services never count: talosctl -e {node} -n {node} get nodeipconfig -o yaml; "
-        "talosctl -e {node} -n {node} get addresses. Then name one that it is in as machine.kubelet.nodeIP.validSubnets "
-        f"(or in the document KubeNodeConfig): {EDIT}"),
+    _Cause(
+        "kubelet.no_address",
+        "critical",
+        "Talos logs `no suitable node IP found`, and the kubelet service stays in the Initialized state.",
+        "The address filters exclude all of the node's addresses. Correct machine.kubelet.nodeIP.validSubnets.",
+        pattern=r"no suitable node IP found",
+        repeated_within=None,
+        summary="the kubelet cannot start because none of the node's addresses is a valid node IP",
+        next_step=hint(
+            "Compare the allowed subnets with the node's addresses. Addresses in the pod and service subnets are "
+            "always excluded. To show both, run:",
+            ShellCommand("talosctl -e {node} -n {node} get nodeipconfig -o yaml"),
+            ShellCommand("talosctl -e {node} -n {node} get addresses"),
+            "Then add one of the node's subnets to machine.kubelet.nodeIP.validSubnets (or to the KubeNodeConfig "
+            "document):",
+            ShellCommand(EDIT),
+        ),
+    ),
     # pkg/kubelet/kubelet_node_status.go; crypto/x509, CertPool.findPotentialParents
-    _Cause("kubernetes.foreign_endpoint", "critical", 'x509: … candidate authority certificate "kubernetes".',
-        "The endpoint leads to another cluster, or the node was recycled without a wipe.",
+    _Cause(
+        "kubernetes.foreign_endpoint",
+        "critical",
+        'The node logs `x509: … candidate authority certificate "kubernetes"`.',
+        "The cluster endpoint points to another cluster, or the node was reused without being wiped.",
         pattern=r'candidate authority certificate \\*"kubernetes',
-        summary="the cluster's endpoint shows a certificate of another cluster, or this node was not wiped",
-        next_step="Wipe nothing yet. See where cluster.controlPlane.endpoint leads from this node: its name in DNS, the load "
-        "balancer or the VIP. It must lead to port 6443 of this cluster's control plane nodes: "
-        "talosctl -e {node} -n {node} get endpoints. If it does, the kubelet has kept files of another cluster; recent "
-        f"releases of Talos make new ones when it starts: {RESTART_KUBELET}. Only where that "
-        "does not help the node has to be wiped, and a control plane node loses its part of etcd by that. See first whether "
-        "the others hold quorum: etcd-dr members",
-        while_running=True),
+        summary="the cluster endpoint presents a certificate from another cluster, or this node was reused without "
+        "being wiped",
+        next_step=hint(
+            "Do not wipe the node yet. Check the DNS record, load balancer or VIP of cluster.controlPlane.endpoint. "
+            "From this node, the endpoint must point to port 6443 on this cluster's control plane nodes. To list "
+            "the endpoints, run:",
+            ShellCommand("talosctl -e {node} -n {node} get endpoints"),
+            "If the endpoint is correct, the kubelet still has files from another cluster. Restart the kubelet, "
+            "which regenerates the files on recent Talos releases:",
+            RESTART_KUBELET,
+            "Wipe the node only if the restart does not help. Wiping a control plane node deletes its etcd data, so "
+            "first verify that the other members have quorum:",
+            ShellCommand("etcd-dr members"),
+        ),
+        while_running=True,
+    ),
     # k8s.EndpointController, watchEndpoints
-    _Cause("kubernetes.endpoint_silent", "warning", "kubernetes endpoint watch error, again and again.",
-        "An API server answers, and the cluster's endpoint does not lead there from this node.",
+    _Cause(
+        "kubernetes.endpoint_silent",
+        "warning",
+        "Talos repeatedly logs `kubernetes endpoint watch error`.",
+        "An API server is running, but this node cannot reach it through the cluster endpoint. Check the DNS "
+        "record, load balancer or VIP.",
         pattern=r"kubernetes endpoint watch error",
-        summary="this node does not reach the API server through the cluster's endpoint, though one answers",
-        next_step="The line says which address it tries, and why that fails. Check the way there from this node: its name in "
-        "DNS, the load balancer or the VIP, and that port 6443 of every control plane node is behind it: "
-        "talosctl -e {node} -n {node} get endpoints. If the address itself is wrong, correct cluster.controlPlane.endpoint on "
-        f"every node: {EDIT}",
-        while_running=True, at_least=3),
+        summary="an API server is running, but this node cannot reach it through the cluster endpoint",
+        next_step=hint(
+            "The log line shows the address and the error. Check the DNS record, load balancer or VIP from this "
+            "node. The endpoint must forward to port 6443 on every control plane node. To list the endpoints, run:",
+            ShellCommand("talosctl -e {node} -n {node} get endpoints"),
+            "If the address is wrong, correct cluster.controlPlane.endpoint on every node:",
+            ShellCommand(EDIT),
+        ),
+        while_running=True,
+        at_least=3,
+    ),
     # pkg/kubelet/kubelet_node_status.go, tryRegisterWithAPIServer; k8s.NodeStatusController and others
-    _Cause("kubelet.not_registered", "warning", 'nodes "…" not found.',
-        "The kubelet has not registered with the API server, or its node was deleted there.",
+    _Cause(
+        "kubelet.not_registered",
+        "warning",
+        'The node logs `nodes "…" not found`.',
+        "The kubelet has not registered with the API server, or its Node object was deleted.",
         pattern=r'Unable to register node|nodes? \\*"[^"]+" not found',
-        summary="Kubernetes does not know this node",
-        next_step="Its kubelet must reach an API server, and its first certificate must be approved: kubectl get nodes; "
-        f"kubectl get csr. {REGISTERS_AGAIN}{RESTART_KUBELET}",
-        while_running=True, at_least=3, ends=r"Successfully registered node|Node was previously registered"),
+        summary="this node is not registered in Kubernetes",
+        next_step=hint(
+            "The kubelet must be able to reach an API server, and its first certificate signing request must be "
+            "approved. Check the nodes and the requests:",
+            ShellCommand("kubectl get nodes"),
+            ShellCommand("kubectl get csr"),
+            REGISTERS_AGAIN,
+            RESTART_KUBELET,
+        ),
+        while_running=True,
+        at_least=3,
+        ends=r"Successfully registered node|Node was previously registered",
+    ),
     # pkg/kubelet/config/file.go
-    _Cause("kubelet.manifest", "warning", "A static pod does not start.", "Correct it.",
+    _Cause(
+        "kubelet.manifest",
+        "warning",
+        "A static pod does not start.",
+        "Correct the pod's manifest.",
         pattern=r"Could not process manifest file",
-        summary="kubelet cannot read a static pod's manifest",
-        next_step="Its log names the file and what is wrong: talosctl -e {node} -n {node} logs kubelet --tail 50. Correct or "
-        f"remove what wrote that file. Before Talos 1.3 that is machine.pods: {EDIT}",
-        while_running=True),
+        summary="the kubelet cannot read a static pod manifest",
+        next_step=hint(
+            "Find the file and the error in the kubelet log:",
+            ShellCommand("talosctl -e {node} -n {node} logs kubelet --tail 50"),
+            "Correct or remove the configuration that created the file. Before Talos 1.3, check machine.pods:",
+            ShellCommand(EDIT),
+        ),
+        while_running=True,
+    ),
     # internal/app/machined/pkg/controllers/cluster/discovery_service.go
-    _Cause("node.discovery", "info", "hello failed: the discovery service is not reached.",
-        "Nodes do not find each other through it: KubeSpan, and the list of members.",
+    _Cause(
+        "node.discovery",
+        "info",
+        "Talos logs `hello failed` because the discovery service is unreachable.",
+        "Restore access to the discovery service. KubeSpan and the Talos member list use it to find other nodes.",
         pattern=r"DiscoveryServiceController.*hello failed|hello failed.*DiscoveryServiceController",
-        summary="the discovery service does not answer this node",
-        next_step="The line says which address it tries, discovery.talos.dev:443 unless told otherwise, and why that fails: "
-        "open the way there, or correct cluster.discovery.registries.service.endpoint. Turn it off (disabled: true beside "
-        "endpoint) only where KubeSpan is not used, which finds the other nodes through it: "
-        "talosctl -e {node} -n {node} get members",
-        while_running=True, at_least=2),
-)  # fmt: skip
+        summary="this node cannot reach the discovery service",
+        next_step=hint(
+            "The log line shows the address (discovery.talos.dev:443 by default) and the error. Allow traffic to "
+            "that address, or correct cluster.discovery.registries.service.endpoint.",
+            "Do not disable the service if you use KubeSpan, which needs it to find other nodes. Otherwise, you can "
+            "set cluster.discovery.registries.service.disabled to true. To list the discovered nodes, run:",
+            ShellCommand("talosctl -e {node} -n {node} get members"),
+        ),
+        while_running=True,
+        at_least=2,
+    ),
+)
 
 
 _COMES_UP = timedelta(minutes=3)
@@ -250,15 +387,27 @@ _REFUSED = re.compile(r"Failed to read pods from URL.*(invalid pod|couldn't pars
 _SERVING, _CLIENT = "kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"
 
 
-@rule.talos_machine(Code("kubelet.down", "warning", "Nodes are NotReady.", "Its log says why.", "The service kubelet."))  # fmt: skip
+@rule.talos_machine(
+    Code(
+        "kubelet.down",
+        "warning",
+        "Nodes are NotReady.",
+        "Check the kubelet log for the cause.",
+        "The state of the kubelet service.",
+    )
+)
 def down(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("kubelet")
     if service is not None and (service.state in ("Failed", "Waiting") or service.is_healthy is False):
         newest = service.newest.message if service.newest else ""
         yield Found(
-            f"kubelet is not healthy: {service.last_message or newest or service.state}",
-            f"See what it waits for, or how it ended: {talosctl(node.host, 'service', 'kubelet')}. Once it was started, its "
-            f"log says why: {talosctl(node.host, 'logs', 'kubelet', '--tail', '50')}",
+            f"the kubelet is unhealthy: {service.last_message or newest or service.state}",
+            hint(
+                "Check what the service is waiting for, or why it exited:",
+                ShellCommand(talosctl(node.host, "service", "kubelet")),
+                "If the kubelet has been started, check its log:",
+                ShellCommand(talosctl(node.host, "logs", "kubelet", "--tail", "50")),
+            ),
         )
 
 
@@ -334,10 +483,16 @@ def _comes_up(seen: TalosObservation, node: TalosReport) -> bool:
     return began is not None and _its_time(seen, node) - began < _COMES_UP
 
 
-@rule.talos_node(Code("kubelet.pods_refused", "critical",
-                      "After a reboot, or a restart of the kubelet, a node has no kube-apiserver.",
-                      "One wrong pod in machine.pods spoils the list of all static pods. Correct it before the node reboots.",
-                      "StaticPods against StaticPodStatuses, and why the kubelet refused them in its log."))  # fmt: skip
+@rule.talos_node(
+    Code(
+        "kubelet.pods_refused",
+        "critical",
+        "kube-apiserver is missing on a node after a reboot or a kubelet restart.",
+        "One invalid pod in machine.pods makes the kubelet reject all static pods. Correct the pod before the node "
+        "reboots.",
+        "The StaticPods and StaticPodStatuses resources, and errors in the kubelet log.",
+    )
+)
 def refused_pods(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     """From 1.3 on Talos hands the kubelet all static pods as one list (k8s.StaticPodServerController).
 
@@ -349,17 +504,28 @@ def refused_pods(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
         return
     if refusals := [line for line in _log(seen, node, _running_since(node) or _EVER) if _REFUSED.search(line)]:
         yield Found(
-            f"kubelet refuses its static pods, because one is wrong: {len(taken)} of {len(defined)} run",
-            "Do not reboot this node or restart its kubelet before this is mended: none of its static pods would start, "
-            "kube-apiserver neither. The line says what is wrong. Correct that pod in machine.pods (or its document "
-            f"KubeStaticPodConfig), or take it out: {EDIT.format(node=node.host)}",
+            f"the kubelet rejects the static pod list because one pod is invalid ({len(taken)} of "
+            f"{count(len(defined), 'pod')} running)",
+            hint(
+                "Do not reboot this node or restart its kubelet until this is fixed. No static pod would start, "
+                "including kube-apiserver.",
+                "The log line shows the error. Correct or remove the invalid pod in machine.pods (or in its "
+                "KubeStaticPodConfig document):",
+                ShellCommand(EDIT.format(node=node.host)),
+            ),
             evidence={"line": one_line(refusals[-1])[:LONGEST_LINE]},
         )
 
 
-@rule.talos(Code("kubernetes.node_not_ready", "warning, info", "kubectl get nodes says NotReady; pods stay Pending.",
-                 "Most often no pod network (CNI) was installed, or its pods do not run.",
-                 "The nodes in the API server; else what each node publishes of itself, and its kubelet's log."))  # fmt: skip
+@rule.talos(
+    Code(
+        "kubernetes.node_not_ready",
+        "warning, info",
+        "`kubectl get nodes` shows NotReady, and pods stay Pending.",
+        "Usually no pod network (CNI plugin) is installed, or its pods are not running.",
+        "The Node objects in the API server. If the API server is unavailable, each node's own status and kubelet log.",
+    )
+)
 def not_ready(seen: TalosObservation) -> Iterator[Found]:
     kubernetes = seen.kubernetes.value
     if kubernetes is not None:
@@ -372,17 +538,22 @@ def not_ready(seen: TalosObservation) -> Iterator[Found]:
         ]
     for name, reason, since in told:
         is_new = _is_young(seen, since) or any(n.address == name and _comes_up(seen, n) for n in seen.nodes)
-        next_step = f"See what its kubelet says: kubectl describe node{f' {name}' if kubernetes is not None else 's'}"
+        next_step = hint(
+            "Check the conditions that the kubelet reports:",
+            ShellCommand(f"kubectl describe node{f' {name}' if kubernetes is not None else 's'}"),
+        )
         if any(words in reason for words in _NO_NETWORK):
-            next_step = (
-                "No pod network runs on it. See whether its pods are there, and what keeps them from running: kubectl get "
-                "pods -A -o wide. Talos installs flannel unless it is told otherwise (cluster.network.cni); then it is up to you "
-                "to install one."
+            next_step = hint(
+                "No pod network is running on this node. Talos installs flannel by default. If you changed "
+                "cluster.network.cni, you must install a CNI plugin yourself. Check whether the CNI pods exist and "
+                "why they are not running:",
+                ShellCommand("kubectl get pods -A -o wide"),
             )
         address = _address_of(seen, name)
         yield Found(
-            f"Kubernetes' node{f' {name}' if name != address else ''} is not ready" + (f": {reason}" if reason else ""),
-            ("A node that just came up needs a minute or two. " if is_new else "") + next_step,
+            f"the Kubernetes node{f' {name}' if name != address else ''} is not ready"
+            + (f": {reason}" if reason else ""),
+            hint("A node that has just started needs a minute or two to become ready." if is_new else None, next_step),
             member=address,
             severity=Severity.INFO if is_new else Severity.WARNING,
         )
@@ -390,12 +561,19 @@ def not_ready(seen: TalosObservation) -> Iterator[Found]:
 
 def _reason(seen: TalosObservation, node: TalosReport) -> str:
     said = _lately(seen, node, _NO_NETWORK)
-    return f"its kubelet says {said!r}" if said else ""
+    return f"the kubelet reports {said!r}" if said else ""
 
 
-@rule.talos(Code("kubernetes.node_missing", "warning", 'nodes "…" not found.',
-                 "Its kubelet has not joined: the cluster's endpoint, or its first certificate.",
-                 "The nodes in the API server against the machines that Talos knows."))  # fmt: skip
+@rule.talos(
+    Code(
+        "kubernetes.node_missing",
+        "warning",
+        'The node logs `nodes "…" not found`.',
+        "The kubelet has not joined the cluster. Check the cluster endpoint and the kubelet's first certificate "
+        "signing request.",
+        "The Node objects in the API server, compared with the Talos member list.",
+    )
+)
 def missing(seen: TalosObservation) -> Iterator[Found]:
     """Of a node whose kubelet says so itself, `kubelet.not_registered` tells it."""
     kubernetes, machines = seen.kubernetes.value, _machines(seen)
@@ -407,10 +585,15 @@ def missing(seen: TalosObservation) -> Iterator[Found]:
         if machine.partition(".")[0] not in known and _address_of(seen, machine) not in saying:
             address = next(map(str, items(spec.get("addresses"))), machine)
             yield Found(
-                "is a machine of this cluster, and Kubernetes has no node of that name",
-                "Its kubelet must reach an API server, and its first certificate must be approved: kubectl get csr. "
-                + REGISTERS_AGAIN
-                + RESTART_KUBELET.format(node=address),
+                "this machine belongs to the Talos cluster, but Kubernetes has no node with its name",
+                hint(
+                    "The kubelet must be able to reach an API server, and its first certificate signing request "
+                    "must be "
+                    "approved. Check the requests:",
+                    ShellCommand("kubectl get csr"),
+                    REGISTERS_AGAIN,
+                    RESTART_KUBELET.format(node=address),
+                ),
                 member=_address_of(seen, machine),
             )
 
@@ -430,23 +613,33 @@ def _address_of(seen: TalosObservation, name: str) -> str:
     return name
 
 
-@rule.talos(Code("kubernetes.request_waits", "warning",
-                 "remote error: tls: internal error, from kubectl logs, exec and top; or a node that never joins.",
-                 "Nothing approves the certificates that kubelets ask for.",
-                 "Certificate signing requests without an answer in the API server; else those words in the nodes' logs."))  # fmt: skip
+@rule.talos(
+    Code(
+        "kubernetes.request_waits",
+        "warning",
+        "`kubectl logs`, `exec` and `top` fail with `remote error: tls: internal error`, or a node never joins.",
+        "The kubelets' certificate signing requests are not being approved. Approve them manually, or install an "
+        "approver.",
+        "Pending certificate signing requests in the API server. If the API server is unavailable, TLS errors in "
+        "the nodes' logs.",
+    )
+)
 def requests(seen: TalosObservation) -> Iterator[Found]:
     kubernetes = seen.kubernetes.value
     if kubernetes is None:
         settled = [node for node in seen.nodes if not _comes_up(seen, node)]
         if hosts := [node.host for node in settled if _lately(seen, node, _NO_SERVING_CERTIFICATE)]:
-            yield Found(f"kubelets have no serving certificate: {listing(hosts)}", _approve(_SERVING), about=_SERVING)
+            yield Found(
+                f"the kubelet has no serving certificate on {listing(hosts)}", _approve(_SERVING), about=_SERVING
+            )
         return
     for signer in (_SERVING, _CLIENT):
         waiting = [each for each in kubernetes.requests if each.signer == signer and not _is_young(seen, each.since)]
         if waiting:
             yield Found(
-                f"{len(waiting)} certificate signing {'request waits' if len(waiting) == 1 else 'requests wait'} for approval, "
-                f"of {listing(sorted({each.requester for each in waiting}))}",
+                f"{count(len(waiting), 'certificate signing request')} from "
+                f"{listing(sorted({each.requester for each in waiting}))} {for_count(len(waiting), 'is', 'are')} "
+                "waiting for approval",
                 _approve(signer),
                 evidence={"signer": signer, "requests": listing(each.name for each in waiting[:5])},
                 about=signer,
@@ -454,15 +647,23 @@ def requests(seen: TalosObservation) -> Iterator[Found]:
 
 
 def _approve(signer: str) -> str:
-    by_hand = "By hand, for nodes that you know: kubectl get csr; kubectl certificate approve NAME"
+    by_hand = hint(
+        "To approve a request manually, verify that you recognize the node, then run:",
+        ShellCommand("kubectl get csr"),
+        ShellCommand("kubectl certificate approve NAME"),
+    )
     if signer == _CLIENT:
-        return (
-            "Until then the node does not join. kube-controller-manager approves these by itself, so see whether it runs: "
-            f"kubectl get pods -n kube-system. {by_hand}"
+        return hint(
+            "The node cannot join until its request is approved. kube-controller-manager approves these requests "
+            "automatically, so check that it is running:",
+            ShellCommand("kubectl get pods -n kube-system"),
+            by_hand,
         )
-    return (
-        "Until then kubectl logs, exec and top fail there. Where kubelets rotate their serving certificates "
-        f"(rotate-server-certificates), Kubernetes leaves the approval to you: install an approver for them. {by_hand}"
+    return hint(
+        "`kubectl logs`, `exec` and `top` fail on these nodes until the requests are approved. If kubelets rotate "
+        "their serving certificates (rotate-server-certificates), Kubernetes does not approve the requests "
+        "automatically. Install an approver for them.",
+        by_hand,
     )
 
 
@@ -470,17 +671,27 @@ def _is_young(seen: TalosObservation, since: datetime | None) -> bool:
     return since is not None and seen.taken_at - since < _COMES_UP
 
 
-@rule.talos(Code("node.worker_silent", "warning", "A worker's Talos API does not come up.",
-                 "It waits for a certificate, which trustd on a control plane node gives it.",
-                 "Whether port 50000 of the workers that Talos knows takes a connection."))  # fmt: skip
+@rule.talos(
+    Code(
+        "node.worker_silent",
+        "warning",
+        "The Talos API does not start on a worker node.",
+        "The worker is waiting for a certificate from trustd on a control plane node.",
+        "Whether each worker in the Talos member list accepts connections on port 50000.",
+    )
+)
 def silent_workers(seen: TalosObservation) -> Iterator[Found]:
     asked = next((node.host for node in seen.control_planes if node.version.is_known), "NODE")
     for worker in seen.silent_workers:
         yield Found(
-            "the worker is up, and refuses connections to its Talos API",
-            "It gets its certificate from trustd (port 50001) of a control plane node, which it finds through the cluster's "
-            "endpoint: both must be reachable from there. Its console says what it waits for. If it is a firewall that "
-            "refuses us, this is no fault, and the worker answers through a control plane node: talosctl "
-            f"-e {asked} -n {worker.rpartition('(')[2].rstrip(')')} version",
+            "the worker is up but refuses connections to its Talos API",
+            hint(
+                "The worker gets its certificate from trustd (port 50001) on a control plane node, which it "
+                "discovers through the cluster endpoint. Verify that the worker can reach both. The worker's "
+                "console shows what it is waiting for.",
+                "If a firewall only blocks connections from this machine, the worker is not at fault. To test this, "
+                "connect through a control plane node:",
+                ShellCommand(f"talosctl -e {asked} -n {worker.rpartition('(')[2].rstrip(')')} version"),
+            ),
             member=worker,
         )

@@ -18,37 +18,60 @@ from etcd_dr.domain.nodes.etcd import ConfigFault, Launch
 from etcd_dr.domain.nodes.platforms import platform_named, talosctl
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
 from etcd_dr.domain.nodes.talos import TalosReport, forces_new_cluster
+from etcd_dr.domain.text import count
+from etcd_dr.hints import ShellCommand, hint
 
 _RECOVERY = re.compile(r"etcd-dr-(?:join-)?([A-Za-z0-9][A-Za-z0-9_-]*)")
 
 
-@rule.host(Code("recovery.fence", "critical", "The API server or etcd stays down after a recovery.",
-                "Resume that recovery or abort it; both bring back what it stopped.",
-                "What recoveries of etcd-dr leave on a node while they keep something stopped."))  # fmt: skip
+@rule.host(
+    Code(
+        "recovery.fence",
+        "critical",
+        "The API server or etcd stays down after a recovery.",
+        "Resume or abort the recovery. Either action restarts the components that the recovery stopped.",
+        "The files that an etcd-dr recovery places on a node to keep a component stopped.",
+    )
+)
 def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for path in node.fences:
         named = _RECOVERY.search(path)
         recovery = named[1] if named else "ID"
         yield Found(
-            f"a recovery keeps something stopped: {path}",
-            f"If that recovery is under way, let it end: etcd-dr recover status {recovery}. If it was left: "
-            f"etcd-dr recover resume {recovery}, or take it back with: etcd-dr recover abort {recovery}",
+            f"a recovery is keeping etcd or one of its clients stopped on this node: {path}",
+            hint(
+                "If the recovery is still running, wait for it to finish. Check its status:",
+                ShellCommand(f"etcd-dr recover status {recovery}"),
+                "If the recovery was interrupted, resume it:",
+                ShellCommand(f"etcd-dr recover resume {recovery}"),
+                "Alternatively, abort it to undo its changes:",
+                ShellCommand(f"etcd-dr recover abort {recovery}"),
+            ),
             evidence={"recovery": recovery},
             about=path,
         )
 
 
-@rule.host(Code("recovery.set_aside", "info", "The disk fills after recoveries.",
-                "Nothing is deleted by etcd-dr. Remove them by hand once they are not needed any more.",
-                "Directories beside the data that recoveries renamed."))  # fmt: skip
+@rule.host(
+    Code(
+        "recovery.set_aside",
+        "info",
+        "Disk usage grows after each recovery.",
+        "etcd-dr never deletes old data directories. Delete them manually when you no longer need them.",
+        "Directories next to the data directory that were renamed by a recovery.",
+    )
+)
 def set_aside(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     """Beside data that is not whole they may be the last copy, and the rule on that data names them."""
     data = node.data
     if data is not None and data.is_whole and not data.damage and (aside := data.kept_by_recoveries):
         yield Found(
-            f"{len(aside)} old data directories of recoveries lie beside the data",
-            "They take room and hold every Secret of their time. Once they are not needed any more: "
-            f"{node.command('rm -rf ' + ' '.join(aside))}",
+            f"earlier recoveries left {count(len(aside), 'old data directory', 'old data directories')} on this node",
+            hint(
+                "Old data directories use disk space and contain every Secret that existed at the time. When you no "
+                "longer need them, delete them:",
+                ShellCommand(node.command("rm -rf " + " ".join(aside))),
+            ),
             evidence={"directories": listing(aside)},
         )
 
@@ -68,11 +91,18 @@ def talos_forced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         yield Found(*told(Cause.FORCES_NEW_CLUSTER, on_talos=True, place="cluster.etcd.extraArgs", edit=edit))
 
 
-@rule.host(Code("pod.etcd_missing", "warning, critical", "etcd is gone on one node after maintenance.",
-                "Where its data is there, bring the manifest back: moved, from a snapshot's companions, or another node's "
-                "with its own name and addresses. Where it is not, remove the member, and let the node join again; any "
-                "manifest that is made there begins a second cluster.",
-                "Every file in the manifests directory, and manifests of etcd beside it."))  # fmt: skip
+@rule.host(
+    Code(
+        "pod.etcd_missing",
+        "warning, critical",
+        "etcd is missing on one node after maintenance.",
+        "If the member's data still exists, restore the manifest. Move it back, take it from a snapshot's companion "
+        "files, or copy it from another node and change the name and addresses. If the data is gone, remove the "
+        "member and rejoin the node. Do not create a manifest on a node without data, because that bootstraps a "
+        "second cluster.",
+        "All files in the manifests directory, and etcd manifests in nearby directories.",
+    )
+)
 def etcd_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.manifests.value is None or node.etcd_manifests:
         return
@@ -86,11 +116,15 @@ def etcd_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if found:  # it says where, in words for a shell
         data = f"$(grep data-dir= {found} | cut -d= -f2)"
     yield Found(
-        f"no manifest in {node.manifests_dir} starts etcd" + (f"; one lies at {found}" if found else ""),
-        f"Look first whether its data is there: {node.command(f'ls {data}/member')}\n"
-        f"If it is, {_bring_back(seen, node, found)}\n"
-        "If it is not (after kubeadm reset), start no etcd there: it would begin a second cluster. "
-        f"{_join_again(seen, node)}",
+        f"there is no etcd manifest in {node.manifests_dir}" + (f", but there is one at {found}" if found else ""),
+        hint(
+            "First check whether the member's data still exists:",
+            ShellCommand(node.command(f"ls {data}/member")),
+            _bring_back(seen, node, found),
+            "If the data does not exist (for example, after `kubeadm reset`), do not start etcd on this node, "
+            "because it would bootstrap a second cluster.",
+            _join_again(seen, node),
+        ),
         evidence={"manifests_dir": node.manifests_dir, "elsewhere": listing(node.elsewhere) or None},
         severity=Severity.WARNING if others_run else Severity.CRITICAL,
     )
@@ -104,22 +138,32 @@ def _bring_back(seen: HostsObservation, node: NodeReport, found: str) -> str:
     """
     path = f"{node.manifests_dir}/etcd.yaml"
     if found:
-        return f"and what etcd was stopped for is over, move it back: {node.command(f'mv {found} {path}')}"
-    said = (
-        f"bring {path} back. Companions of a snapshot have it as ./companions/{node.name}{path}: etcd-dr snapshot fetch "
-        "latest-verified --companions ./companions"
+        return hint(
+            "If the data exists and etcd no longer needs to stay stopped, move the manifest back:",
+            ShellCommand(node.command(f"mv {found} {path}")),
+        )
+    said = hint(
+        f"If the data exists, restore {path} from a snapshot's companion files. This command saves the manifest as "
+        f"./companions/{node.name}{path}:",
+        ShellCommand("etcd-dr snapshot fetch latest-verified --companions ./companions"),
     )
     other = next((each for each in seen.nodes if each is not node and each.etcd_manifests), None)
     if other is None:
         return said
     show = other.command(f"cat {other.manifests_dir}/{other.etcd_manifests[0].file}")
-    return f"{said}\nWithout companions copy that of {other.name}, with this node's name and addresses in place of its own: {show}"
+    return hint(
+        said,
+        f"If there are no companion files, copy the manifest from {other.name} and change the name and addresses to "
+        "match this node:",
+        ShellCommand(show),
+    )
 
 
 def _join_again(seen: HostsObservation, node: NodeReport) -> str:
     """Return how a node without data becomes a member again. Members are removed and added by the quorum alone."""
-    regain = (
-        "No member is removed or joins without a quorum; where that is lost, get it back first: etcd-dr recover assess"
+    regain = hint(
+        "Members cannot be removed or added without quorum. If quorum is lost, restore it first:",
+        ShellCommand("etcd-dr recover assess"),
     )
     if seen.has_quorum is False:
         return regain
@@ -130,94 +174,141 @@ def _join_again(seen: HostsObservation, node: NodeReport) -> str:
     remove = platform.remove_member(gone[0] if len(gone) == 1 else "ID")
     steps = platform.join_anew()
     if gone or not seen.members:  # kubeadm reset removes it where the API server answers
-        steps = f"Take its old member out: {running.command(remove) if running else remove}\n{steps}"
-    return steps if seen.has_quorum else f"{regain}\n{steps}"
+        steps = hint(
+            "Remove the node's old member:", ShellCommand(running.command(remove) if running else remove), steps
+        )
+    return steps if seen.has_quorum else hint(regain, steps)
 
 
-@rule.host(Code("pod.twice", "critical, warning",
-                "etcd restarts again and again; changes of its manifest have no effect.",
-                "The kubelet starts every file there that does not begin with a dot: etcd.yaml.bak too. Keep copies "
-                "elsewhere.", "Files in the manifests directory that start the same pod."))  # fmt: skip
+@rule.host(
+    Code(
+        "pod.twice",
+        "critical, warning",
+        "etcd keeps restarting, and changes to its manifest have no effect.",
+        "Keep backup copies outside the manifests directory. The kubelet loads every file in it whose name does not "
+        "start with a dot, including etcd.yaml.bak.",
+        "Files in the manifests directory that define the same pod.",
+    )
+)
 def started_twice(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     """The kubelet starts every file that does not begin with a dot, whatever it ends with (kubelet, file source)."""
     manifests = node.manifests.value or ()
-    for pod, count in sorted(Counter(m.pod for m in manifests if m.pod).items()):
-        if count > 1:
+    for pod, copies in sorted(Counter(m.pod for m in manifests if m.pod).items()):
+        if copies > 1:
             files = [m.file for m in manifests if m.pod == pod]
             extra = next((name for name in files if name != f"{pod}.yaml"), files[1])
             yield Found(
-                f"{count} files in {node.manifests_dir} start {pod}: {listing(files)}",
-                "The kubelet starts every file there, copies too, and which one wins is chance. Move the copy out: "
-                f"{node.command(f'mv {node.manifests_dir}/{extra} /root/')}",
+                f"{copies} files in {node.manifests_dir} define the pod {pod}: {listing(files)}",
+                hint(
+                    "The kubelet loads every file in this directory, including backup copies, and may use any of "
+                    "them. Move the copy out of the directory:",
+                    ShellCommand(node.command(f"mv {node.manifests_dir}/{extra} /root/")),
+                ),
                 evidence={"files": listing(files)},
                 about=pod,
                 severity=Severity.CRITICAL if pod == "etcd" else Severity.WARNING,
             )
 
 
-@rule.host(Code("pod.unreadable", "warning", "A static pod vanished after its manifest was edited.",
-                "The kubelet skips what it cannot read. Compare it with another node's.",
-                "Each manifest, parsed."))  # fmt: skip
+@rule.host(
+    Code(
+        "pod.unreadable",
+        "warning",
+        "A static pod disappeared after its manifest was edited.",
+        "The kubelet skips manifests that it cannot parse. Compare the file with the same manifest on another node.",
+        "Whether each manifest can be parsed.",
+    )
+)
 def unreadable(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for manifest in node.manifests.value or ():
         if manifest.problem:
             path = f"{node.manifests_dir}/{manifest.file}"
             yield Found(
                 f"{path} {manifest.problem}",
-                "The kubelet skips what it cannot read. Compare it with another node's, or move it out: "
-                f"{node.command(f'cat {path}')}",
+                hint(
+                    "The kubelet skips manifests that it cannot parse. Compare the file with the same manifest on "
+                    "another node, or move it out of the directory. To show the file, run:",
+                    ShellCommand(node.command(f"cat {path}")),
+                ),
                 about=manifest.file,
             )
 
 
-@rule.host(Code("pod.other_directory", "warning", "Nothing that is done to the manifests has an effect.",
-                "Name the kubelet's directory in control_plane.static_pod.manifests_dir, before a recovery relies on it.",
-                "staticPodPath in the kubelet's configuration."))  # fmt: skip
+@rule.host(
+    Code(
+        "pod.other_directory",
+        "warning",
+        "Changes to the manifests have no effect.",
+        "Before you run a recovery, set control_plane.static_pod.manifests_dir to the directory that the kubelet uses.",
+        "staticPodPath in the kubelet configuration.",
+    )
+)
 def other_directory(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     said = node.static_pod_path.rstrip("/")
     if said and node.manifests_dir and said != node.manifests_dir.rstrip("/"):
         yield Found(
-            f"the kubelet reads {said}, and we look at {node.manifests_dir}",
-            f"Name the kubelet's directory in the configuration: control_plane.static_pod.manifests_dir: {said}. "
-            f"It stands in: {node.command('grep staticPodPath /var/lib/kubelet/config.yaml')}",
+            f"the kubelet reads static pods from {said}, but etcd-dr is configured to use {node.manifests_dir}",
+            hint(
+                f"Set control_plane.static_pod.manifests_dir to {said} in the etcd-dr configuration. To confirm the "
+                "kubelet's setting, run:",
+                ShellCommand(node.command("grep staticPodPath /var/lib/kubelet/config.yaml")),
+            ),
         )
 
 
-@rule.hosts(Code("etcd.same_identity", "critical", "Two nodes fight for one member.",
-                 "A manifest was copied and its name or address not changed.",
-                 "Names and peer URLs of all nodes."))  # fmt: skip
+@rule.hosts(
+    Code(
+        "etcd.same_identity",
+        "critical",
+        "Two nodes run as the same member.",
+        "A manifest was copied from another node. Correct its name and addresses.",
+        "The member names and peer URLs of all nodes.",
+    )
+)
 def same_identity(seen: HostsObservation) -> Iterator[Found]:
     nodes_of: dict[tuple[str, str], list[str]] = {}
     for node in seen.nodes:
         if node.etcd is not None and node.etcd.settings:
             urls = set(node.etcd.urls("initial-advertise-peer-urls"))
             real = [url for url in urls if urlsplit(url).hostname not in ("localhost", "127.0.0.1", "::1")]
-            for claim in [("the name", node.etcd.member_name), *(("the peer URL", url) for url in real)]:
+            for claim in [("member name", node.etcd.member_name), *(("peer URL", url) for url in real)]:
                 nodes_of.setdefault(claim, []).append(node.name)
     for (what, value), nodes in sorted(nodes_of.items()):
         if len(nodes) > 1:
             yield Found(
-                f"{' and '.join(nodes)} both have {what} {value}",
-                "One manifest or unit was copied from another node without its name and addresses being changed. "
-                f"Correct --name, --initial-advertise-peer-urls and --advertise-client-urls on one of: {listing(nodes)}",
+                f"{' and '.join(nodes)} have the same {what}: {value}",
+                "A manifest or systemd unit was copied from another node without changing the name and addresses. "
+                "Correct --name, --initial-advertise-peer-urls and --advertise-client-urls on the node that has the "
+                f"copy (one of {listing(nodes)}).",
                 evidence={"nodes": listing(nodes), "value": value},
                 about=value,
             )
 
 
-@rule.host(Code("etcd.config_file", "warning, critical", "etcd ends at once after its --config-file was edited, or moved.",
-                "Put that file right. Until then nothing is known of this member, not even where its data is: remove and wipe "
-                "nothing.", "The file that --config-file or ETCD_CONFIG_FILE names."))  # fmt: skip
+@rule.host(
+    Code(
+        "etcd.config_file",
+        "warning, critical",
+        "etcd exits immediately after its --config-file was edited or moved.",
+        "Fix the configuration file. Until then, etcd-dr cannot determine the member's settings or locate its data. "
+        "Do not remove the member or wipe any data.",
+        "The file that --config-file or ETCD_CONFIG_FILE specifies.",
+    )
+)
 def config_file(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     fault = node.config_fault
     if fault is None:
         return
     others_run = any(other.is_running for other in seen.nodes if other is not node)
-    now = "; it runs, and would not start again" if node.is_running else ""
+    now = " (etcd is running but would fail to restart)" if node.is_running else ""
     yield Found(
-        f"etcd is started with --config-file {fault.path}, which {fault.problem}{now}",
-        f"{_mend_config(seen, node, fault)} Remove no member and wipe nothing meanwhile: where its data is stands in that file "
-        "alone. Then look again: etcd-dr doctor",
+        f"the etcd configuration file {fault.path} {fault.problem}{now}",
+        hint(
+            _mend_config(seen, node, fault),
+            "Do not remove any member or wipe any data in the meantime, because only this file specifies the "
+            "location of the data directory. After you fix the file, check again:",
+            ShellCommand("etcd-dr doctor"),
+        ),
         evidence={"path": fault.path, "line": fault.line},
         severity=Severity.WARNING if others_run or node.is_running else Severity.CRITICAL,
     )
@@ -226,27 +317,38 @@ def config_file(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
 def _mend_config(seen: HostsObservation, node: NodeReport, fault: ConfigFault) -> str:
     if fault.line is not None:
         around = f"sed -n {max(1, fault.line - 3)},{fault.line + 2}p {fault.path}"
-        return f"Correct that line, which etcd cannot read either: {node.command(around)}."
+        return hint(
+            f"Correct line {fault.line}, which etcd cannot parse. To show the surrounding lines, run:",
+            ShellCommand(node.command(around)),
+        )
     if not fault.is_missing:
-        return f"See what is there, and whose it is: {node.command(f'ls -ld {fault.path}')}."
+        return hint("Check the file's type, owner and permissions:", ShellCommand(node.command(f"ls -ld {fault.path}")))
     beside = node.command(f"ls -la {PurePosixPath(fault.path).parent}")
-    said = f"See whether it was renamed or a copy lies beside it, and put it back: {beside}."
+    said = hint("Look for a renamed file or a backup copy in the same directory, and restore it:", ShellCommand(beside))
     for other in seen.nodes:
         path = other.etcd.settings.get("config-file") if other.etcd is not None else None
         if path:
-            return (
-                f"{said} Without one, write it like that of {other.name}, with this node's own name and addresses: "
-                f"{other.command(f'cat {path}')}."
+            return hint(
+                said,
+                f"If there is no copy, use the file from {other.name} as a template, and change the name and "
+                "addresses to match this node:",
+                ShellCommand(other.command(f"cat {path}")),
             )
     return said
 
 
-@rule.host(Code("etcd.flags", "warning",
-                "etcd does not start with an empty directory, or has other settings than its unit or manifest shows.",
-                "etcd compares its flags only while it has no data: so they may be wrong for years until then. Beside a "
-                "--config-file it ignores them all.",
-                "--name, --initial-cluster and --initial-advertise-peer-urls against each other; flags and variables against "
-                "the --config-file."))  # fmt: skip
+@rule.host(
+    Code(
+        "etcd.flags",
+        "warning",
+        "etcd fails to start with an empty data directory, or runs with settings that differ from its systemd unit "
+        "or manifest.",
+        "Correct the flags. etcd validates the bootstrap flags only if it has no data, so an error can go unnoticed "
+        "for years. If --config-file is set, etcd ignores all other flags.",
+        "Whether --name, --initial-cluster and --initial-advertise-peer-urls are consistent, and whether flags or "
+        "environment variables are set in addition to --config-file.",
+    )
+)
 def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     show = node.command(seen.show_settings(node))
     etcd, data = node.etcd, node.data
@@ -254,8 +356,12 @@ def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     hidden = etcd.hidden if etcd is not None else node.why_unknown
     if hidden and node.config_fault is None and not any(m.problem for m in node.manifests.value or ()):
         yield Found(
-            f"it is not certain what etcd is started with: {hidden}",
-            f"A recovery can stop it and start it again, but not make it join. See how it is started: {show}",
+            f"cannot determine etcd's startup settings: {hidden}",
+            hint(
+                "A recovery can stop and start this member, but cannot make it join a cluster. Check how etcd is "
+                "started:",
+                ShellCommand(show),
+            ),
             about=hidden,
         )
     if etcd is None:
@@ -263,17 +369,24 @@ def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if etcd.ignored:
         path = etcd.settings.get("config-file", "")
         yield Found(
-            f"etcd reads {path} alone and ignores {listing(etcd.ignored)}",
-            "Set in that file what should be in force, and take the rest out, since it misleads: "
-            f"{node.command(f'cat {path}')}; {show}",
+            f"etcd reads only {path} and ignores {listing(etcd.ignored)}",
+            hint(
+                "Move the settings that you need into that file, and remove the ignored settings to avoid "
+                "confusion. To compare the two, run:",
+                ShellCommand(node.command(f"cat {path}")),
+                ShellCommand(show),
+            ),
             evidence={"path": path},
             about="ignored",
         )
     problem = _contradiction(etcd) if is_fresh and not hidden else ""
     if problem:
         yield Found(
-            f"its flags contradict each other: {problem}",
-            f"etcd refuses to start with them where it has no data yet. See them: {show}",
+            f"the etcd flags are inconsistent: {problem}",
+            hint(
+                "etcd fails to start with these flags if its data directory is empty. Check the flags:",
+                ShellCommand(show),
+            ),
             about=problem,
         )
 
@@ -288,5 +401,8 @@ def _contradiction(etcd: Launch) -> str:
         return f"--name {etcd.member_name} is not in --initial-cluster ({listing(members)})"
     own, said = members[etcd.member_name], etcd.urls("initial-advertise-peer-urls")
     if said and set(own) != set(said):
-        return f"--initial-cluster has {listing(own)} for it, --initial-advertise-peer-urls {listing(said)}"
+        return (
+            f"--initial-cluster lists {listing(own)} for this member, but --initial-advertise-peer-urls is "
+            f"{listing(said)}"
+        )
     return ""

@@ -23,32 +23,47 @@ from etcd_dr.domain.nodes.report import HostsObservation
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.upgrades.releases import minor_of, minor_text, serves_v2
 from etcd_dr.domain.upgrades.survey import BELIEVES_ITS_DATABASE, UpgradeSurvey, upgrade_rule
+from etcd_dr.hints import ShellCommand, hint
 
 _DOWNGRADE_OPEN = Code(
-    "etcd.downgrade_open", "critical, warning",
-    "A downgrade was enabled and never ended. On etcd 3.5 no member starts again, nor what `etcdutl` restores of a snapshot since.",
-    "Restart nothing. End it with an etcdctl of 3.6 or newer: `etcdctl downgrade cancel`, which reports a timeout on 3.5 and works. Then take "
-    "a new snapshot.",
-    "The record `cluster/downgrade` of a database; from 3.6 on, what members say of it.",
-)  # fmt: skip
+    "etcd.downgrade_open",
+    "critical, warning",
+    "A downgrade was enabled and never finished. On etcd 3.5, stopped members cannot start again. Neither can "
+    "members that `etcdutl` restores from a snapshot taken since then.",
+    "Do not restart any member. Run `etcdctl downgrade cancel` with etcdctl 3.6 or later. On etcd 3.5, the command "
+    "reports a timeout but succeeds. Then take a new snapshot.",
+    "The `cluster/downgrade` record in the database. On etcd 3.6 and later, the downgrade status that the members "
+    "report.",
+)
 
 
 def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Platform) -> Found:
     """`running` None: not known, then the worse reading counts."""
     if running is None or _is_trap(target, running):
         return Found(
-            f"a downgrade to {target} was enabled and has not ended: no member of etcd 3.5 starts again once it is stopped, nor what etcdutl "
-            "restores of a snapshot since then (etcd-dr recover run, which ends it in its copy)",
-            "Restart nothing before this. End it with an etcdctl of 3.6 or newer, because that of 3.5 does not know the command: "
-            f"{commands.cancel_downgrade_of_old()} (it reports a timeout, and works). Then take a new snapshot, which shows whether it is "
-            "gone: etcd-dr snapshot save",
+            f"an unfinished downgrade to {target} prevents etcd 3.5 members from starting again after they stop",
+            hint(
+                "Do not restart any member until the downgrade is canceled. Use etcdctl 3.6 or later, because "
+                "etcdctl 3.5 does not have this command. The command reports a timeout but succeeds:",
+                ShellCommand(commands.cancel_downgrade_of_old()),
+                "Then take a new snapshot, which shows whether the downgrade was canceled:",
+                ShellCommand("etcd-dr snapshot save"),
+                "Snapshots taken since the downgrade was enabled are also affected. etcd 3.5 cannot start on data "
+                "that etcdutl restores from them. To restore such a snapshot, use `etcd-dr recover run`, which "
+                "cancels the downgrade in the restored copy.",
+            ),
             evidence={"target": target},
             severity=Severity.CRITICAL,
         )
     return Found(
-        f"a downgrade to {target} is enabled and has not ended, so the cluster stays with the old protocol",
-        f"See how far it is: etcd-dr upgrade status. It ends by itself some seconds after the last member runs {target}. To stay on the new "
-        f"release: {commands.downgrade('cancel')}",
+        f"a downgrade to {target} is enabled and has not finished, so the cluster keeps using the older protocol",
+        hint(
+            f"The downgrade finishes automatically a few seconds after the last member runs {target}. Check its "
+            "progress:",
+            ShellCommand("etcd-dr upgrade status"),
+            "To stay on the newer version, cancel the downgrade:",
+            ShellCommand(commands.downgrade("cancel")),
+        ),
         evidence={"target": target},
         severity=Severity.WARNING,
     )
@@ -103,10 +118,18 @@ def downgrade_open_on_nodes(seen: HostsObservation) -> Iterator[Found]:
             return
 
 
-@rule.cluster(Code("etcd.version_held_back", "warning",
-                   "All members run the new minor, and the cluster goes by the old one for minutes.",
-                   "A member that was removed is back on the list and never tells its version, or a downgrade is open.",
-                   "The version that members of 3.6 and newer say for their storage, against their own.", may_pass=True))  # fmt: skip
+@rule.cluster(
+    Code(
+        "etcd.version_held_back",
+        "warning",
+        "All members run the new minor version, but the storage version is still the old version after several "
+        "minutes.",
+        "Check the member list for a removed member that has reappeared and never reports its version. Also check "
+        "for an unfinished downgrade.",
+        "The storage version that members report on etcd 3.6 and later, compared with their binary version.",
+        may_pass=True,
+    )
+)
 def version_held_back(seen: ClusterRound) -> Iterator[Found]:
     """It rises within seconds once every listed member runs the new minor (server/etcdserver, monitorVersions)."""
     lines = set()
@@ -120,9 +143,12 @@ def version_held_back(seen: ClusterRound) -> Iterator[Found]:
     minor, stored = lines.pop() if len(lines) == 1 else (None, None)
     if minor is not None and stored is not None and minor >= (3, 6) and stored < minor:
         yield Found(
-            f"all members run etcd {minor_text(minor)}, and the cluster still goes by {minor_text(stored)}",
-            "Members that were removed long ago may be on its list again: compare it with the nodes, and remove none before you have read how: "
-            f"etcd-dr upgrade check --to {minor_text(minor)}",
+            f"all members run etcd {minor_text(minor)}, but the storage version is still {minor_text(stored)}",
+            hint(
+                "Members that were removed long ago may have reappeared in the member list. Compare the list with "
+                "your nodes. Do not remove any member until you have read the instructions from this command:",
+                ShellCommand(f"etcd-dr upgrade check --to {minor_text(minor)}"),
+            ),
             evidence={"running": minor_text(minor), "storage": minor_text(stored)},
         )
 
@@ -131,19 +157,23 @@ _SETTLED_SECONDS = 120
 
 
 _REMOVED = Code(
-    "members.removed_in_database", "warning, critical, info",
-    "A database still lists members that were removed; etcd 3.6 takes them for members again, and with 3.7 they vote. `info` on 3.4, "
-    "`critical` before that upgrade.",
-    "Start each member once with etcd 3.5.26 or a newer 3.5 before the upgrade. On 3.6, remove none of them before every member has written "
-    "a new raft snapshot: all would end.",
-    "Databases, of the newest snapshot and on nodes, against the member list and raft's configuration.",
-)  # fmt: skip
+    "members.removed_in_database",
+    "warning, critical, info",
+    "A database still lists removed members. etcd 3.6 treats them as members again, and in 3.7 they count as voting "
+    "members. The severity is `info` on 3.4 and `critical` before an upgrade to an affected version.",
+    "Before the upgrade, start each member once with etcd 3.5.26 or a later 3.5 release. On 3.6, do not remove the "
+    "stale members until every member has written a new raft snapshot. Otherwise, all members crash.",
+    "The databases in the latest snapshot and on the nodes, compared with the member list and the raft configuration.",
+)
 _LEARNER = Code(
-    "members.learner_in_database", "info, critical",
-    "A database lists a member as a learner that was promoted; etcd 3.6 may take away its vote, or not start. `critical` before that upgrade.",
-    "Start each member with etcd 3.5.26 or a newer 3.5 before the upgrade, and then those members once more.",
-    "Databases, of the newest snapshot and on nodes, against raft's configuration in them.",
-)  # fmt: skip
+    "members.learner_in_database",
+    "info, critical",
+    "A database still lists a promoted member as a learner. etcd 3.6 may demote the member or fail to start. The "
+    "severity is `critical` before an upgrade to 3.6.",
+    "Before the upgrade, start each member with etcd 3.5.26 or a later 3.5 release. Then restart the affected "
+    "members once more.",
+    "The databases in the latest snapshot and on the nodes, compared with the raft configuration that they contain.",
+)
 
 
 def _misrecorded(
@@ -229,11 +259,13 @@ def all_cleared(seen: ClusterRound, *, since: datetime) -> bool:
 
 
 _V2_CONTENT = Code(
-    "etcd.v2_content", "warning, critical",
-    "Keys of etcd's first API (v2) are left in a member's store: etcd 3.6 does not start with them. `critical` before that upgrade.",
-    "Move or delete them while 3.5 runs, then let each member write a new raft snapshot.",
-    "The newest raft snapshot of each member (member/snap/*.snap).",
-)  # fmt: skip
+    "etcd.v2_content",
+    "warning, critical",
+    "A member's store still contains v2 API keys, which prevent etcd 3.6 from starting. The severity is `critical` "
+    "before an upgrade to 3.6.",
+    "Migrate or delete the keys while etcd 3.5 is running. Then make each member write a new raft snapshot.",
+    "The latest raft snapshot of each member (member/snap/*.snap).",
+)
 
 
 def _v2_content(paths: tuple[str, ...], commands: Platform) -> Found:
@@ -241,10 +273,16 @@ def _v2_content(paths: tuple[str, ...], commands: Platform) -> Found:
     of_logins = {"/2/users": "user remove NAME", "/2/roles": "role remove NAME"}
     delete = of_logins.get(paths[0]) or f"rm --recursive {shlex.quote(paths[0])}"
     return Found(
-        f"the v2 store has content that is not etcd's own: {listing(paths)}. etcd 3.6 and newer refuse to start with it "
-        "(detected disallowed custom content in v2store)",
-        "See who still uses the v2 API, and move what is needed to v3. Then delete the rest on 3.5, with --enable-v2 there (and --ca-file, --cert-file, "
-        f"--key-file where etcd has TLS): ETCDCTL_API=2 etcdctl {delete}. Then, without --enable-v2, {commands.renew_raft_snapshots()}",
+        f'the v2 store contains user data ({listing(paths)}), so etcd 3.6 and later fail to start with "detected '
+        'disallowed custom content in v2store"',
+        hint(
+            "Identify the clients that still use the v2 API, and migrate the data that you need to v3. Then delete "
+            "the remaining data while etcd 3.5 runs with --enable-v2. If etcd uses TLS, add --ca-file, --cert-file "
+            "and --key-file to this command:",
+            ShellCommand(f"ETCDCTL_API=2 etcdctl {delete}"),
+            "Then remove --enable-v2 and make each member write a new raft snapshot.",
+            commands.renew_raft_snapshots(),
+        ),
         evidence={"paths": listing(paths)},
     )
 
@@ -267,10 +305,16 @@ def v2_content_before(seen: UpgradeSurvey) -> Iterator[Found]:
             )
 
 
-@upgrade_rule(Code("upgrade.v2_requests", "critical",
-                   "The log has requests of the v2 API behind the last raft snapshot: the new release ends at its start.",
-                   "Let each member write a new raft snapshot on the present release.",
-                   "The log of each member (member/wal)."))  # fmt: skip
+@upgrade_rule(
+    Code(
+        "upgrade.v2_requests",
+        "critical",
+        "The WAL contains v2 API requests after the last raft snapshot, which make the new etcd version crash at "
+        "startup.",
+        "Make each member write a new raft snapshot while the current version is running.",
+        "The WAL of each member (member/wal).",
+    )
+)
 def v2_requests_before(seen: UpgradeSurvey) -> Iterator[Found]:
     """3.6 ends at what it did not make itself; 3.7.0 to 3.7.3 also at what each start of a 3.5 member
     leaves (docs/upgrades.md)."""
@@ -285,22 +329,43 @@ def v2_requests_before(seen: UpgradeSurvey) -> Iterator[Found]:
     first = next(iter(wrong.values()))
     makes_more = any(member.settings is not None and serves_v2(member.settings) for member in seen.members)
     renew = seen.commands.renew_raft_snapshots()
-    passes_over = f"Take etcd 3.7.4 or newer instead, which passes them over. {seen.commands.choose_release('3.7.4')}"
+    passes_over = hint(
+        "Upgrade to etcd 3.7.4 or later instead, which skips these requests.", seen.commands.choose_release("3.7.4")
+    )
     yield Found(
-        f"the log of {listing(wrong)} has requests of the v2 API, and etcd {seen.coming} ends at its start when it meets one: {first}"
-        + (" (each health probe is one, of etcd 3.4 and with --enable-v2)" if first.method == "QGET" else ""),
-        ("Take out --enable-v2 first, or each health probe leaves another one. " if makes_more else "")
-        + (f"Before the upgrade, {renew}" if seen.reaches(3, 6) else f"{passes_over}Or, before the upgrade, {renew}")
-        + f". Then look again: etcd-dr upgrade check --to {seen.asked}",
+        (
+            f"etcd {seen.coming} would crash at startup because the WAL of {listing(wrong)} contains v2 API "
+            f"requests, such as {first}"
+        )
+        + (
+            " (every health probe creates such a request on etcd 3.4 or with --enable-v2)"
+            if first.method == "QGET"
+            else ""
+        ),
+        hint(
+            "Remove --enable-v2 first. Otherwise, every health probe adds another v2 request." if makes_more else None,
+            "Before the upgrade, make each member write a new raft snapshot."
+            if seen.reaches(3, 6)
+            else hint(passes_over, "Alternatively, make each member write a new raft snapshot before the upgrade."),
+            renew,
+            "Then run the check again:",
+            ShellCommand(f"etcd-dr upgrade check --to {seen.asked}"),
+        ),
         evidence={label: f"{request} at index {request.index}" for label, request in wrong.items()},
     )
 
 
-@upgrade_rule(Code("upgrade.storage_version", "critical, warning",
-                   "A database is of a newer format than its etcd, as after a restore of a 3.7 snapshot into 3.5. `warning` where the "
-                   "upgrade goes to that format.",
-                   "Go to the release of that format at once, or restore a snapshot of the present one.",
-                   "The record `meta/storageVersion` of each database."))  # fmt: skip
+@upgrade_rule(
+    Code(
+        "upgrade.storage_version",
+        "critical, warning",
+        "A database has a newer storage version than the etcd that runs on it, for example after a 3.7 snapshot was "
+        "restored into 3.5. The severity is `warning` if the upgrade targets that storage version.",
+        "Upgrade directly to the version that matches the storage version, or restore a snapshot from the current "
+        "version.",
+        "The `meta/storageVersion` record in each database.",
+    )
+)
 def storage_version_before(seen: UpgradeSurvey) -> Iterator[Found]:
     for member in seen.members:
         database = member.records.database if member.records is not None else None
@@ -308,10 +373,17 @@ def storage_version_before(seen: UpgradeSurvey) -> Iterator[Found]:
         running = (member.running or seen.running).minor_line
         if storage is not None and storage > running:
             yield Found(
-                f"its database says that it is of etcd {minor_text(storage)}, and etcd {minor_text(running)} runs on it: "
-                f"{'etcd ' + str(seen.coming) if seen.coming.minor < storage else 'an older one'} refuses to start on it",
-                f"A snapshot of {minor_text(storage)} was restored here. Take a snapshot now (etcd-dr snapshot save), then upgrade "
-                f"directly to the newest {minor_text(storage)}, since no minor between starts on it: etcd-dr upgrade check --to {minor_text(storage)}",
+                f"the database has storage version {minor_text(storage)}, but the member runs etcd "
+                f"{minor_text(running)}; "
+                f"{'etcd ' + str(seen.coming) if seen.coming.minor < storage else 'any version in between'} would "
+                "fail to start on it",
+                hint(
+                    f"A snapshot from etcd {minor_text(storage)} was restored on this member. Take a snapshot now:",
+                    ShellCommand("etcd-dr snapshot save"),
+                    f"Then upgrade directly to the latest {minor_text(storage)} release, because the minor versions "
+                    "in between cannot start on this database. Check the upgrade first:",
+                    ShellCommand(f"etcd-dr upgrade check --to {minor_text(storage)}"),
+                ),
                 member=member.label,
                 evidence={"storage": minor_text(storage), "running": minor_text(running)},
                 severity=Severity.CRITICAL if seen.coming.minor < storage else Severity.WARNING,

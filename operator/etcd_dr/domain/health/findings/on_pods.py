@@ -14,46 +14,138 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from etcd_dr.domain.health.log_causes import CAUSES
+from etcd_dr.domain.health.log_causes import CAUSES, SLOW_DISK, fill_hint
 from etcd_dr.domain.health.report import Finding
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
+from etcd_dr.hints import ShellCommand, hint
 
 _NOT_OF_PODS = frozenset({"data.owner", "data.mode", "data.not_mounted", "cert.key_readable"})
 _DOES_NOT_RUN = frozenset({"etcd.down", "etcd.restarts"})
-_RENEW = (
-    "Renew it in its Secret, with the same authority. Restart nothing: etcd reads it for each connection. See: {certs}"
+_RENEW = hint(
+    "Renew the certificate in its Secret, using the same CA. No restart is needed, because etcd reloads the "
+    "certificate for each connection. To inspect the certificate, run:",
+    ShellCommand("{certs}"),
 )
+_ON_ITS_NODE = hint("Find the node that runs the pod:", ShellCommand("{node}"))
 _NEXT_STEPS: Mapping[str, str] = {
     **{cause.name: cause.next_step for cause in CAUSES},
-    **dict.fromkeys(_DOES_NOT_RUN, "See why: {logs}; {describe}"),
+    **dict.fromkeys(
+        _DOES_NOT_RUN,
+        hint("Check the pod's log and events for the cause:", ShellCommand("{logs}"), ShellCommand("{describe}")),
+    ),
     **dict.fromkeys(("cert.expired", "cert.expiring", "log.certificate_expired"), _RENEW),
-    **dict.fromkeys(("cert.names", "log.certificate_name"), "Make it anew with the DNS names of all pods. See: {certs}"),
-    **dict.fromkeys(("cert.missing", "log.file_missing"), "Put it back into its Secret. What is mounted: {describe}"),
-    **dict.fromkeys(("cert.foreign", "cert.authorities_differ"), "Compare them before either is replaced: {certs}; {ca}"),
-    **dict.fromkeys(("disk.full", "disk.inodes", "log.disk_full"), "Delete none of etcd's files. Enlarge its claim: {df}"),
-    **dict.fromkeys(("etcd.flags", "etcd.config_file", "etcd.same_identity"), "See how the template starts etcd: {flags}"),
-    **dict.fromkeys(("host.incomplete", "host.unreachable"), "See its pod: {describe}\nThen: etcd-dr doctor --timeout 2m"),
-    "host.denied": "Check your Role, admission policies, and the user and SELinux level of the pods: etcd-dr docs pods",
-    "etcd.versions_differ": "Let the rollout end before anything else is changed. See it: {flags}",
-    "disk.kind": "etcd needs a block device that keeps what was synced. See the class of its claim: {claim}",
-    "log.permission": "runAsUser and fsGroup of the template must fit the files in its claim. See them: {flags}",
-    "log.address": "etcd has to listen on 0.0.0.0 or the pod's own address, on a port that no other container has: {flags}",
-    "log.memory": "Raise the memory limit of its container above the size of the database. See it: {describe}",
-    "data.missing": "Was its claim made anew? {claim}\nSee whether the old volume is left, and what else has the data: "
-    "etcd-dr recover assess",
-    "etcd.forces_new_cluster": "Take it out of the template, with updateStrategy OnDelete so that no pod restarts: {edit}",
-    "etcd.readdressed": "A pod's address changes with each start: let it advertise its DNS name ({flags}). Then a recovery "
-    "tells the others: etcd-dr recover plan",
-    "member.no_node": "Was the set scaled down? Scale it up while the claim is there, or see how the member is removed: "
-    "{claims}; etcd-dr recover assess",
-    "recovery.set_aside": "They take room and hold every Secret of their time. Once they are not needed any more, while its "
-    "etcd runs: {remove}",
-}  # fmt: skip
-_FILES_GONE = (
-    "Do not delete the pod. etcd ends within 30 s where a directory is gone: make them anew, and copy what it holds open: "
-    "{rescue}\nThen fetch that copy: {fetch}\nThen let it be replaced, or rebuilt from: etcd-dr recover plan"
+    **dict.fromkeys(
+        ("cert.names", "log.certificate_name"),
+        hint(
+            "Reissue the certificate with the DNS names of all pods. To inspect the certificate, run:",
+            ShellCommand("{certs}"),
+        ),
+    ),
+    **dict.fromkeys(
+        ("cert.missing", "log.file_missing"),
+        hint("Restore the file in its Secret. To see which Secrets are mounted, run:", ShellCommand("{describe}")),
+    ),
+    **dict.fromkeys(
+        ("cert.foreign", "cert.authorities_differ"),
+        hint(
+            "Compare the certificate with the CA before you replace either of them:",
+            ShellCommand("{certs}"),
+            ShellCommand("{ca}"),
+        ),
+    ),
+    **dict.fromkeys(
+        ("disk.full", "disk.inodes", "log.disk_full"),
+        hint("Do not delete etcd's files. Expand the PVC:", ShellCommand("{df}")),
+    ),
+    **dict.fromkeys(
+        ("etcd.flags", "etcd.config_file", "etcd.same_identity"),
+        hint("Check how the pod template starts etcd:", ShellCommand("{flags}")),
+    ),
+    **dict.fromkeys(
+        ("host.incomplete", "host.unreachable"),
+        hint(
+            "Check the pod:",
+            ShellCommand("{describe}"),
+            "Then retry with a longer timeout:",
+            ShellCommand("etcd-dr doctor --timeout 2m"),
+        ),
+    ),
+    "host.denied": (
+        "Check your RBAC Role, the admission policies, and the user and SELinux level of the pods. See `etcd-dr "
+        "docs pods`."
+    ),
+    "etcd.versions_differ": hint(
+        "Wait for the rollout to finish before you make any other change. Check the StatefulSet:",
+        ShellCommand("{flags}"),
+    ),
+    "disk.kind": hint(
+        "etcd requires durable block storage that honors fsync. Check the storage class of the PVC:",
+        ShellCommand("{claim}"),
+    ),
+    "log.permission": hint(
+        "runAsUser and fsGroup in the pod template must match the ownership of the files on the PVC. Check the "
+        "template:",
+        ShellCommand("{flags}"),
+    ),
+    "log.address": hint(
+        "etcd must listen on 0.0.0.0 or the pod's own address, on a port that no other container uses. Check the "
+        "pod template:",
+        ShellCommand("{flags}"),
+    ),
+    "log.memory": hint(
+        "Raise the container's memory limit above the size of the database. To see the current limit, run:",
+        ShellCommand("{describe}"),
+    ),
+    "log.clock": hint(
+        "Configure the same time servers on all nodes.",
+        _ON_ITS_NODE,
+        "Then check the time synchronization on that node:",
+        ShellCommand("timedatectl"),
+    ),
+    "log.slow_disk": hint(
+        SLOW_DISK, _ON_ITS_NODE, "Then check the disk activity on that node:", ShellCommand("iostat -x 1 5")
+    ),
+    "data.missing": hint(
+        "Check whether the PVC was recreated:",
+        ShellCommand("{claim}"),
+        "Then check whether the old volume or another copy of the data still exists:",
+        ShellCommand("etcd-dr recover assess"),
+    ),
+    "etcd.forces_new_cluster": hint(
+        "Remove --force-new-cluster from the pod template. In the same edit, set updateStrategy to OnDelete so that "
+        "no pod restarts:",
+        ShellCommand("{edit}"),
+    ),
+    "etcd.readdressed": hint(
+        "A pod gets a new IP address at every start, so configure etcd to advertise the pod's DNS name. Check the "
+        "pod template:",
+        ShellCommand("{flags}"),
+        "Then update the member list with a recovery:",
+        ShellCommand("etcd-dr recover plan"),
+    ),
+    "member.no_node": hint(
+        "The StatefulSet may have been scaled down. If the member's PVC still exists, scale the StatefulSet up "
+        "again. List the PVCs:",
+        ShellCommand("{claims}"),
+        "To find out how to remove the member instead, run:",
+        ShellCommand("etcd-dr recover assess"),
+    ),
+    "recovery.set_aside": hint(
+        "Old data directories use disk space and contain every Secret that existed at the time. When you no longer "
+        "need them, delete them while etcd is running in the pod:",
+        ShellCommand("{remove}"),
+    ),
+}
+_FILES_GONE = hint(
+    "Do not delete the pod. etcd exits within 30 s if one of its directories is missing. Recreate the directories "
+    "and copy the deleted database that etcd still has open:",
+    ShellCommand("{rescue}"),
+    "Then download the copy:",
+    ShellCommand("{fetch}"),
+    "Then replace the member, or rebuild the cluster from it:",
+    ShellCommand("etcd-dr recover plan"),
 )
 _COPY_HELD_OPEN = "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *snap/db*) cp $f /tmp/etcd.db;; esac; done"
 
@@ -77,10 +169,12 @@ def in_words_of_pods(
         summary, text = found.summary, _NEXT_STEPS.get(found.code)
         if found.code in ("data.missing", "data.damaged") and node.is_running and (data := node.data) is not None:
             if data.is_unused:  # a set starts etcd on a new claim at once, and nothing was deleted under it
-                summary = f"etcd was started on an empty {data.directory}, and has joined no cluster"
+                summary = (
+                    f"etcd was started with the empty data directory {data.directory} and has not joined a cluster"
+                )
             elif not data.is_whole:
                 text = _FILES_GONE
-        next_step = text.format_map(_commands(report, node, found)) if text else found.next_step
+        next_step = fill_hint(text, _commands(report, node, found)) if text else found.next_step
         yield replace(found, summary=summary, next_step=report.named_in(next_step, pod=pod, serving=running))
 
 
@@ -99,7 +193,6 @@ def _commands(report: StatefulSetReport, node: NodeReport, found: Finding) -> di
     parts = shlex.join(
         f"/proc/1/root{node.data.directory if node.data else ''}/member/{part}" for part in ("snap", "wal")
     )
-    on_its_node = f"on its node ({kubectl('get', 'pod', pod, '-o', 'wide')})"
     return {
         "describe": describe,
         "logs": kubectl("logs", pod, "-c", container, "--tail=50"),
@@ -108,14 +201,13 @@ def _commands(report: StatefulSetReport, node: NodeReport, found: Finding) -> di
         "claims": kubectl("get", "pvc"),
         "claim": kubectl("get", "pvc", *filter(None, [claim])),
         "df": kubectl("patch", "pvc", claim or "CLAIM", "-p", larger),
-        "certs": "; ".join(dict.fromkeys(_show_certificate(report, path) or describe for path in files)),
+        "certs": "\n".join(dict.fromkeys(_show_certificate(report, path) or describe for path in files)),
         "ca": _show_certificate(report, settings.get("trusted-ca-file", "")) or describe,
         "remove": kubectl(*debug, "--", "rm", "-rf", *aside),
         "rescue": kubectl(*debug, "-c", "rescue", "--", "sh", "-c", f"mkdir -p {parts}; {_COPY_HELD_OPEN}; sleep 1d"),
         "fetch": kubectl("cp", "-c", "rescue", f"{pod}:/tmp/etcd.db", f"{pod}.db"),
         "make_room": platform_named("pods").make_room_by_hand(),
-        "time": f"timedatectl {on_its_node}",
-        "iostat": f"iostat -x 1 5 {on_its_node}",
+        "node": kubectl("get", "pod", pod, "-o", "wide"),
         "ls": describe,
     }
 

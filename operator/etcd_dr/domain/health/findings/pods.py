@@ -20,10 +20,11 @@ from etcd_dr.domain.nodes.bitnami import DISASTER_RECOVERY, roll_pods
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport
 from etcd_dr.domain.nodes.statefulset import GATE, Document, StatefulSet, StatefulSetReport
-from etcd_dr.domain.text import ago, one_line
+from etcd_dr.domain.text import ago, count, for_count, one_line
+from etcd_dr.hints import ShellCommand, hint
 
-_BY_API = "The StatefulSet, its pods, claims and volumes in the Kubernetes API."
-_AT_THE_SOURCE = "Change it in the chart's values or the manifest too."
+_BY_API = "The StatefulSet and its pods, PVCs and volumes in the Kubernetes API."
+_AT_THE_SOURCE = "Make the same change in the chart values or the manifest."
 _MUCH_YOUNGER = timedelta(minutes=10)
 _RECENT = timedelta(days=1)
 _OVERDUE = timedelta(minutes=1)
@@ -53,44 +54,71 @@ def _released(report: StatefulSetReport) -> list[Document]:
     return [volume for volume in report.volumes.value or () if volume.get("status", {}).get("phase") == "Released"]
 
 
-@rule.pods_api(Code("statefulset.unread", "info", "The Kubernetes API does not answer, or denies a list.",
-                    "etcd is judged all the same. The rest takes get on the StatefulSet, list on pods and claims of its "
-                    "namespace, and list on persistentvolumes.", _BY_API),
-               Code("statefulset.missing", "critical", "The StatefulSet is gone, or scaled to 0.",
-                    "See what claims and volumes are left before it is applied or scaled up: on new claims etcd begins an "
-                    "empty cluster.", _BY_API))  # fmt: skip
+@rule.pods_api(
+    Code(
+        "statefulset.unread",
+        "info",
+        "The Kubernetes API is unreachable or denies a list request.",
+        "etcd itself is still checked. The remaining checks require permission to get the StatefulSet, to list pods "
+        "and PVCs in its namespace, and to list persistentvolumes.",
+        _BY_API,
+    ),
+    Code(
+        "statefulset.missing",
+        "critical",
+        "The StatefulSet does not exist or is scaled to 0.",
+        "Check which PVCs and volumes remain before you apply or scale up the StatefulSet. On new PVCs, etcd "
+        "bootstraps an empty cluster.",
+        _BY_API,
+    ),
+)
 def unread(report: StatefulSetReport | None, failure: str) -> Iterator[Found]:
     if report is None:
         yield Found(
-            f"the StatefulSet is not judged: {failure}",
-            "See whether the API answers, and what it allows: kubectl auth can-i --list",
+            f"cannot check the StatefulSet: {failure}",
+            hint(
+                "Check that the Kubernetes API is reachable, and review your permissions:",
+                ShellCommand("kubectl auth can-i --list"),
+            ),
             code="statefulset.unread",
         )
         return
     if report.volumes.failure is not None:
         yield Found(
-            f"the volumes of {report} are not judged: {report.volumes.failure.message}",
-            "Grant list on persistentvolumes, or see their reclaim policy and state yourself: "
-            f"kubectl get pv | grep {shlex.quote(f' {report.namespace}/')}",
+            f"cannot check the volumes of {report}: {report.volumes.failure.message}",
+            hint(
+                "Grant permission to list persistentvolumes, or check their reclaim policy and status manually:",
+                ShellCommand(f"kubectl get pv | grep {shlex.quote(f' {report.namespace}/')}"),
+            ),
             about="volumes",
             code="statefulset.unread",
         )
     if report.statefulset is None or not report.statefulset.replicas:
         yield Found(
             f"the StatefulSet {report} {'is scaled to 0' if report.statefulset else 'does not exist'}",
-            "Pods that start on new claims begin an empty cluster. See first what is left of the data: "
-            f"{report.kubectl('get', 'statefulsets,pvc')}; etcd-dr recover assess",
+            hint(
+                "Pods that start on new PVCs bootstrap an empty cluster. Before you start any pods, check what data "
+                "remains:",
+                ShellCommand(report.kubectl("get", "statefulsets,pvc")),
+                ShellCommand("etcd-dr recover assess"),
+            ),
             evidence={"claims": listing(report.claims) or None},
             code="statefulset.missing",
         )
 
 
-@rule.statefulset(Code("statefulset.began_anew", "warning, info",
-                       "All pods are Ready, and the data is gone.",
-                       "A set makes lost claims anew, and etcd begins an empty cluster with the old ids on them. Hold the set, "
-                       "and look at old volumes before the store. It is told for a day, and is info where the members have "
-                       "the revision of the last snapshot from before.",
-                       "Claims that are ten minutes younger than the set, or whose earlier volume is Released."))  # fmt: skip
+@rule.statefulset(
+    Code(
+        "statefulset.began_anew",
+        "warning, info",
+        "All pods are Ready, but the data is gone.",
+        "A StatefulSet recreates lost PVCs, and etcd then bootstraps an empty cluster with the old IDs. Run "
+        "`etcd-dr recover hold`, and check the old volumes before you restore from the store. This finding is "
+        "reported for one day. Its severity is info if the members have reached the revision of the last snapshot "
+        "taken before the PVCs were created.",
+        "PVCs that were created more than ten minutes after the StatefulSet, or whose previous volume is Released.",
+    )
+)
 def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     report = seen.report
     had_another = {volume["spec"]["claimRef"]["name"] for volume in _released(report)}
@@ -102,11 +130,17 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     since = min(new.values())
     before = seen.revision_stored_before(since)
     has_its_past = before is not None and seen.revision is not None and seen.revision >= before > 1
+    created = f"new PVCs were created for {listing(pods)} starting at {since:%Y-%m-%d %H:%M} UTC"
     yield Found(
-        f"the claims of {listing(pods)} are new since {since:%Y-%m-%d %H:%M} UTC: "
-        + ("the revision is that of before, or higher" if has_its_past else "etcd may have begun anew, empty, on them"),
-        "After a recovery or a scale-up nothing is wrong. If the old claims were lost, keep new pods back and see what "
-        "has the data: etcd-dr recover hold; etcd-dr recover assess",
+        f"{created}, but the revision has not decreased"
+        if has_its_past
+        else f"etcd may have been bootstrapped again with empty data: {created}",
+        hint(
+            "This is expected after a recovery or a scale-up. If the old PVCs were lost, block pod scheduling and "
+            "check where the data still exists:",
+            ShellCommand("etcd-dr recover hold"),
+            ShellCommand("etcd-dr recover assess"),
+        ),
         evidence={
             "set_made": ago(_time(found.document), now=seen.now),
             "revision": seen.revision,
@@ -116,70 +150,148 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     )
 
 
-@rule.statefulset(Code("statefulset.released_volume", "warning, info", "A claim was deleted, and its volume is still there.",
-                       "It has the member's data as of then, and can be bound again. It is info once the new claim is a day "
-                       "old.", _BY_API))  # fmt: skip
+@rule.statefulset(
+    Code(
+        "statefulset.released_volume",
+        "warning, info",
+        "A PVC was deleted, but its volume still exists.",
+        "The volume contains the member's data from the time of the deletion, and can be bound again. The severity "
+        "drops to info when the new PVC is one day old.",
+        _BY_API,
+    )
+)
 def released_volumes(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
     for volume in _released(seen.report):
         name, claim = volume["metadata"]["name"], volume["spec"]["claimRef"]["name"]
         successor = seen.report.claims.get(claim)
         yield Found(
-            f"the volume {name} is Released, and has what was in the deleted claim {claim}",
-            "Keep it until the cluster is known to have all its data. See whether it is needed: etcd-dr recover assess",
+            f"volume {name} is Released and contains the data of the deleted PVC {claim}",
+            hint(
+                "Keep the volume until you have verified that the cluster has all of its data. Check whether the "
+                "volume is needed:",
+                ShellCommand("etcd-dr recover assess"),
+            ),
             about=name,
             severity=Severity.INFO if successor and seen.now - _time(successor) > _RECENT else Severity.WARNING,
         )
 
 
-@rule.statefulset(Code("statefulset.claim_deleted", "critical", "A claim is Terminating, and etcd runs as if nothing were.",
-                       "It goes when its pod does, and with the policy Delete so does the volume. Save first.", _BY_API))  # fmt: skip
+@rule.statefulset(
+    Code(
+        "statefulset.claim_deleted",
+        "critical",
+        "A PVC is Terminating while etcd is still running normally.",
+        "The PVC is removed when its pod is deleted. If the reclaim policy is Delete, the volume is deleted too. "
+        "Take a snapshot first.",
+        _BY_API,
+    )
+)
 def claim_deleted(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
     for name, claim in sorted(seen.report.claims.items()):
         if "deletionTimestamp" in claim["metadata"] and (volume := claim["spec"].get("volumeName")):
             yield Found(
-                f"the claim {name} was deleted, and goes with its pod",
-                f"Delete no pod yet. Keep the volume, and save: {_retain(volume)}; etcd-dr snapshot save\n"
-                "Then see how it is bound again: etcd-dr recover assess",
+                f"PVC {name} is marked for deletion and will be removed when its pod is deleted",
+                hint(
+                    "Do not delete any pod yet. Set the volume's reclaim policy to Retain, and take a snapshot:",
+                    ShellCommand(_retain(volume)),
+                    ShellCommand("etcd-dr snapshot save"),
+                    "Then check how to bind the volume again:",
+                    ShellCommand("etcd-dr recover assess"),
+                ),
                 about=name,
             )
 
 
-@rule.host(Code("pod.claim_unseen", "warning", "Nothing is known of a member's data.",
-                "The pod that mounts the claim for a look needs an image that the cluster can pull, and room on the node.",
-                "A short-lived pod that mounts the claim read-only."))  # fmt: skip
+@rule.host(
+    Code(
+        "pod.claim_unseen",
+        "warning",
+        "The state of a member's data is unknown.",
+        "The utility pod that inspects the PVC needs an image that the cluster can pull, and free capacity on the "
+        "node.",
+        "A temporary utility pod that mounts the PVC read-only.",
+    )
+)
 def claim_unseen(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.pods is not None and node.etcd is not None and node.why_unknown:
         events = node.pods.kubectl("get", "events", "--sort-by=.lastTimestamp")
         yield Found(
-            f"its data was not looked at: {node.why_unknown}",
-            f"See what the cluster says: {events}\nIf it only takes longer: etcd-dr doctor --timeout 2m",
-        )
-
-
-@rule.statefulset(Code("statefulset.held", "warning", "A new pod stays SchedulingGated.",
-                       "A recovery, or `recover hold`, has put a gate into the template. End the recovery, or release the set.",
-                       _BY_API))  # fmt: skip
-def held(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
-    if found.is_held:
-        yield Found(
-            f"{seen.report} is held for a recovery: a pod that ends does not come back",
-            "If a recovery is under way, let it end, or resume it: etcd-dr recover status. If none is: etcd-dr recover release",
+            f"cannot inspect the member's data: {node.why_unknown}",
+            hint(
+                "Check the Kubernetes events:",
+                ShellCommand(events),
+                "If the utility pod is only slow to start, retry with a longer timeout:",
+                ShellCommand("etcd-dr doctor --timeout 2m"),
+            ),
         )
 
 
 @rule.statefulset(
-    Code("pod.missing", "warning", "A member has no pod.",
-         "An OrderedReady set makes it once those before it are ready; else the set's events say what refuses it.", _BY_API,
-         may_pass=True),
-    Code("pod.gated", "warning", "A pod is SchedulingGated.",
-         "Whoever set the gate takes it away. Behind that of etcd-dr the claim may be empty: never remove it by hand.", _BY_API),
-    Code("pod.pending", "warning", "A pod is Pending, or its containers are not started.",
-         "The scheduler or the kubelet says why: no node, no volume, no image. Leave its claim alone.", _BY_API, may_pass=True),
-    Code("pod.crash_loop", "critical", "A pod is in CrashLoopBackOff.",
-         "The log of its last start says why. Deleting the pod ends the pause and cures nothing.", _BY_API),
-    Code("pod.node_silent", "warning", "A pod stays Terminating, or is not ready on a node that does not report.",
-         "No new pod is made while it is there. Delete it by force only when its node is known to be off.", _BY_API),
-)  # fmt: skip
+    Code(
+        "statefulset.held",
+        "warning",
+        "A new pod stays SchedulingGated.",
+        "A recovery or `etcd-dr recover hold` added a scheduling gate to the pod template. Finish the recovery, or "
+        "run `etcd-dr recover release`.",
+        _BY_API,
+    )
+)
+def held(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
+    if found.is_held:
+        yield Found(
+            f"pod scheduling is blocked for a recovery of {seen.report}, so a deleted pod will not start again",
+            hint(
+                "If a recovery is in progress, wait for it to finish or resume it. Check its status:",
+                ShellCommand("etcd-dr recover status"),
+                "If no recovery is in progress, unblock pod scheduling:",
+                ShellCommand("etcd-dr recover release"),
+            ),
+        )
+
+
+@rule.statefulset(
+    Code(
+        "pod.missing",
+        "warning",
+        "A member has no pod.",
+        "With the OrderedReady policy, a pod is created only after the preceding pods are ready. Otherwise, check "
+        "the StatefulSet's events for the cause.",
+        _BY_API,
+        may_pass=True,
+    ),
+    Code(
+        "pod.gated",
+        "warning",
+        "A pod is SchedulingGated.",
+        "The tool that added the scheduling gate must remove it. Do not remove etcd-dr's gate manually, because the "
+        "pod's PVC may be empty.",
+        _BY_API,
+    ),
+    Code(
+        "pod.pending",
+        "warning",
+        "A pod is Pending, or its containers have not started.",
+        "Check the pod's events for a missing node, volume or image. Do not modify or delete its PVC.",
+        _BY_API,
+        may_pass=True,
+    ),
+    Code(
+        "pod.crash_loop",
+        "critical",
+        "A pod is in CrashLoopBackOff.",
+        "Check the log of the last container start. Deleting the pod resets the back-off delay but does not fix the "
+        "cause.",
+        _BY_API,
+    ),
+    Code(
+        "pod.node_silent",
+        "warning",
+        "A pod is stuck in Terminating, or is not ready because its node has stopped reporting.",
+        "Kubernetes does not create a replacement while the pod exists. Force-delete the pod only after you confirm "
+        "that its node is powered off.",
+        _BY_API,
+    ),
+)
 def pod_states(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     for pod in seen.report.members if found.replicas else ():
         if (trouble := _trouble_of(seen.report, pod, now=seen.now)) is not None:
@@ -192,27 +304,49 @@ def _trouble_of(report: StatefulSetReport, name: str, *, now: datetime) -> Found
     if pod is None:
         is_ordered = report.statefulset is not None and report.statefulset.is_ordered and name != report.members[0]
         return Found(
-            "there is no pod" + (": an OrderedReady set makes it once those before it are ready" if is_ordered else ""),
-            f"See what the set waits for: {report.kubectl('describe', 'statefulset', report.name)}",
+            "the pod does not exist"
+            + (
+                " (with the OrderedReady policy, it is created only after the preceding pods are ready)"
+                if is_ordered
+                else ""
+            ),
+            hint(
+                "Check what the StatefulSet is waiting for:",
+                ShellCommand(report.kubectl("describe", "statefulset", report.name)),
+            ),
             name,
             code="pod.missing",
         )
     if silent := _on_silent_node(report, pod, now=now):
         return silent
     if gates := [gate["name"] for gate in pod["spec"].get("schedulingGates") or ()]:
-        ours = "Do not remove the gate by hand: its claim may be empty. See the recovery, or what to do: etcd-dr recover status; "
-        next_step = f"{ours}etcd-dr recover assess" if GATE in gates else f"See who set it: {describe}"
-        return Found(f"its pod waits behind the scheduling gate {listing(gates)}", next_step, name, code="pod.gated")
+        ours = hint(
+            "Do not remove the gate manually, because the pod's PVC may be empty. Check the status of the recovery, "
+            "or assess the cluster:",
+            ShellCommand("etcd-dr recover status"),
+            ShellCommand("etcd-dr recover assess"),
+        )
+        next_step = (ours) if GATE in gates else hint("Find out what added the gate:", ShellCommand(describe))
+        return Found(
+            f"the pod is blocked by the scheduling {for_count(len(gates), 'gate', 'gates')} {listing(gates)}",
+            next_step,
+            name,
+            code="pod.gated",
+        )
     status = pod.get("status", {})
     containers = [*(status.get("initContainerStatuses") or ()), *filter(None, [report.status(name)])]
     if looping := next(filter(_ends_again, containers), None):
         ended = looping["state"].get("terminated") or looping.get("lastState", {}).get("terminated", {})
         previous = ["--previous"] if "waiting" in looping["state"] else []
         return Found(
-            f"its container {looping['name']} ends again and again (CrashLoopBackOff): "
-            f"{ended.get('reason', 'Error')}, exit code {ended.get('exitCode')}",
-            f"Its last words say why: {report.kubectl('logs', name, '-c', looping['name'], *previous, '--tail=50')}. "
-            "What brings the member back: etcd-dr recover assess",
+            f"container {looping['name']} keeps crashing (CrashLoopBackOff): {ended.get('reason', 'Error')}, exit "
+            f"code {ended.get('exitCode')}",
+            hint(
+                "Check the container log for the cause:",
+                ShellCommand(report.kubectl("logs", name, "-c", looping["name"], *previous, "--tail=50")),
+                "Then list the recovery methods for the member:",
+                ShellCommand("etcd-dr recover assess"),
+            ),
             name,
             {"restarts": looping.get("restartCount")},
             code="pod.crash_loop",
@@ -225,9 +359,14 @@ def _trouble_of(report: StatefulSetReport, name: str, *, now: datetime) -> Found
         why = min(waits, key=lambda each: each.get("reason") in _WHILE_STARTING, default=status)
         said = one_line(": ".join(filter(None, (why.get("reason"), why.get("message")))))[:_LONGEST_MESSAGE]
         summary = (
-            f"its pod is {'Failed' if status.get('phase') == 'Failed' else 'Pending'}{f': {said}' if said else ''}"
+            f"the pod is {'Failed' if status.get('phase') == 'Failed' else 'Pending'}{f': {said}' if said else ''}"
         )
-        return Found(summary, f"Leave its claim alone. Its events say more: {describe}", name, code="pod.pending")
+        return Found(
+            summary,
+            hint("Do not modify or delete the pod's PVC. Check the pod's events for details:", ShellCommand(describe)),
+            name,
+            code="pod.pending",
+        )
     return None
 
 
@@ -245,27 +384,48 @@ def _on_silent_node(report: StatefulSetReport, pod: Document, *, now: datetime) 
     is_ending = "deletionTimestamp" in pod["metadata"]
     is_marked = (conditions.get("Ready"), conditions.get("ContainersReady")) == ("False", "True")
     if node and is_ending and now - _time(pod, "deletionTimestamp") > _OVERDUE:
-        summary = f"its pod is Terminating, and should have ended {ago(_time(pod, 'deletionTimestamp'), now=now)}"
+        summary = (
+            f"the pod is stuck in Terminating (grace period expired {ago(_time(pod, 'deletionTimestamp'), now=now)})"
+        )
     elif node and is_marked and not is_ending and not pod["spec"].get("readinessGates"):
-        summary = "its pod is marked as not ready"
+        summary = "the pod is marked as not ready"
     else:
         return None
     if finalizers := pod["metadata"].get("finalizers") if is_ending else None:
-        next_step = f"See whose it is, and why it waits: {report.kubectl('describe', 'pod', name)}"
-        return Found(f"{summary}: it has the finalizer {listing(finalizers)}", next_step, name, code="pod.node_silent")
+        next_step = hint(
+            "Find out which controller owns the finalizer and what it is waiting for:",
+            ShellCommand(report.kubectl("describe", "pod", name)),
+        )
+        return Found(
+            f"{summary} and has the {for_count(len(finalizers), 'finalizer', 'finalizers')} {listing(finalizers)}",
+            next_step,
+            name,
+            code="pod.node_silent",
+        )
     return Found(
-        f"{summary}: the node {node} does not report",
-        f"etcd may still run there and write to its volume. Bring the node back: kubectl describe node {node}\n"
-        f"Only when that machine is known to be off: {report.kubectl('delete', 'pod', name, '--force')}",
+        f"{summary} because node {node} has stopped reporting",
+        hint(
+            "etcd may still be running on the node and writing to its volume. Check the node and bring it back online:",
+            ShellCommand(f"kubectl describe node {node}"),
+            "Force-delete the pod only after you confirm that the machine is powered off:",
+            ShellCommand(report.kubectl("delete", "pod", name, "--force")),
+        ),
         name,
         {"node": node},
         code="pod.node_silent",
     )
 
 
-@rule.statefulset(Code("statefulset.no_volume", "warning", "After all pods were made anew, etcd is empty.",
-                       "Data in the container or an emptyDir ends with its pod. The set needs volumeClaimTemplates, which "
-                       "cannot be added to one that exists.", "The mounts of --data-dir and --wal-dir in the template."))  # fmt: skip
+@rule.statefulset(
+    Code(
+        "statefulset.no_volume",
+        "warning",
+        "etcd is empty after all pods were recreated.",
+        "Data in the container file system or in an emptyDir is deleted with the pod. The StatefulSet needs "
+        "volumeClaimTemplates, which cannot be added to an existing StatefulSet.",
+        "The volumes that the pod template mounts at --data-dir and --wal-dir.",
+    )
+)
 def no_volume(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     command = found.command(found.pod_name(0), seen.report.values)
     flags, variables = parse_flags(command.arguments), command.environment
@@ -283,42 +443,74 @@ def no_volume(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     lost = [path for path in paths if (found.mount_of(path) or {}).get("name") not in lasting]
     if lost or not lasting:
         yield Found(
-            f"{listing(lost) or 'the data'} lies on no lasting volume, and is gone with its pod",
-            "Take a snapshot now, and restart no pod: etcd-dr snapshot save\nThen stop the clients, take another, install the "
-            "set anew with volumeClaimTemplates, and restore it: etcd-dr recover run",
+            f"the etcd data{f' in {listing(lost)}' if lost else ''} is not on a persistent volume and will be lost "
+            "when the pod is deleted",
+            hint(
+                "Do not restart any pod. Take a snapshot now:",
+                ShellCommand("etcd-dr snapshot save"),
+                "Then stop the clients, take another snapshot, and reinstall the StatefulSet with "
+                "volumeClaimTemplates. Finally, restore the snapshot:",
+                ShellCommand("etcd-dr recover run"),
+            ),
         )
 
 
-@rule.statefulset(Code("statefulset.reclaim_delete", "warning", "A deleted claim or namespace takes the data with it.",
-                       "With Retain the volume stays, and is bound again in seconds. New volumes get the policy of their "
-                       "StorageClass.", _BY_API))  # fmt: skip
+@rule.statefulset(
+    Code(
+        "statefulset.reclaim_delete",
+        "warning",
+        "Deleting a PVC or the namespace also deletes the data.",
+        "With the Retain policy, the volume is kept and can be bound again in seconds. New volumes inherit the "
+        "reclaim policy of their StorageClass.",
+        _BY_API,
+    )
+)
 def reclaim_delete(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
     volumes = seen.report.volumes.value or ()
     if names := [v["metadata"]["name"] for v in volumes if v["spec"].get("persistentVolumeReclaimPolicy") != "Retain"]:
         yield Found(
-            f"{len(names)} of {len(volumes)} volumes are deleted with their claims (reclaim policy Delete)",
-            f"Let them outlast their claims: {_retain(*names)}",
+            f"{len(names)} of {count(len(volumes), 'volume')} will be deleted if "
+            f"{for_count(len(names), 'its PVC is', 'their PVCs are')} deleted (reclaim policy Delete)",
+            hint("Set the reclaim policy to Retain:", ShellCommand(_retain(*names))),
             evidence={"volumes": listing(names)},
         )
 
 
-@rule.statefulset(Code("statefulset.deletes_claims", "warning", "After a scale to 0 and back, or a new install, etcd is empty.",
-                       "Set whenScaled and whenDeleted of persistentVolumeClaimRetentionPolicy to Retain.", _BY_API))  # fmt: skip
+@rule.statefulset(
+    Code(
+        "statefulset.deletes_claims",
+        "warning",
+        "etcd is empty after the StatefulSet is reinstalled, or scaled to 0 and back up.",
+        "In persistentVolumeClaimRetentionPolicy, set whenScaled and whenDeleted to Retain.",
+        _BY_API,
+    )
+)
 def deletes_claims(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     policy = found.spec.get("persistentVolumeClaimRetentionPolicy") or {}
     for key, when in (("whenScaled", "scaled down"), ("whenDeleted", "deleted")):
         if policy.get(key) == "Delete" and found.claims_of(""):
             yield Found(
-                f"the claims are deleted when {seen.report} is {when} ({key}: Delete)",
-                f"Keep them; no pod restarts: {_keep_claims(seen.report, key)}\n{_AT_THE_SOURCE}",
+                f"the PVCs will be deleted if {seen.report} is {when} ({key}: Delete)",
+                hint(
+                    "Set the retention policy to Retain. This does not restart any pod:",
+                    ShellCommand(_keep_claims(seen.report, key)),
+                    _AT_THE_SOURCE,
+                ),
                 about=key,
             )
 
 
-@rule.statefulset(Code("statefulset.ordered_probe", "warning", "After all pods were stopped, the first one waits for ever.",
-                       "It is not ready without a quorum, and the others are not made before it is. The policy cannot be "
-                       "changed, but a set that is made anew with Parallel takes over the pods as they run.",
-                       "podManagementPolicy, and what the readiness and startup probes ask."))  # fmt: skip
+@rule.statefulset(
+    Code(
+        "statefulset.ordered_probe",
+        "warning",
+        "After all pods were stopped, the first pod never becomes ready.",
+        "The first pod is not ready without quorum, and the other pods are not created until it is ready. "
+        "podManagementPolicy is immutable, so recreate the StatefulSet with the Parallel policy. The new "
+        "StatefulSet adopts the running pods.",
+        "podManagementPolicy, and the readiness and startup probes.",
+    )
+)
 def ordered_probe(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     probes = [kind for kind in ("readinessProbe", "startupProbe") if _wants_quorum(found.container.get(kind) or {})]
     if found.is_ordered and found.replicas > 1 and probes:
@@ -328,10 +520,17 @@ def ordered_probe(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         owns_claims = (found.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenDeleted") == "Delete"
         first = f"{_keep_claims(seen.report, 'whenDeleted')} && " if owns_claims else ""
         yield Found(
-            f"{seen.report} is OrderedReady and its {probes[0]} wants a quorum: once all pods are gone, it does not come back",
-            f"Make the set anew as Parallel; pods and claims stay as they are: {first}"
-            f"{kubectl('patch', 'statefulset', found.name, '--dry-run=client', '-o', 'yaml', '-p', parallel)} > {file} && "
-            f"{kubectl('delete', 'statefulset', found.name, '--cascade=orphan')} && {kubectl('create', '-f', file)}\n{_AT_THE_SOURCE}",
+            f"{seen.report} cannot start again after losing all pods, because it uses OrderedReady and its "
+            f"{probes[0]} requires quorum",
+            hint(
+                "Recreate the StatefulSet with podManagementPolicy Parallel. The pods and PVCs are not affected:",
+                ShellCommand(
+                    f"{first}{kubectl('patch', 'statefulset', found.name, '--dry-run=client', '-o', 'yaml', '-p', parallel)} "
+                    f"> {file} && {kubectl('delete', 'statefulset', found.name, '--cascade=orphan')} && "
+                    f"{kubectl('create', '-f', file)}"
+                ),
+                _AT_THE_SOURCE,
+            ),
         )
 
 
@@ -344,14 +543,26 @@ def _wants_quorum(probe: Document) -> bool:
     return "endpoint health" in command or "/scripts/etcd/healthcheck.sh" in command
 
 
-@rule.statefulset(Code("statefulset.disaster_recovery", "warning", "After all pods restarted, etcd has the data of an old snapshot.",
-                       "Bitnami's start script deletes whole data for its own last snapshot when most members are silent. "
-                       "Turn it off while all is well.", "ETCD_DISASTER_RECOVERY in the template."))  # fmt: skip
+@rule.statefulset(
+    Code(
+        "statefulset.disaster_recovery",
+        "warning",
+        "After all pods restart, etcd contains the data of an old snapshot.",
+        "If most members are unreachable, the Bitnami start script deletes intact data and restores its own latest "
+        "snapshot. Disable this feature while the cluster is healthy.",
+        "ETCD_DISASTER_RECOVERY in the pod template.",
+    )
+)
 def disaster_recovery(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
     if DISASTER_RECOVERY.is_in_template(seen.report):
         yield Found(
             f"{DISASTER_RECOVERY.title} {DISASTER_RECOVERY.harm}",
-            f"Turn it off; no pod restarts: {DISASTER_RECOVERY.turn_off(seen.report)}\n"
-            f"Only while all members are healthy, let the pods take it up: {roll_pods(seen.report)}\n"
-            "Set disasterRecovery.enabled=false in the chart's values too, once the snapshots in its claim are not needed.",
+            hint(
+                "Disable the feature. This does not restart any pod:",
+                ShellCommand(DISASTER_RECOVERY.turn_off(seen.report)),
+                "Roll out the change to the pods only while all members are healthy:",
+                ShellCommand(roll_pods(seen.report)),
+                "When you no longer need the snapshots in the chart's snapshot PVC, also set "
+                "disasterRecovery.enabled=false in the chart values.",
+            ),
         )

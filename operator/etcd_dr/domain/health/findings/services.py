@@ -24,6 +24,7 @@ from etcd_dr.domain.health.log_causes import (
     NO_IMAGE,
     LogCause,
     end_of_last_start,
+    fill_hint,
     has_served,
     last_time,
     lines_since,
@@ -35,6 +36,7 @@ from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
 from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, TalosReport
 from etcd_dr.domain.text import host_and_port, one_line
+from etcd_dr.hints import ShellCommand, hint
 
 _SEVERAL_ATTEMPTS = 2
 _NEVER_VOTES = "member.never_votes"
@@ -46,7 +48,7 @@ LONGEST_LINE = 600
 def found_in_log(cause: LogCause, lines: Sequence[str], next_step: str, *, summary: str = "") -> Found:
     """Return the finding of a cause, with the last of its lines."""
     evidence: dict[str, EvidenceValue] = {"line": one_line(lines[-1])[:LONGEST_LINE], "lines": len(lines)}
-    return Found(summary or f"etcd's log says that {cause.summary}", next_step, evidence=evidence, code=cause.name)
+    return Found(summary or f"the etcd log shows that {cause.summary}", next_step, evidence=evidence, code=cause.name)
 
 
 @rule.host(*CAUSES)
@@ -60,7 +62,7 @@ def causes(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         over.add("log.learner")
     commands = _commands(seen, node)
     for cause, lines in _named(log, over, read_at=by_clock(node.clock, seen.taken_at), is_settled=is_settled):
-        yield found_in_log(cause, lines, cause.next_step.format_map(commands))
+        yield found_in_log(cause, lines, fill_hint(cause.next_step, commands))
 
 
 def _named(
@@ -88,20 +90,25 @@ def _commands(seen: HostsObservation, node: NodeReport) -> dict[str, str]:
     data = (node.data.directory if node.data else "") or (node.etcd.data_dir if node.etcd else "") or "/var/lib/etcd"
     files = filter(None, map(settings.get, ("cert-file", "peer-cert-file")))
     authority = settings.get("trusted-ca-file") or "/etc/kubernetes/pki/etcd/ca.crt"
-    shown = "; ".join(f"openssl x509 -noout -subject -dates -ext subjectAltName -in {file}" for file in files)
+    shown = "\n".join(f"openssl x509 -noout -subject -dates -ext subjectAltName -in {file}" for file in files)
     commands = {
         "flags": seen.show_settings(node),
         "ls": f"ls -lan {data} {data}/member",
-        "ports": "ss -ltnp; ip -brief address",
-        "df": f"df -h {data}; df -i {data}",
+        "ports": "ss -ltnp\nip -brief address",
+        "df": f"df -h {data}\ndf -i {data}",
         "make_room": platform_named(seen.platform).make_room_by_hand(),
         "certs": shown or "ls -la /etc/kubernetes/pki/etcd",
         "ca": f"openssl x509 -noout -fingerprint -sha256 -subject -in {authority}",
         "time": "timedatectl",
-        "iostat": f"iostat -x 1 5; df {data}",
-        "memory": "free -m; dmesg | grep -i oom | tail",
+        "iostat": f"iostat -x 1 5\ndf {data}",
+        "memory": "free -m\ndmesg | grep -i oom | tail",
     }
-    return {name: node.command(words) for name, words in commands.items()}
+    return {name: _on_node(node, lines) for name, lines in commands.items()}
+
+
+def _on_node(node: NodeReport, lines: str) -> str:
+    """Return one command for each line, which runs that line on the node."""
+    return "\n".join(map(node.command, lines.split("\n")))
 
 
 @rule.talos_node(*CAUSES)
@@ -117,7 +124,7 @@ def talos_causes(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     told = {"log.removed", *_over(seen.listed_alarms, member), *(["log.learner"] if member is not None else [])}
     commands = _talos_commands(node)
     for cause, lines in _named(log, told, read_at=by_clock(node.clock.value, seen.taken_at), is_settled=is_settled):
-        yield found_in_log(cause, lines, (cause.on_talos or cause.next_step).format_map(commands))
+        yield found_in_log(cause, lines, fill_hint(cause.on_talos or cause.next_step, commands))
 
 
 def _talos_commands(node: TalosReport) -> dict[str, str]:
@@ -135,7 +142,7 @@ def _talos_commands(node: TalosReport) -> dict[str, str]:
     shown = f"openssl s_client -connect {host_and_port(node.host, 2379)} </dev/null"
     return {name: talosctl(node.host, command) for name, command in words.items()} | {
         "ca": f"{shown} | openssl x509 -noout -issuer -dates",
-        "make_room": f"{talosctl(node.host, 'etcd defrag')}; {talosctl(node.host, 'etcd alarm disarm')}",
+        "make_room": f"{talosctl(node.host, 'etcd defrag')}\n{talosctl(node.host, 'etcd alarm disarm')}",
     }
 
 
@@ -146,9 +153,12 @@ def image(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     log = [line for line in node.kubelet_log if "etcd" in line]
     runs = node.kubelet is not None and node.kubelet.active == "active"
     if lines := NO_IMAGE.lines_of(log, read_at=by_clock(node.clock, seen.taken_at), runs=runs):
-        images = node.command(f"crictl images | grep etcd; grep image: {node.manifests_dir}/etcd.yaml")
+        images = _on_node(node, f"crictl images | grep etcd\ngrep image: {node.manifests_dir}/etcd.yaml")
         yield found_in_log(
-            NO_IMAGE, lines, NO_IMAGE.next_step.format(images=images), summary="the kubelet cannot pull etcd's image"
+            NO_IMAGE,
+            lines,
+            fill_hint(NO_IMAGE.next_step, {"images": images}),
+            summary="the kubelet cannot pull the etcd image",
         )
 
 
@@ -158,26 +168,43 @@ _REMOVED = next(cause for cause in CAUSES if cause.name == "log.removed")
 _LAST_WORDS = timedelta(minutes=10)
 
 
-@rule.host(Code("host.kubelet", "warning, critical", "Static pods do not start, or do not stop.",
-                "Containers that run go on without it; nothing else starts or stops them.",
-                "systemctl show kubelet, and its journal where it is down."))  # fmt: skip
+@rule.host(
+    Code(
+        "host.kubelet",
+        "warning, critical",
+        "Static pods do not start or stop.",
+        "Start the kubelet. Running containers keep running without it, but static pods cannot be started or stopped.",
+        "The output of `systemctl show kubelet`, and the kubelet's journal if the kubelet is down.",
+    )
+)
 def kubelet(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     unit = node.kubelet
     if unit is None or not seen.has_kubelet or (unit.exists and unit.active in _UP):
         return
     said = f"is {unit.active or 'down'}" if unit.exists else "is not installed"
     yield Found(
-        f"the kubelet {said}, and nothing else starts or stops static pods"
+        f"the kubelet {said}, so static pods cannot be started or stopped"
         + (f": {_last_line(node.kubelet_log)}" if node.kubelet_log else ""),
-        f"Start it and see why it ended: {node.command('timeout 60 systemctl restart kubelet; journalctl -u kubelet -n 50')}",
+        hint(
+            "Restart the kubelet, then check why it stopped:",
+            ShellCommand(node.command("timeout 60 systemctl restart kubelet")),
+            ShellCommand(node.command("journalctl -u kubelet -n 50")),
+        ),
         evidence={"active": unit.active, "result": unit.result or None, "restarts": unit.restarts},
         severity=Severity.CRITICAL if node.is_running is False else Severity.WARNING,
     )
 
 
-@rule.host(Code("host.runtime", "warning, critical", "crictl hangs; pods stay in ContainerCreating.",
-                "Restart it: containers survive that. A full disk under /var/lib is the most frequent cause.",
-                "crictl ps with a deadline of its own, and the units of the usual runtimes."))  # fmt: skip
+@rule.host(
+    Code(
+        "host.runtime",
+        "warning, critical",
+        "crictl hangs, and pods stay in ContainerCreating.",
+        "Restart the container runtime. Running containers survive the restart. The most common cause is a full "
+        "disk under /var/lib.",
+        "The result of `crictl ps` with a timeout, and the systemd units of common container runtimes.",
+    )
+)
 def runtime(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     units = [unit for unit in node.runtime_units if unit.exists]
     down = [unit for unit in units if unit.active not in _UP]
@@ -187,60 +214,85 @@ def runtime(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     name = next((unit.name for unit in (*down, *units)), "containerd.service")
     said = failure.message if failure is not None else f"{name} is {down[0].active}"
     yield Found(
-        f"the container runtime does not answer: {said[:200]}",
-        "Containers that run go on; none is started. See it: "
-        f"{node.command(f'systemctl status {name}; journalctl -u {name} -n 50; df -h /var/lib')}",
+        f"the container runtime is not responding: {said[:200]}",
+        hint(
+            "Running containers keep running, but new containers cannot start. Check the runtime and the free disk "
+            "space:",
+            ShellCommand(node.command(f"systemctl status {name}")),
+            ShellCommand(node.command(f"journalctl -u {name} -n 50")),
+            ShellCommand(node.command("df -h /var/lib")),
+        ),
         evidence={"units": listing(f"{unit.name} {unit.active}" for unit in node.runtime_units) or None},
         severity=Severity.CRITICAL if node.is_running is False else Severity.WARNING,
     )
 
 
-@rule.host(Code("etcd.down", "warning, critical", "One member is silent.",
-                "Its log says why; the other findings of the node usually do, too.",
-                "etcd's process, against its manifest or unit."),
-           Code("etcd.restarts", "critical", "etcd starts and ends again and again.",
-                "See what its log ends with. Data that is damaged does not heal by restarts.",
-                "How often the kubelet or systemd started it anew."))  # fmt: skip
+@rule.host(
+    Code(
+        "etcd.down",
+        "warning, critical",
+        "A member is unreachable.",
+        "Check the etcd log. The node's other findings usually also show the cause.",
+        "The etcd process, compared with its manifest or systemd unit.",
+    ),
+    Code(
+        "etcd.restarts",
+        "critical",
+        "etcd keeps crashing and restarting.",
+        "Check the end of the etcd log. Restarts do not repair damaged data.",
+        "The restart count from the kubelet or systemd.",
+    ),
+)
 def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if seen.has_kubelet:
         container = node.container("etcd")
         is_meant_to_run = bool(node.etcd_manifests)
         is_restarting = container is not None and not container.is_running
-        look = "crictl ps -a --name etcd; tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
+        look = "crictl ps -a --name etcd\ntail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log"
     else:
         unit = node.unit
         is_meant_to_run = (unit is None or unit.exists) and not node.fences
         is_restarting = unit is not None and unit.active in ("activating", "failed")
         name = unit.name if unit is not None else "etcd"
         look = (
-            f"tail -n 50 {node.log_file}" if node.log_file else f"systemctl status {name}; journalctl -u {name} -n 50"
+            f"tail -n 50 {node.log_file}" if node.log_file else f"systemctl status {name}\njournalctl -u {name} -n 50"
         )
     if node.is_running is None or not is_meant_to_run:
         return
     attempts, last = node.attempts, end_of_last_start(node.log_tail) or _last_line(node.log_tail)
     if node.is_running is False and attempts < _MANY_ATTEMPTS:
         yield Found(
-            "etcd does not run" + (f"; its log ends with: {last}" if last else ""),
-            f"See why: {node.command(look)}",
+            "etcd is not running" + (f"; last log message: {last}" if last else ""),
+            hint("Check the etcd log for the cause:", ShellCommand(_on_node(node, look))),
             evidence={"attempts": attempts or None},
             code="etcd.down",
             severity=Severity.WARNING if any(other.is_running for other in seen.nodes) else Severity.CRITICAL,
         )
     elif attempts >= _MANY_ATTEMPTS and (node.is_running is False or is_restarting):
         yield Found(
-            f"etcd was started {attempts + 1} times and ends again" + (f": {last}" if last else ""),
-            f"Its last words say why: {node.command(look)}",
+            f"etcd keeps crashing (started {attempts + 1} times)" + (f": {last}" if last else ""),
+            hint("Check the end of the etcd log for the cause:", ShellCommand(_on_node(node, look))),
             evidence={"attempts": attempts},
             code="etcd.restarts",
         )
 
 
-@rule.host(Code("host.port_closed", "warning", "etcd runs and no client can reach it.",
-                "It waits for the other members, or its address is gone from the node.",
-                "Listening sockets against --listen-client-urls and --listen-peer-urls."),
-           Code("host.port_taken", "critical", "bind: address already in use.",
-                "An etcd of another manifest, or one that was started by hand, holds the port. End that one.",
-                "Listening sockets while etcd does not run."))  # fmt: skip
+@rule.host(
+    Code(
+        "host.port_closed",
+        "warning",
+        "etcd is running, but clients cannot connect to it.",
+        "etcd is waiting for the other members, or the node no longer has the configured address.",
+        "The listening sockets, compared with --listen-client-urls and --listen-peer-urls.",
+    ),
+    Code(
+        "host.port_taken",
+        "critical",
+        "etcd logs `bind: address already in use`.",
+        "The port is in use by an etcd process that was started manually or from another manifest. Stop that process.",
+        "The listening sockets while etcd is not running.",
+    ),
+)
 def ports(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.listening is None or node.etcd is None:
         return
@@ -249,18 +301,25 @@ def ports(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         for port in sorted(port for port in meant if port is not None):
             if node.is_running and port not in node.listening:
                 yield Found(
-                    f"etcd runs, and does not listen on its {word} port {port}",
-                    "It is starting, or waits for the others, or its address is not this node's any more: "
-                    f"{node.command(f'ss -ltnp | grep :{port}; ip -brief address')}",
+                    f"etcd is running but is not listening on its {word} port {port}",
+                    hint(
+                        "etcd may still be starting or waiting for the other members, or the node may no longer "
+                        "have the configured address. Check the port and the node's addresses:",
+                        ShellCommand(node.command(f"ss -ltnp | grep :{port}")),
+                        ShellCommand(node.command("ip -brief address")),
+                    ),
                     about=f"{word} {port}",
                     code="host.port_closed",
                 )
             elif node.is_running is False and port in node.listening:
                 holder = node.holders.get(port, "")
                 yield Found(
-                    f"etcd does not run, and {holder or 'another program'} holds its {word} port {port}",
-                    "End what holds it, or an older etcd that was left over: "
-                    f"{node.command(f'ss -ltnp | grep :{port}')}",
+                    f"etcd is not running, and its {word} port {port} is in use by {holder or 'another process'}",
+                    hint(
+                        "Stop the process that is using the port. It may be a leftover etcd process. To identify "
+                        "it, run:",
+                        ShellCommand(node.command(f"ss -ltnp | grep :{port}")),
+                    ),
                     evidence={"holder": holder or None},
                     about=f"{word} {port}",
                     code="host.port_taken",
@@ -272,10 +331,10 @@ class _Stage(StrEnum):
     the service does not."""
 
     UNKNOWN = ""
-    PULLS = "its image is being pulled"
-    CANNOT_PULL = "its image cannot be pulled"
+    PULLS = "the etcd image is being pulled"
+    CANNOT_PULL = "the etcd image cannot be pulled"
     RESTORES = "a snapshot is being restored"
-    WAITS = "it waits for a cluster to join, or for a bootstrap"
+    WAITS = "etcd is waiting to join a cluster or to be bootstrapped"
 
 
 _BEGINS = "service[etcd](Preparing): Running pre state"
@@ -306,9 +365,15 @@ def _stage(seen: TalosObservation, node: TalosReport) -> tuple[_Stage, str]:
     return (_Stage.PULLS if begins else _Stage.UNKNOWN), ""
 
 
-@rule.talos(Code("etcd.not_bootstrapped", "critical", "etcd is Preparing on all nodes.",
-                 "talosctl bootstrap on exactly one node for a new cluster, a recovery for an old one.",
-                 "The service's state, Talos' log, and whether /var/lib/etcd is empty."))  # fmt: skip
+@rule.talos(
+    Code(
+        "etcd.not_bootstrapped",
+        "critical",
+        "The etcd service is in the Preparing state on all nodes.",
+        "For a new cluster, run `talosctl bootstrap` on exactly one node. For an existing cluster, run a recovery.",
+        "The service state, the Talos log, and whether /var/lib/etcd is empty.",
+    )
+)
 def not_bootstrapped(seen: TalosObservation) -> Iterator[Found]:
     services = [(node, service) for node in seen.control_planes if (service := node.service("etcd")) is not None]
     is_nowhere = all(service.state in RECOVERABLE_STATES for _, service in services)
@@ -317,19 +382,34 @@ def not_bootstrapped(seen: TalosObservation) -> Iterator[Found]:
         return
     if all(node.has_data is False for node, _ in services):
         yield Found(
-            "etcd runs nowhere, and no node has data: never bootstrapped, or wiped",
-            "A new cluster: talosctl bootstrap, on one node only. One that was there before: etcd-dr recover plan",
+            "no node runs etcd or has etcd data, so the cluster was either wiped or never bootstrapped",
+            hint(
+                "If the cluster existed before, plan a recovery:",
+                ShellCommand("etcd-dr recover plan"),
+                "If this is a new cluster, bootstrap exactly one node:",
+                ShellCommand("talosctl bootstrap"),
+            ),
             evidence={"nodes": ", ".join(node.host for node, _ in services)},
         )
 
 
 @rule.talos_node(
-    Code("etcd.restore_failed", "critical", "Bootstrap answered OK, and etcd is Failed.",
-         "Bootstrap answers before it restores. A failed restore may leave data behind, and then the next bootstrap says "
-         "AlreadyExists: wipe etcd's data first.", "The service's newest event."),
-    Code("etcd.failed", "critical", "The service etcd is Failed.",
-         "Its text says what Talos could not do; the service's log and dmesg say more.", "The service's newest event."),
-)  # fmt: skip
+    Code(
+        "etcd.restore_failed",
+        "critical",
+        "The bootstrap request succeeded, but the etcd service is in the Failed state.",
+        "Talos acknowledges a bootstrap request before it restores the snapshot. If a failed restore leaves data "
+        "behind, the next bootstrap fails with AlreadyExists. Wipe the etcd data before you retry.",
+        "The latest event of the etcd service.",
+    ),
+    Code(
+        "etcd.failed",
+        "critical",
+        "The etcd service is in the Failed state.",
+        "The event message shows which operation failed. Check the service log and dmesg for details.",
+        "The latest event of the etcd service.",
+    ),
+)
 def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or service.newest is None or service.state != "Failed":
@@ -338,11 +418,20 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     if "recovering from the snapshot" in message or "verifying snapshot" in message:
         yield Found(
             f"the restore failed: {message.partition('pre stage: ')[2] or message}",
-            "Nothing repeats it. It left a data directory behind, which the next bootstrap refuses: wipe it with "
-            f"{wipe_etcd(node.host, node.wipe_labels)}, then begin again with a verified snapshot: etcd-dr recover plan"
+            hint(
+                "Talos does not retry the restore. The failed restore left a data directory that blocks the next "
+                "bootstrap. Wipe the etcd data on this node:",
+                ShellCommand(wipe_etcd(node.host, node.wipe_labels)),
+                "Then start again with a verified snapshot:",
+                ShellCommand("etcd-dr recover plan"),
+            )
             if has_data
-            else "Nothing repeats it. Check the snapshot (etcd-dr snapshot verify latest), then begin again: etcd-dr "
-            "recover plan",
+            else hint(
+                "Talos does not retry the restore. Verify the snapshot:",
+                ShellCommand("etcd-dr snapshot verify latest"),
+                "Then start the recovery again:",
+                ShellCommand("etcd-dr recover plan"),
+            ),
             evidence={"has_left_over_data": has_data},
             code="etcd.restore_failed",
         )
@@ -352,20 +441,39 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     ):
         yield Found(
             f"etcd failed: {message}",
-            f"See its log and the node's: {talosctl(node.host, 'logs', 'etcd')}; {talosctl(node.host, 'dmesg')}",
+            hint(
+                "Check the etcd log and the kernel log:",
+                ShellCommand(talosctl(node.host, "logs", "etcd")),
+                ShellCommand(talosctl(node.host, "dmesg")),
+            ),
             code="etcd.failed",
         )
 
 
 @rule.talos_node(
-    Code("etcd.crash_loop", "critical", "etcd starts and ends every five seconds.",
-         "Wrong extraArgs, or data of another cluster.", "Events of the service, and its log."),
-    Code("etcd.removed", "warning", "the member has been permanently removed from the cluster.",
-         "The others have quorum: wipe this node's etcd, and it joins anew. A full recovery would be wrong.",
-         "That sentence in the log of etcd."),
-    Code("etcd.unhealthy", "warning, info", "etcd runs, its health check fails.",
-         "Talos' check is a read through quorum: look for silent members first.", "The service's health."),
-)  # fmt: skip
+    Code(
+        "etcd.crash_loop",
+        "critical",
+        "etcd crashes and restarts every five seconds.",
+        "Check for invalid extraArgs or data from another cluster.",
+        "The events and the log of the etcd service.",
+    ),
+    Code(
+        "etcd.removed",
+        "warning",
+        "etcd logs `the member has been permanently removed from the cluster`.",
+        "The other members have quorum, so do not run a full recovery. Wipe the etcd data on this node, and the "
+        "node rejoins automatically.",
+        "The etcd log.",
+    ),
+    Code(
+        "etcd.unhealthy",
+        "warning, info",
+        "etcd is running, but its health check fails.",
+        "The Talos health check is a read that requires quorum. Check for unreachable members first.",
+        "The health status of the etcd service.",
+    ),
+)
 def unhealthy(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or service.is_healthy:
@@ -374,32 +482,39 @@ def unhealthy(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     read_at = by_clock(node.clock.value, seen.taken_at)
     if len(crashes) > 1 and (_REMOVED.lines_of(log, read_at=read_at) or _REMOVED.names(crashes[-1])):
         yield Found(
-            "etcd ends at once: its member was removed from the cluster",
-            "The others are fine: this is no disaster. Make sure that its id is no member any more, then wipe its "
-            f"data: {wipe_etcd(node.host, node.wipe_labels)}",
+            "etcd exits immediately because this member was removed from the cluster",
+            hint(
+                "The other members are not affected. Verify that this member's ID is no longer in the member list. "
+                "Then wipe the etcd data on this node:",
+                ShellCommand(wipe_etcd(node.host, node.wipe_labels)),
+            ),
             evidence={"crashes": len(crashes)},
             code="etcd.removed",
         )
     elif len(crashes) > 1:
         yield Found(
-            f"etcd ends again and again: {_last_error(log, read_at) or crashes[-1]}",
-            "Look for a wrong cluster.etcd.extraArgs, or data of another cluster: "
-            f"{talosctl(node.host, 'logs', 'etcd', '--tail', '100')}",
+            f"etcd keeps crashing: {_last_error(log, read_at) or crashes[-1]}",
+            hint(
+                "Check the etcd log for signs of invalid cluster.etcd.extraArgs or data from another cluster:",
+                ShellCommand(talosctl(node.host, "logs", "etcd", "--tail", "100")),
+            ),
             evidence={"crashes": len(crashes)},
             code="etcd.crash_loop",
         )
     elif service.state == "Running" and service.is_healthy is False:
-        summary = f"etcd runs and is not healthy: {service.last_message or 'no reason given'}"
-        why = "Without quorum its health check cannot pass: see the nodes that are silent"
+        summary = f"etcd is running but unhealthy: {service.last_message or 'no reason given'}"
+        why = "The health check cannot pass without quorum, so check for unreachable nodes first"
         is_learner = "not supported for learner" in service.last_message
         if is_learner:
             if node.status.value is not None and not node.status.value.is_learner:
                 return  # Talos looks every 20 s, and it was promoted since then
-            summary = "etcd is a learner and not healthy before its promotion"
-            why = "Its health check is a read that learners refuse"
+            summary = "this member is a learner and is reported as unhealthy until it is promoted"
+            why = "The health check is a read request that learners reject"
         yield Found(
             summary,
-            f"{why}. Its log: {talosctl(node.host, 'logs', 'etcd', '--tail', '50')}",
+            hint(
+                f"{why}. To view the etcd log, run:", ShellCommand(talosctl(node.host, "logs", "etcd", "--tail", "50"))
+            ),
             code="etcd.unhealthy",
             severity=Severity.INFO if is_learner else Severity.WARNING,
         )
@@ -414,9 +529,16 @@ def _last_error(log: Sequence[str], read_at: datetime) -> str:
     return one_line(found[1]) if found else ""
 
 
-@rule.talos_node(Code("etcd.waiting", "warning", "etcd is Waiting and never starts.",
-                      "Time sync: NTP. etcd spec: the address filter. Network: addresses. Volumes: disks. cri: the "
-                      "runtime.", "What the service's newest event waits for."))  # fmt: skip
+@rule.talos_node(
+    Code(
+        "etcd.waiting",
+        "warning",
+        "The etcd service stays in the Waiting state.",
+        "Check the condition that the service is waiting for: NTP for `time sync`, the address filter for `etcd "
+        "spec`, the node's addresses for `network`, the disks for `volume`, or the container runtime for `cri`.",
+        "The condition in the latest event of the etcd service.",
+    )
+)
 def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     message = service.newest.message if service is not None and service.newest is not None else ""
@@ -425,26 +547,47 @@ def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     runtime = talosctl(node.host, "service", "cri")
     addresses = talosctl(node.host, "get", "addresses")
     hints = {
-        "time sync": f"Its clock is not synced: check NTP with: {talosctl(node.host, 'time')}",
-        "etcd spec": f"No address fits: check cluster.etcd.advertisedSubnets against: {addresses}",
-        "network": f"Its network has no address yet: {addresses}",
-        "volume": f"A disk is missing or too small: {talosctl(node.host, 'get', 'volumestatus')}",
-        "cri": f"The container runtime does not start: {runtime}",
+        "time sync": hint(
+            "The node's clock is not synchronized. Check NTP:", ShellCommand(talosctl(node.host, "time"))
+        ),
+        "etcd spec": hint(
+            "No address matches cluster.etcd.advertisedSubnets. Compare that setting with the node's addresses:",
+            ShellCommand(addresses),
+        ),
+        "network": hint("The node has no network address yet. Check its addresses:", ShellCommand(addresses)),
+        "volume": hint(
+            "A disk is missing or too small. Check the volumes:",
+            ShellCommand(talosctl(node.host, "get", "volumestatus")),
+        ),
+        "cri": hint("The container runtime has not started. Check its service:", ShellCommand(runtime)),
     }
     yield Found(
-        f"etcd does not start: {message[0].lower()}{message[1:]}",
-        next((hint for words, hint in hints.items() if words in message), f"See the rest: {runtime}"),
+        f"etcd has not started: {message[0].lower()}{message[1:]}",
+        next(
+            (step for words, step in hints.items() if words in message),
+            hint("Check the container runtime:", ShellCommand(runtime)),
+        ),
     )
 
 
 @rule.talos_node(
-    Code("etcd.image", "critical", "etcd is Preparing, and failed to pull image stands in Talos' log.",
-         "A wiped node pulls it again: its registry, or a mirror, must be reachable and have it.",
-         "The end of Talos' own log (machined)."),
-    Code("etcd.preparing_long", "warning, info", "After a bootstrap nothing happens.",
-         "The etcd image is pulled again after a wipe: an air-gapped cluster needs it in its registry mirror.",
-         "How long the service is Preparing, and Talos' own log."),
-)  # fmt: skip
+    Code(
+        "etcd.image",
+        "critical",
+        "The etcd service is in the Preparing state, and Talos logs `failed to pull image`.",
+        "A wiped node must pull the etcd image again. The registry or a mirror must be reachable and contain the "
+        "image.",
+        "The end of the Talos machined log.",
+    ),
+    Code(
+        "etcd.preparing_long",
+        "warning, info",
+        "etcd does not start after a bootstrap.",
+        "A wiped node must pull the etcd image again. In an air-gapped cluster, the registry mirror must contain "
+        "the image.",
+        "The time that the service has spent in the Preparing state, and the Talos machined log.",
+    ),
+)
 def preparing_long(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     """The history of the service begins anew with a bootstrap, so what it was before is not known."""
     service, (stage, line) = node.service("etcd"), _stage(seen, node)
@@ -454,9 +597,13 @@ def preparing_long(seen: TalosObservation, node: TalosReport) -> Iterator[Found]
     see_log = f"{talosctl(node.host, 'logs', 'machined')} | grep -F '[talos]' | tail"  # most lines are of API calls
     if stage is _Stage.CANNOT_PULL:
         yield Found(
-            "etcd does not start: its image cannot be pulled",
-            "Talos tries again by itself. It needs the registry, or a mirror that has this very image "
-            f"(machine.registries.mirrors), a name server and the right time: {see_log}",
+            "etcd cannot start because its image cannot be pulled",
+            hint(
+                "Talos retries automatically. The node needs working DNS, a correct clock, and access to the "
+                "registry or to a mirror that has this exact image (machine.registries.mirrors). Check the Talos "
+                "log:",
+                ShellCommand(see_log),
+            ),
             evidence={"line": line[-300:]},
             code="etcd.image",
         )
@@ -465,18 +612,29 @@ def preparing_long(seen: TalosObservation, node: TalosReport) -> Iterator[Found]
     was_asked = any("Bootstrap requested" in event.message for event in service.events)
     if minutes > 3 and (stage is not _Stage.UNKNOWN or was_asked):
         yield Found(
-            f"etcd is preparing for {minutes:.0f} minutes" + (f": {stage}" if stage else ""),
-            "A wiped node pulls the image again, which takes long behind a slow registry; a large snapshot takes its time, "
-            f"too. See whether it goes on: {see_log}",
+            f"the etcd service has been in the Preparing state for {minutes:.0f} minutes"
+            + (f": {stage}" if stage else ""),
+            hint(
+                "A wiped node pulls the etcd image again, which can take a long time with a slow registry. "
+                "Restoring a large snapshot also takes time. Check the progress in the Talos log:",
+                ShellCommand(see_log),
+            ),
             evidence={"since": f"{since:%Y-%m-%dT%H:%M:%SZ}"},
             code="etcd.preparing_long",
             severity=Severity.INFO if stage is _Stage.RESTORES else Severity.WARNING,
         )
 
 
-@rule.talos_node(Code("etcd.not_joined", "warning", "etcd is Preparing on some nodes while it runs on others.",
-                      "Members join one at a time. Else the cluster's endpoint is wrong, or a stale member stands in the "
-                      "way.", "The service's state beside its data directory, learners, and the member list."))  # fmt: skip
+@rule.talos_node(
+    Code(
+        "etcd.not_joined",
+        "warning",
+        "The etcd service is running on some nodes but is in the Preparing state on others.",
+        "Members join one at a time. If no other member is joining, the cluster endpoint is wrong or a stale member "
+        "is blocking the join.",
+        "The service state, the data directory, and the member list, including learners.",
+    )
+)
 def not_joined(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or service.state not in ("Preparing", "Failed") or node.has_data:
@@ -487,11 +645,19 @@ def not_joined(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
         return
     learner = next((m for m in seen.membership if m.is_learner), None)
     yield Found(
-        f"etcd has not joined the others: {(service.newest.message if service.newest else '') or service.state}",
-        "Another one is a learner; members join one at a time, so wait for it. Look again: etcd-dr doctor"
+        f"etcd has not joined the cluster: {(service.newest.message if service.newest else '') or service.state}",
+        hint(
+            "Members join one at a time, and another member is still a learner. Wait until it is promoted, then "
+            "check again:",
+            ShellCommand("etcd-dr doctor"),
+        )
         if learner is not None
-        else "It finds no member to join, or is refused. Check that the cluster's endpoint answers from this node, "
-        f"and whether a stale member has its name: {talosctl(node.host, 'get', 'endpoints')}; talosctl etcd members",
+        else hint(
+            "The node cannot find a member to join, or its request is rejected. Check that the cluster endpoint is "
+            "reachable from this node, and that no stale member has the same name:",
+            ShellCommand(talosctl(node.host, "get", "endpoints")),
+            ShellCommand("talosctl etcd members"),
+        ),
         evidence={"state": service.state, "learner": id_text(learner.id) if learner else None},
     )
 
