@@ -22,8 +22,8 @@ from etcd_dr.domain.health.cluster_view import place_of
 from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import Facts
-from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
+from etcd_dr.domain.text import for_count
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
@@ -34,10 +34,11 @@ from etcd_dr.errors import (
     SnapshotDamaged,
     VerificationFailed,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.member_steps import PASSES, member_at
 from etcd_dr.workflows.recovery.node_steps import has_ended, look_if_ended
 from etcd_dr.workflows.recovery.source_data import old_passwords, predicted_hash, save_snapshot
-from etcd_dr.workflows.recovery.talos_steps import look_at_node
+from etcd_dr.workflows.recovery.talos_steps import RECREATE_CONTAINER, look_at_node
 from etcd_dr.workflows.recovery.work import Answer, NotYet, Work
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
@@ -47,7 +48,9 @@ _PROMOTION_SECONDS = 660.0
 """After which Talos has given up a learner: it tries for 10 minutes; 135 s were seen (siderolabs/talos#14097)."""
 _TRIES = 5
 _AGREEMENT_SECONDS = 60.0
-_NO_WRITE = "a write and a read through the cluster (configure etcd's certificates beside talos)"
+_NO_WRITE = (
+    "a test write and read through the cluster (requires etcd client certificates in addition to the talos section)"
+)
 _WITHOUT_STORE: Facts = {"skipped": "this recovery does not write to the store"}
 
 
@@ -67,7 +70,9 @@ def await_joined(step: steps.AwaitJoined, work: Work) -> Facts:
         except NodeError as error:
             raise NotYet(f"{error.subject}: {error.message}") from error
         if node_state.data is None or node_state.data.member_id is None:
-            raise NotYet(f"{step.node}: {node_state.problem or 'the etcd that joins has not found the others yet'}")
+            raise NotYet(
+                f"{step.node}: {node_state.problem or 'the joining member has not reached the other members yet'}"
+            )
         return {"member_id": id_text(node_state.data.member_id)}
 
     return work.retry(look, seconds=deadline)
@@ -87,13 +92,13 @@ def await_members(step: steps.MembersWait, work: Work) -> Facts:
         listed, statuses = _look_at_all(step, work)
         awaited = [each for each in listed or () if {id_text(each.id), each.name}.isdisjoint(step.may_be_absent)]
         missing = [told for told in statuses.values() if isinstance(told, str)]
-        missing += [f"{_named(member)} does not vote yet" for member in awaited if member.is_learner]
+        missing += [f"member {_named(member)} is still a learner" for member in awaited if member.is_learner]
         serving = {place: status for place, status in statuses.items() if isinstance(status, MemberStatus)}
         if promotions is not None and listed is not None:
             running = {status.member_id for status in serving.values()}
             promotions.check([member for member in awaited if member.is_learner], running=running)
         if missing or listed is None:
-            raise NotYet("; ".join(dict.fromkeys(missing)) or "the member list cannot be read yet")
+            raise NotYet("; ".join(dict.fromkeys(missing)) or "cannot read the member list yet")
         if isinstance(step, steps.AwaitCluster):
             _check_ids(step, serving)
         check_unity(serving)
@@ -112,7 +117,7 @@ def await_members(step: steps.MembersWait, work: Work) -> Facts:
 
 
 def _named(member: Member) -> str:
-    return f"{member.name or 'nameless'} {id_text(member.id)}"
+    return f"{member.name or 'unnamed'} {id_text(member.id)}"
 
 
 def _look_at_all(
@@ -168,7 +173,9 @@ class _ProcessWatch:
                 self._ended.discard(name)
             elif name in self._ended:
                 raise has_ended(
-                    "etcd was started and has ended", node_state, next_step="Remove what keeps it from starting."
+                    "etcd exited after it was started",
+                    node_state,
+                    next_step="Fix the problem that prevents etcd from starting.",
                 )
             else:
                 self._ended.add(name)
@@ -225,31 +232,45 @@ def _stuck(member: Member, step: steps.TalosAwaitMembers, work: Work) -> NodeFau
     member_id, hosts = id_text(member.id), {urlsplit(url).hostname for url in member.peer_urls}
     node = next((name for name in step.nodes if name in hosts), "")
     return NodeFault(
-        f"{member.label} ({member_id}) stays a learner: Talos tried to promote it for ten minutes, and does so no more",
+        f"member {member.label} ({member_id}) is still a learner, and Talos stopped trying to promote it after ten "
+        "minutes",
         subject=work.plan.cluster,
-        next_step=f"Remove it and empty its node: {talosctl(step.via, 'etcd', 'remove-member', member_id)}; "
-        f"{_emptied(node or 'ITS-ADDRESS', work, like=node or step.via)}; then resume. It joins anew.",
+        next_step=hint(
+            "Remove the member:",
+            ShellCommand(talosctl(step.via, "etcd", "remove-member", member_id)),
+            _emptied(node or "NODE_ADDRESS", work, like=node or step.via),
+            "Then resume the recovery. The node joins the cluster again.",
+        ),
         context={"member": member.name, "member_id": member_id, "reason": "learner-stuck"},
     )
 
 
 def _emptied(name: str, work: Work, *, like: str) -> str:
-    """Return how a node loses its data; its partitions are those of the node `like`."""
+    """Return a hint for wiping the data of a node; its partitions are those of the node `like`."""
     try:
         talos = look_at_node(work, like)
     except EtcdError:
-        return wipe_etcd(name)
-    return REPLACE_CONTAINER if talos.release.is_container else wipe_etcd(name, talos.wipe_labels)
+        return hint("Wipe the etcd data on its node:", ShellCommand(wipe_etcd(name)))
+    if talos.release.is_container:
+        return RECREATE_CONTAINER
+    return hint("Wipe the etcd data on its node:", ShellCommand(wipe_etcd(name, talos.wipe_labels)))
 
 
 def _check_ids(step: steps.AwaitCluster, statuses: Mapping[str, MemberStatus]) -> None:
     for endpoint, status in statuses.items():
         if step.cluster_id not in (None, id_text(status.cluster_id)):
-            raise _wrong(endpoint, f"serves cluster {id_text(status.cluster_id)}, expected {step.cluster_id}")
+            raise _wrong(
+                endpoint,
+                f"the endpoint belongs to cluster {id_text(status.cluster_id)}, but cluster {step.cluster_id} was "
+                "expected",
+            )
     answered = sorted({id_text(status.member_id) for status in statuses.values()})
     missing = [f"{name} {member_id}" for name, member_id in step.member_ids.items() if member_id not in answered]
     if missing:
-        told = f"lead to members {', '.join(answered)}, and {', '.join(missing)} is not among them"
+        told = (
+            f"no endpoint leads to {for_count(len(missing), 'member', 'members')} {', '.join(missing)} (IDs of the "
+            f"responding members: {', '.join(answered)})"
+        )
         raise _wrong(", ".join(statuses), told)
 
 
@@ -257,7 +278,8 @@ def _wrong(endpoint: str, message: str) -> VerificationFailed:
     return VerificationFailed(
         message,
         subject=endpoint,
-        next_step="An old member may still run there, or the endpoint leads elsewhere. Stop it, and resume.",
+        next_step="Check whether an old member is still running at this address or the endpoint points to another "
+        "cluster. Stop the old member or correct the endpoint, then resume the recovery.",
     )
 
 
@@ -266,13 +288,13 @@ def check_unity(statuses: Mapping[str, MemberStatus]) -> None:
     leaders = {status.leader_id for status in statuses.values()}
     learners = [where for where, status in statuses.items() if status.is_learner]
     if len({status.cluster_id for status in statuses.values()}) != 1:
-        raise NotYet("the endpoints lead to several clusters")
+        raise NotYet("the endpoints belong to different clusters")
     if len({status.member_id for status in statuses.values()}) != len(statuses):
-        raise NotYet("two endpoints lead to the same member")
+        raise NotYet("two endpoints point to the same member")
     if leaders & {0} or len(leaders) != 1:
-        raise NotYet("the members do not agree on a leader yet")
+        raise NotYet("the members have not agreed on a leader yet")
     if learners:
-        raise NotYet(f"{', '.join(learners)} does not vote yet")
+        raise NotYet(f"{', '.join(learners)} {for_count(len(learners), 'is still a learner', 'are still learners')}")
 
 
 def _check_list(
@@ -285,10 +307,10 @@ def _check_list(
     answered, ids = {status.member_id for status in serving.values()}, {member.id for member in listed}
     for place, status in serving.items():
         if status.member_id not in ids:
-            raise NotYet(f"{place}: its member {id_text(status.member_id)} is not listed")
+            raise NotYet(f"{place}: member {id_text(status.member_id)} is not in the member list")
     silent = [member for member in awaited if member.id not in answered]
     if silent and not step.through_nodes:
-        raise NotYet(f"member {silent[0].label} is in the list and does not answer")
+        raise NotYet(f"member {silent[0].label} is in the member list but is not responding")
 
 
 def verify_cluster(step: steps.VerifyCluster, work: Work) -> Facts:
@@ -339,13 +361,17 @@ def _agreement(step: steps.VerifyCluster, work: Work, differing: set[str]) -> Fa
             raise VerificationFailed(
                 f"the member lists differ: {told}",
                 subject=work.plan.cluster,
-                next_step="There are two clusters. Wipe none of them: look at both, and decide by hand: etcd-dr doctor",
+                next_step=hint(
+                    "The nodes have formed two separate clusters. Do not wipe any node. Inspect both clusters, then "
+                    "decide which one to keep:",
+                    ShellCommand("etcd-dr doctor"),
+                ),
             )
         differing.add(told)
         raise NotYet(f"the member lists differ: {told}")
     missing = [place for place, status in statuses.items() if status.member_id not in lists[place]]
     if missing:
-        raise NotYet(f"{', '.join(missing)}: not in its own list")
+        raise NotYet(f"the member list on {', '.join(missing)} does not include the local member")
     check_unity(statuses)
     leader = next((place for place, status in statuses.items() if status.is_leader), "")
     voters = sum(not each.is_learner for each in answers[step.places[-1]][0])
@@ -381,7 +407,7 @@ def _identify_members(step: steps.VerifyCluster, endpoints: Sequence[str], work:
     member_ids = _side_by_side(read_member_id, endpoints)
     # A Talos node can have several configured endpoints. Its member was already identified through the node.
     if not step.through_nodes and len(set(member_ids.values())) != len(member_ids):
-        raise NotYet("two endpoints lead to the same member")
+        raise NotYet("two endpoints point to the same member")
     return member_ids
 
 
@@ -410,11 +436,16 @@ def _ask_all(member_ids: Mapping[str, int], work: Work, *, revision: int | None)
         if revision is None:
             _write_and_read(endpoints, work)
         work.ports.pause(work.limits.look_again_seconds)
-    told = ", ".join(f"{endpoint} compacted at {answer.compact_revision}" for endpoint, answer in asked.items())
+    told = ", ".join(
+        f"{endpoint} is compacted to revision {answer.compact_revision}" for endpoint, answer in asked.items()
+    )
     raise VerificationFailed(
-        f"the members cannot be compared: {told}",
+        f"cannot compare the members' hashes: {told}",
         subject=work.plan.cluster,
-        next_step=f"They compact all the time. Try again: etcd-dr recover resume {work.recovery_id}",
+        next_step=hint(
+            "The members kept compacting during the comparison. Try again:",
+            ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
+        ),
     )
 
 
@@ -463,7 +494,7 @@ def _take(name: str, path: Path, work: Work) -> DatabaseStatus:
         save_snapshot(work, node, path, subject=name, size_bytes=8 << 30)
     examination = boltdb.examine(path, live_keys=False)
     if examination.status is None or not examination.is_intact:
-        raise SnapshotDamaged("the snapshot that it sends is damaged", subject=name)
+        raise SnapshotDamaged("the snapshot received from the node is damaged", subject=name)
     return examination.status
 
 
@@ -480,7 +511,9 @@ def _hashes_of_copies(paths: Mapping[str, Path], statuses: Mapping[str, Database
         return {"hash": None, "not_compared": f"the members' data ({error.message}); {_NO_WRITE}"}
     facts = _compare_hashes(asked, predicted, work)
     if predicted is not None and not facts["is_as_predicted"]:
-        return facts | {"not_compared": f"the prediction (something compacted or went on meanwhile); {_NO_WRITE}"}
+        return facts | {
+            "not_compared": f"the predicted hash (a compaction or write occurred in the meantime); {_NO_WRITE}"
+        }
     return facts | {"not_compared": _NO_WRITE}
 
 
@@ -491,15 +524,22 @@ def _compare_hashes(asked: Mapping[str, HashKv], predicted: HashKv | None, work:
     if len({answer.hash for answer in asked.values()}) != 1:
         told = ", ".join(f"{where} {answer.hash}" for where, answer in asked.items())
         raise VerificationFailed(
-            f"the members hold different data: {told}",
+            f"the members have different data hashes: {told}",
             subject=work.plan.cluster,
-            next_step="Do not let anything write. Look at the journal: etcd-dr recover status",
+            next_step=hint(
+                "Do not allow any client to write to the cluster. Check the recovery journal:",
+                ShellCommand("etcd-dr recover status"),
+            ),
         )
     if predicted is not None and is_comparable and found.hash != predicted.hash:
         raise VerificationFailed(
-            f"the members' hash is {found.hash} at revision {found.revision}, predicted was {predicted.hash}",
+            f"the members' hash at revision {found.revision} is {found.hash}, but {predicted.hash} was expected",
             subject=work.plan.cluster,
-            next_step="Something else wrote, or other data was started. Look before anything else: etcd-dr doctor",
+            next_step=hint(
+                "Either another client wrote to the cluster, or etcd started with different data. Inspect the nodes "
+                "before you do anything else:",
+                ShellCommand("etcd-dr doctor"),
+            ),
         )
     return {
         "hash": found.hash,
@@ -513,7 +553,8 @@ def _check_revision(revision: int, step: steps.VerifyCluster, work: Work) -> Non
     """Raise VerificationFailed where the revision went back."""
     if revision < step.lowest_revision:
         raise VerificationFailed(
-            f"the revision is {revision}, and {step.lowest_revision} was seen before: watchers would miss events",
+            f"revision {revision} is lower than the previously seen revision {step.lowest_revision}, so watchers "
+            "would miss events",
             subject=work.plan.cluster,
         )
 
@@ -521,12 +562,16 @@ def _check_revision(revision: int, step: steps.VerifyCluster, work: Work) -> Non
 def _check_alarms(alarms: Sequence[Alarm], work: Work) -> None:
     """Raise VerificationFailed where any alarm is raised."""
     if alarms:
-        told = ", ".join(f"{alarm.kind} of member {id_text(alarm.member_id)}" for alarm in alarms)
+        told = ", ".join(f"{alarm.kind} on member {id_text(alarm.member_id)}" for alarm in alarms)
         raise VerificationFailed(
-            f"alarms are raised: {told}",
+            f"the cluster has active alarms: {told}",
             subject=work.plan.cluster,
-            next_step="Remove their cause, disarm them (etcdctl alarm disarm, or talosctl etcd alarm disarm), then: "
-            f"etcd-dr recover resume {work.recovery_id}",
+            next_step=hint(
+                "Fix the cause of each alarm, then disarm the alarms:",
+                ShellCommand("talosctl etcd alarm disarm" if work.ports.talos is not None else "etcdctl alarm disarm"),
+                "Then resume the recovery:",
+                ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
+            ),
         )
 
 
@@ -549,7 +594,7 @@ def _write_and_read(endpoints: Sequence[str], work: Work) -> int:
                 raise _no_room(endpoint, work) from error
             if admins[other].get(key, deadline=deadline) != value:
                 raise VerificationFailed(
-                    f"a key that was written through {endpoint} reads differently through {other}",
+                    f"a test key written through {endpoint} has a different value when read through {other}",
                     subject=work.plan.cluster,
                 )
         admins[endpoints[0]].delete(key, deadline=deadline)
@@ -559,18 +604,21 @@ def _write_and_read(endpoints: Sequence[str], work: Work) -> int:
 def _no_room(endpoint: str, work: Work) -> VerificationFailed:
     platform = platform_named(work.plan.platform)
     return VerificationFailed(
-        "its database is still above its quota, and the cluster refuses every write",
+        "the member's database still exceeds its quota, so the cluster rejects all writes",
         subject=endpoint,
-        next_step="Raise --quota-backend-bytes on every member (8 GiB is etcd's advice at most): it is set in "
-        f"{platform.settings}. Restart etcd there, one member after the other, and disarm the alarm: "
-        f"{platform.on_any_member('alarm disarm')}",
+        next_step=hint(
+            f"Increase --quota-backend-bytes on every member. Set it in {platform.settings}. etcd recommends at most "
+            "8 GiB.",
+            "Restart the members one at a time, then disarm the alarm:",
+            ShellCommand(platform.on_any_member("alarm disarm")),
+        ),
     )
 
 
 def accept_cluster_id(step: steps.AcceptClusterId, work: Work) -> Facts:
     cluster_id, archive = parse_id_text(step.cluster_id), work.ports.shared_archive
     if cluster_id is None:
-        raise RecoveryError(f"{step.cluster_id!r} is not a cluster id", subject=work.recovery_id)
+        raise RecoveryError(f"{step.cluster_id!r} is not a valid cluster ID", subject=work.recovery_id)
     if archive is None:
         return dict(_WITHOUT_STORE)
     marker, change = claim_prefix(
@@ -584,7 +632,7 @@ def accept_cluster_id(step: steps.AcceptClusterId, work: Work) -> Facts:
 
 def keep_both_ids(_: steps.AcceptClusterId, __: Work) -> Facts:
     """Undo nothing: snapshots may exist under either id, and both stay the cluster's own."""
-    return {"kept": "the store keeps both cluster ids"}
+    return {"kept": "the store still accepts both the old and the new cluster ID"}
 
 
 def take_fresh_snapshot(step: steps.TakeSnapshot, work: Work) -> Facts:

@@ -50,6 +50,7 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Level
 from etcd_dr.ports.machine import JournalStore
 from etcd_dr.ports.object_store import StoreEntry
@@ -189,11 +190,13 @@ class MirroredJournal:
 
 def _parted(recovery_id: str, *, here: str, there: JournalEntry, number: int) -> JournalDamaged:
     return JournalDamaged(
-        f"was continued elsewhere: entry {number} in the store was written by {there.by or 'another run'} at {there.at}, "
-        f"and another one is in {here}",
+        f"the recovery was continued elsewhere: journal entry {number} in the store (written by "
+        f"{there.by or 'another run'} at {there.at}) differs from the entry in {here}",
         subject=f"recovery {recovery_id}",
-        next_step="Resume from the store's journal, with a state directory that knows nothing of this recovery: "
-        f"etcd-dr recover resume {recovery_id} --state-dir NEW_DIRECTORY",
+        next_step=hint(
+            "To resume from the journal in the store, use a new, empty state directory:",
+            ShellCommand(f"etcd-dr recover resume {recovery_id} --state-dir NEW_DIRECTORY"),
+        ),
         context={"number": number, "by": there.by},
     )
 
@@ -235,7 +238,7 @@ class StoreJournal:
 
     def append(self, entry: JournalEntry) -> None:
         key = f"{self._folder(entry.recovery_id)}journal/{entry_name(entry.number)}"
-        self._keep(key, entry, limit_bytes=MAX_ENTRY_BYTES, what="another entry")
+        self._keep(key, entry, limit_bytes=MAX_ENTRY_BYTES, what="a different journal entry")
 
     def plan(self, recovery_id: str) -> Plan | None:
         key = f"{self._folder(recovery_id)}plan.json"
@@ -251,7 +254,10 @@ class StoreJournal:
         listed = self._store.list(folder)
         numbered = [stored for stored in listed if entry_number(stored.key.removeprefix(folder)) is not None]
         if self._most_entries is not None and len(numbered) > self._most_entries:
-            raise damaged(f"{len(numbered)} entries are more than any recovery writes", subject=self._store.url(folder))
+            raise damaged(
+                f"the journal has {len(numbered)} entries, which is more than any recovery writes",
+                subject=self._store.url(folder),
+            )
         with ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="journal") as pool:
             found = list(pool.map(partial(self._entry, recovery_id), numbered))
         return checked_entries(found, recovery_id=recovery_id, subject=self._store.url(folder))
@@ -262,7 +268,7 @@ class StoreJournal:
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
         if not is_report_name(name):
-            raise UsageError("is not the name of a report", subject=name[:80])
+            raise UsageError("invalid report name", subject=name[:80])
         self._store.put(f"{self._folder(recovery_id)}{name}", body, if_absent=False)
 
     def need_vouched(self, recovery_id: str, numbers: Sequence[int]) -> None:
@@ -270,14 +276,19 @@ class StoreJournal:
         doubts = [number for number in numbers if (recovery_id, number) in self._doubts]
         if not doubts or recovery_id in self._trust_unsigned:
             return
-        what = f"entry {doubts[0]} of its journal" if doubts[0] else "its plan"
+        what = f"journal entry {doubts[0]}" if doubts[0] else "the plan"
         resume = f"etcd-dr recover resume {recovery_id}"
         raise RecoveryNotVouched(
-            f"{what} is in the store alone, and {self._doubts[recovery_id, doubts[0]].summary}: whoever can write there could have "
-            "made it, and it says what is done to your nodes",
+            f"{what} exists only in the store and is not trusted: {self._doubts[recovery_id, doubts[0]].summary}",
             subject=f"recovery {recovery_id}",
-            next_step=f"If you know that it is yours: {resume} --trust-unsigned {recovery_id}\n"
-            f"If it is not, the machine where the recovery was begun goes on from its own journal: {resume} --without-store",
+            next_step=hint(
+                "Anyone with write access to the store could have forged this record, which controls the actions "
+                "run on your nodes.",
+                "If you are sure that the recovery is yours, trust it explicitly:",
+                ShellCommand(f"{resume} --trust-unsigned {recovery_id}"),
+                "Otherwise, resume from the local journal on the machine where the recovery was started:",
+                ShellCommand(f"{resume} --without-store"),
+            ),
         )
 
     def _read(self, kind: type[Kept], key: str, *, limit_bytes: int) -> tuple[Kept, Vouching]:
@@ -300,7 +311,9 @@ class StoreJournal:
     def _folder(self, recovery_id: str) -> str:
         if not is_recovery_id(recovery_id):
             raise UsageError(
-                "is not the id of a recovery", subject=recovery_id[:80], next_step="List them: etcd-dr recover status"
+                "invalid recovery ID",
+                subject=recovery_id[:80],
+                next_step=hint("List the recoveries:", ShellCommand("etcd-dr recover status")),
             )
         return f"{self._layout.recoveries}{recovery_id}/"
 
@@ -309,9 +322,9 @@ class StoreJournal:
             self._archive.write_once(key, record, limit_bytes=limit_bytes)
         except ObjectExists as error:
             raise Busy(
-                f"{what} is there already: this recovery was continued elsewhere",
+                f"{what} already exists because this recovery was continued elsewhere",
                 subject=self._store.url(key),
-                next_step="See how far it is: etcd-dr recover status",
+                next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             ) from error
 
 
@@ -386,8 +399,8 @@ def known_plan(recovery_id: str, journal: JournalStore) -> Plan:
     plan = journal.plan(recovery_id)
     if plan is None:
         raise RecoveryError(
-            f"is not known in {journal.place}; known: {', '.join(journal.recovery_ids()) or 'none'}",
+            f"recovery not found in {journal.place} (known recoveries: {', '.join(journal.recovery_ids()) or 'none'})",
             subject=f"recovery {recovery_id}",
-            next_step="List them with: etcd-dr recover status",
+            next_step=hint("List the recoveries:", ShellCommand("etcd-dr recover status")),
         )
     return plan

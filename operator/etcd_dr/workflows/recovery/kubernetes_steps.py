@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.plan import API_SERVER
 from etcd_dr.errors import ApiUnreachable, ConfigError, KubernetesError, MemberTimeout, NodeError, NodeFault
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.kubernetes import ApiServer
 from etcd_dr.workflows.recovery.work import NotYet, Work
 
@@ -30,7 +31,7 @@ _UNAUTHORIZED = 401
 _DROPPED_SECONDS = 20.0
 _KUBELET_ASKS_SECONDS = 8.0
 """For so long after its start a kubelet asks an API that is away every few seconds; later only every 6 to 60."""
-_NOT_ETCD = "etcd was verified before and serves, so this has another cause."
+_NOT_ETCD = "etcd has been verified and is serving requests, so the problem is not in etcd."
 Answer = TypeVar("Answer")
 
 
@@ -66,10 +67,12 @@ class _Asked:
             except KubernetesError as error:
                 reason = error.context.get("reason") if isinstance(error, ApiUnreachable) else None
                 if reason == "dropped" and clock.monotonic() - begun >= self.dropped_seconds:
-                    raise _NotAsked(f"{self.node}: {error.subject} cannot be reached from here") from error
+                    raise _NotAsked(f"{self.node}: {error.subject} is unreachable from this machine") from error
                 if error.context.get("status") == _UNAUTHORIZED:
-                    renew = "renew it there: kubeadm certs renew admin.conf"
-                    raise _NotAsked(f"{self.node}: its administrator's kubeconfig is refused; {renew}") from error
+                    renew = "to renew it, run `kubeadm certs renew admin.conf` on the node"
+                    raise _NotAsked(
+                        f"{self.node}: the API server rejected the node's admin kubeconfig ({renew})"
+                    ) from error
                 if reason == "certificate":
                     raise self._fault(error.message) from error
                 raise NotYet(error.message) from error
@@ -85,11 +88,11 @@ class _Asked:
         except NodeError:
             log = ()
         closed = _closed_webhooks(self).get("closed_webhooks") if "webhook" in message else None
-        cause = closed or f"What is wrong with the node: etcd-dr doctor --node {self.node}"
+        cause = closed or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
         return NodeFault(
             message,
             subject=self.node,
-            next_step=f"{_NOT_ETCD} {cause}{log_end(log)}",
+            next_step=hint(_NOT_ETCD, str(cause), log_end(log).lstrip("\n")),
             context={"log": "\n".join(log[-8:])},
         )
 
@@ -101,11 +104,11 @@ def _api_server(
     """Lend a connection to the kube-apiserver of a node. Raises _NotAsked where nothing says how it is reached."""
     access = work.node(node).api_access(deadline=work.limits.node_deadline)
     if access is None or work.ports.kubernetes is None:
-        raise _NotAsked(f"{node}: it has no kube-apiserver, or no administrator's kubeconfig")
+        raise _NotAsked(f"{node}: the node has no kube-apiserver or no admin kubeconfig")
     try:
         opened = work.ports.kubernetes(access)
     except ConfigError as error:
-        raise _NotAsked(f"{node}: {error.subject} {error.message}") from error
+        raise _NotAsked(f"{node}: {error}") from error
     with closing(opened) as server:
         yield _Asked(node, server, work, work.context.clock.monotonic() + seconds, dropped_seconds)
 
@@ -141,7 +144,10 @@ def start_ahead(step: steps.StartAhead, work: Work) -> Facts:
 def restart_kubelet(step: steps.RestartKubelet, work: Work) -> Facts:
     """Restart it; one that cannot be restarted this way is named, and nothing stops: it may be run by something else."""
     if (work.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
-        return {"restarted": False, "why": "it was restarted after etcd was verified, and has run a new pod since"}
+        return {
+            "restarted": False,
+            "why": "the kubelet was already restarted after etcd was verified and has since run a new pod",
+        }
     try:
         return {"restarted": work.node(step.node).restart_kubelet(deadline=work.limits.node_deadline)}
     except NodeFault as error:
@@ -265,4 +271,4 @@ def _closed_webhooks(asked: _Asked) -> Facts:
     if not found:
         return {}
     told = closed_webhooks(found)
-    return {"closed_webhooks": f"{told.summary}. {told.after}"}
+    return {"closed_webhooks": hint(f"{told.summary[:1].upper()}{told.summary[1:]}.", told.after)}

@@ -21,7 +21,9 @@ from etcd_dr.domain.cluster import DEFAULT_QUOTA_BYTES, NEARLY_FULL, Alarm, Memb
 from etcd_dr.domain.nodes.talos import ETCD_SPEC, etcd_quota_bytes
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import Facts
+from etcd_dr.domain.text import for_count
 from etcd_dr.errors import AccessDenied, EtcdError, NodeFault, RecoveryError, VerificationFailed
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
 from etcd_dr.ports.control_plane import TalosActor
 from etcd_dr.ports.etcd import EtcdMember
@@ -37,7 +39,7 @@ _START_AGAIN_EVERY = 3.0
 _STARTS_AGAIN = 5
 _QUIET_LOOKS = 4
 _MOST_LOOKS = 2400  # ten minutes
-_NOT_FULL: Facts = {"skipped": "the data came with room: there is no alarm NOSPACE"}
+_NOT_FULL: Facts = {"skipped": "the database is within its quota, and there is no NOSPACE alarm"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,10 +116,15 @@ class _ByNode:
         talos = look_at_node(self.work, self.place)
         if has_failed(talos):
             raise NodeFault(
-                f"etcd could not join: {talos.etcd.text}",
+                f"etcd failed to join the cluster: {talos.etcd.text}",
                 subject=self.place,
-                next_step=f"Talos gave up after its half hour. Reboot it, then resume: talosctl reboot --nodes {self.place}. "
-                "A half-made member stands in the way up to 1.13; see: etcd-dr doctor",
+                next_step=hint(
+                    "Talos stopped retrying after 30 minutes. Reboot the node, then resume the recovery:",
+                    ShellCommand(f"talosctl reboot --nodes {self.place}"),
+                    "On Talos 1.13 and earlier, a partially added member blocks the join. To check for such a "
+                    "member, run:",
+                    ShellCommand("etcd-dr doctor"),
+                ),
                 context={"service_text": talos.etcd.text},
             )
         if talos.etcd.state != "Running":
@@ -184,9 +191,9 @@ def member_with_quorum(step: steps.MemberStep, work: Work) -> Iterator[MemberAcc
             yield member
             return
     raise failure or RecoveryError(
-        f"no configured endpoint leads to etcd cluster {id_text(work.cluster_id or 0)}",
+        f"none of the configured endpoints belongs to etcd cluster {id_text(work.cluster_id or 0)}",
         subject=work.plan.cluster,
-        next_step="See which cluster answers where: etcd-dr members",
+        next_step=hint("Check which cluster responds at each endpoint:", ShellCommand("etcd-dr members")),
     )
 
 
@@ -194,7 +201,7 @@ def remove_member(step: steps.RemoveMember, work: Work) -> Facts:
     """Remove the member where it is still listed."""
     member_id = parse_id_text(step.member_id)
     if member_id is None:
-        raise RecoveryError(f"{step.member_id!r} is not a member id", subject=work.recovery_id)
+        raise RecoveryError(f"{step.member_id!r} is not a valid member ID", subject=work.recovery_id)
     was_there = _remove(step, work, lambda member: member.id == member_id)
     # Journals of Talos have had the second name since they were first written: programs read it.
     return {"was_there": was_there, **({"was_listed": was_there} if step.through_nodes else {})}
@@ -228,11 +235,14 @@ def add_learner(step: steps.AddLearner, work: Work) -> Facts:
             found = _listed(asked, step.peer_urls)
             if found is not None and not found.is_learner:
                 raise RecoveryError(
-                    f"member {found.label} ({id_text(found.id)}) votes with the same peer URLs, and would come back "
+                    f"voting member {found.label} ({id_text(found.id)}) has the same peer URLs and would rejoin "
                     "without its data",
                     subject=work.plan.cluster,
-                    next_step=f"It must be removed first. Abort this recovery: etcd-dr recover abort {work.recovery_id}, "
-                    "and make a new plan: etcd-dr recover plan",
+                    next_step=hint(
+                        "The member must be removed first. Abort this recovery, then create a new plan:",
+                        ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
+                        ShellCommand("etcd-dr recover plan"),
+                    ),
                 )
             if found is not None:
                 return {"member_id": id_text(found.id), "was_there": True}
@@ -317,12 +327,16 @@ class _JoiningProcess:
         clock, deadline = work.context.clock, work.limits.node_deadline
         if clock.monotonic() >= self._next_start:
             if self._again == _STARTS_AGAIN:
-                message = f"etcd was started {1 + self._again} times to join, and has ended each time"
-                raise has_ended(message, node_state, next_step="Remove what keeps it from starting, and resume.")
+                message = f"etcd exited on each of {1 + self._again} attempts to join the cluster"
+                raise has_ended(
+                    message,
+                    node_state,
+                    next_step="Fix the problem that prevents etcd from starting, then resume the recovery.",
+                )
             self._again += 1
             work.node(start.node).start_etcd(recovery_id=work.recovery_id, joins=start.joins, deadline=deadline)
             self._next_start = clock.monotonic() + _START_AGAIN_EVERY
-        raise NotYet(f"{start.node}: the etcd that joins has ended, and is started again")
+        raise NotYet(f"{start.node}: the joining member exited and is being restarted")
 
 
 def _listed(asked: MemberAccess, peer_urls: Sequence[str]) -> Member | None:
@@ -334,7 +348,7 @@ def _has_urls(member: Member, peer_urls: Sequence[str]) -> bool:
 
 
 def _not_listed(name: str, work: Work) -> RecoveryError:
-    return RecoveryError(f"member {name} is not in the member list any more", subject=work.plan.cluster)
+    return RecoveryError(f"member {name} is no longer in the member list", subject=work.plan.cluster)
 
 
 def _remove(step: steps.MemberStep, work: Work, is_meant: Callable[[Member], bool]) -> bool:
@@ -356,7 +370,10 @@ def compact_history(step: steps.CompactHistory, work: Work) -> Facts:
     """Compact to the revision that is current now, where etcd's own API can be asked."""
     through_etcd = work.through_etcd()
     if through_etcd is None:
-        return {"was_compacted": False, "why": "etcd's certificates are not configured, and Talos has no such call"}
+        return {
+            "was_compacted": False,
+            "why": "no etcd client certificates are configured, and the Talos API does not support compaction",
+        }
 
     def compact() -> Facts:
         with member_with_quorum(step, through_etcd) as asked:
@@ -436,10 +453,14 @@ def disarm_alarms(step: steps.DisarmAlarms, work: Work) -> Facts:
             others = sorted({alarm.kind for alarm in raised} - kinds)
             if others and member.disarms_all_at_once:
                 raise VerificationFailed(
-                    f"the alarm {' and '.join(others)} was raised meanwhile, and Talos disarms all at once",
+                    "cannot disarm the planned alarms because Talos would also disarm the new "
+                    f"{' and '.join(others)} {for_count(len(others), 'alarm', 'alarms')}",
                     subject=work.plan.cluster,
-                    next_step=f"Abort this recovery and make a new plan: etcd-dr recover abort {work.recovery_id}; "
-                    "etcd-dr recover plan",
+                    next_step=hint(
+                        "Abort this recovery, then create a new plan:",
+                        ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
+                        ShellCommand("etcd-dr recover plan"),
+                    ),
                 )
             if any(alarm.kind == "NOSPACE" for alarm in meant) and work.through_etcd() is None:
                 _check_room(step, work)
@@ -447,9 +468,12 @@ def disarm_alarms(step: steps.DisarmAlarms, work: Work) -> Facts:
             member.disarm(meant)
             if left := sorted({alarm.kind for alarm in member.alarms()} & kinds):
                 raise VerificationFailed(
-                    f"alarms are raised again at once: {', '.join(left)}",
+                    f"alarms were raised again immediately after they were disarmed: {', '.join(left)}",
                     subject=work.plan.cluster,
-                    next_step=f"Their cause is still there. Remove it, then: etcd-dr recover resume {work.recovery_id}",
+                    next_step=hint(
+                        "Fix the cause of the alarms, then resume the recovery:",
+                        ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
+                    ),
                 )
 
     work.retry(disarm)
@@ -469,11 +493,18 @@ def _check_room(step: steps.DisarmAlarms, work: Work) -> None:
         quota = etcd_quota_bytes(spec.spec if spec is not None else None)
         if size >= quota * NEARLY_FULL:
             raise VerificationFailed(
-                f"its database still has {size >> 20} MiB of {quota >> 20} MiB: the next write would raise the alarm again",
+                f"the database still uses {size >> 20} MiB of its {quota >> 20} MiB quota, so the next write would "
+                "raise the alarm again",
                 subject=name,
-                next_step="Configure etcd's certificates beside talos (etcd: endpoints, cacert, cert, key), so that the "
-                "history can be compacted, and make a new plan; or raise cluster.etcd.extraArgs.quota-backend-bytes: "
-                f"talosctl -n {name} edit machineconfig, and reboot node by node. Then: "
-                f"etcd-dr recover resume {work.recovery_id}",
+                next_step=hint(
+                    "Either compact the history or increase the quota.",
+                    "To compact the history, configure access to the etcd API (etcd.endpoints, etcd.cacert, "
+                    "etcd.cert and etcd.key) in addition to the talos section. Then create a new plan.",
+                    "To increase the quota, set cluster.etcd.extraArgs.quota-backend-bytes and reboot the nodes one "
+                    "at a time:",
+                    ShellCommand(f"talosctl -n {name} edit machineconfig"),
+                    "After you increase the quota, resume the recovery:",
+                    ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
+                ),
                 context={"db_size_bytes": size, "quota_bytes": quota},
             )

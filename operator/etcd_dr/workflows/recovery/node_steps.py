@@ -20,6 +20,7 @@ from etcd_dr.domain.recovery.plan import aside_name
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.companions import find_companion
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault, RecoveryError, SnapshotNotFound
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode, Node
 from etcd_dr.workflows.recovery.source_data import built_directory, find_tool, place_from_store
 from etcd_dr.workflows.recovery.work import Work
@@ -53,9 +54,10 @@ def check_this_machine(step: steps.Preflight | steps.TalosPreflight, work: Work)
     facts, free_bytes = find_tool(work), work.place.free_bytes()
     if step.local_bytes_needed and free_bytes < step.local_bytes_needed + MARGIN_BYTES:
         raise LocalStorageFull(
-            f"{free_bytes} bytes free, this recovery needs {step.local_bytes_needed}",
+            f"not enough local disk space: the recovery requires {step.local_bytes_needed} bytes, but only "
+            f"{free_bytes} bytes are free",
             subject=str(work.place.directory),
-            next_step="Free some space, or resume with another state directory: --state-dir DIRECTORY",
+            next_step="Free disk space, or resume with --state-dir DIRECTORY to use another state directory.",
             context={"free_bytes": free_bytes, "needed_bytes": step.local_bytes_needed},
         )
     return facts
@@ -68,10 +70,12 @@ def _check_can_save(work: Work) -> None:
     try:
         check_can_store(work.ports.tools)
     except EtcdDrError as error:
-        error.next_step = (
-            f"{error.next_step}\nNothing was touched yet. This recovery takes a snapshot; to go on without one: "
-            f"etcd-dr recover resume {work.recovery_id} --without-store"
-        ).lstrip()
+        error.next_step = hint(
+            error.next_step,
+            "Nothing has been changed yet. This recovery saves a snapshot to the store. To continue without the "
+            "snapshot, run:",
+            ShellCommand(f"etcd-dr recover resume {work.recovery_id} --without-store"),
+        )
         raise
 
 
@@ -80,9 +84,11 @@ def _check_node(name: str, needed_bytes: int, work: Work) -> None:
     free_bytes = work.node(name).room(deadline=work.limits.node_deadline)
     if free_bytes is not None and needed_bytes and free_bytes < needed_bytes:
         raise NodeFault(
-            f"has {free_bytes} bytes free, placing the data needs {needed_bytes}",
+            f"not enough disk space on the node: the restored data requires {needed_bytes} bytes, but only "
+            f"{free_bytes} bytes are free",
             subject=name,
-            next_step="Free some space on the file system of its data directory; nothing was touched yet.",
+            next_step="Free disk space on the file system that contains the data directory. Nothing has been "
+            "changed yet.",
             context={"free_bytes": free_bytes, "needed_bytes": needed_bytes},
         )
 
@@ -125,9 +131,10 @@ def stop_etcd(step: steps.StopEtcd, work: Work) -> Facts:
     ran_before = node.stop_etcd(recovery_id=work.recovery_id, deadline=deadline)
     if node.etcd_runs(deadline=deadline):
         raise NodeFault(
-            "etcd runs again after it was stopped",
+            "etcd started again after it was stopped",
             subject=node.name,
-            next_step="Find out what starts it on that node (a unit, a kubelet, a script), stop that, and resume.",
+            next_step="Find and stop whatever restarts etcd on the node, such as a systemd unit, the kubelet or a "
+            "script. Then resume the recovery.",
         )
     return {"ran_before": ran_before}
 
@@ -159,7 +166,7 @@ def place_data(step: steps.PlaceData, work: Work) -> Facts:
     """Bring the built directory to the node, and look that it lies there with the cluster id of the plan."""
     node, built, limits = work.node(step.node), work.facts_of("build-data", member=step.member), work.limits
     if built is None:
-        raise RecoveryError(f"the data of member {step.member} was not built", subject=work.recovery_id)
+        raise RecoveryError(f"the data directory for member {step.member} has not been built", subject=work.recovery_id)
     node.stop_etcd(recovery_id=work.recovery_id, deadline=limits.node_deadline)
     size_bytes = int(built.get("database_bytes") or 0)
     deadline = limits.copy_deadline(size_bytes)
@@ -167,10 +174,11 @@ def place_data(step: steps.PlaceData, work: Work) -> Facts:
     data = node.place_data(built_directory(work, step.member), recovery_id=work.recovery_id, deadline=deadline)
     expected = work.plan.expected
     if data.is_empty:
-        raise NodeFault("the data directory is not there after it was placed", subject=node.name)
+        raise NodeFault("the data directory is missing after it was installed", subject=node.name)
     if expected is not None and data.cluster_id is not None and f"{data.cluster_id:x}" != expected.cluster_id:
         raise NodeFault(
-            f"the data placed belongs to cluster {data.cluster_id:x}, the plan expects {expected.cluster_id}",
+            f"the installed data belongs to cluster {data.cluster_id:x}, but the plan expects cluster "
+            f"{expected.cluster_id}",
             subject=node.name,
         )
     return {"directory": data.directory, "database_bytes": data.database_bytes, **way}
@@ -204,7 +212,7 @@ def has_ended(message: str, node_state: NodeReport, *, next_step: str) -> NodeFa
     return NodeFault(
         message,
         subject=node_state.name,
-        next_step=f"{next_step}{log_end(node_state.log_tail)}",
+        next_step=hint(next_step, log_end(node_state.log_tail).lstrip("\n")),
         context={"log": "\n".join(node_state.log_tail[-8:])},
     )
 
@@ -220,7 +228,7 @@ def put_companions(step: steps.PutCompanions, work: Work) -> Facts:
     for snapshot in _snapshots(work)[:_MOST_READ]:
         facts = snapshot.manifest.companions
         if facts is None:
-            raise SnapshotNotFound("has no companions", subject=str(snapshot.id))
+            raise SnapshotNotFound("the snapshot has no companion files", subject=str(snapshot.id))
         files = read_companions(work.archive(), snapshot.id, facts, decoder=work.ports.tools.decoder)
         for path in tuple(unknown):
             file = find_companion(files, node=step.node, path=path)
@@ -240,7 +248,7 @@ def replace_files(step: steps.ReplaceFiles, work: Work) -> Facts:
     node, deadline = work.node(step.node), work.limits.node_deadline
     facts = next((s.manifest.companions for s in _usable(work) if str(s.id) == step.snapshot_id), None)
     if facts is None:
-        raise SnapshotNotFound("is not there any more, or has no companions", subject=step.snapshot_id)
+        raise SnapshotNotFound("the snapshot no longer exists or has no companion files", subject=step.snapshot_id)
     snapshot_id = SnapshotId.parse(step.snapshot_id)
     files = read_companions(work.archive(), snapshot_id, facts, decoder=work.ports.tools.decoder)
     by_name = {file.name: file for file in files}
@@ -277,8 +285,8 @@ def _snapshots(work: Work) -> list[Snapshot]:
     ]
     if not found:
         raise SnapshotNotFound(
-            "has no snapshot with companions",
+            "no snapshot has companion files",
             subject=work.plan.cluster,
-            next_step="Put the files back by hand, and resume.",
+            next_step="Restore the missing files manually, then resume the recovery.",
         )
     return found

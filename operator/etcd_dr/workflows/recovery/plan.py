@@ -66,6 +66,7 @@ from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
 from etcd_dr.domain.text import moment
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, RevisionUnavailable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Context, Pause
 from etcd_dr.ports.control_plane import SeenControlPlane
 from etcd_dr.ports.etcd import ChangeFeed, ChangeFeeds, EtcdConnector
@@ -138,17 +139,17 @@ def assess_cluster(
     def ask_store(name: str, ask: Callable[[Archive], Value]) -> Callable[[], Answer[Value]]:
         if store is None:
             return lambda: NOT_ASKED
-        question, silence = partial(ask, Archive(store, layout, ports.context)), "no answer in time"
+        question, silence = partial(ask, Archive(store, layout, ports.context)), "timed out waiting for a response"
         return _ask(lanes, name, question, silence=Failure("store.unreachable", silence), until=begun + _STORE_SECONDS)
 
     look_seconds = platform_named(plane.platform if plane else "").look_seconds
-    silence = Failure("etcd-dr.silent", f"no answer within {look_seconds:g} s")
+    silence = Failure("etcd-dr.silent", f"no response within {look_seconds:g} s")
     looks = []
     for node in plane.nodes if plane else ():
         look = partial(node.look, deadline=look_seconds)
         looks.append((node, _ask(lanes, f"node {node.name}", look, silence=silence, until=begun + look_seconds)))
     own_ids, lock = ask_store("marker", _own_cluster_ids), ask_store("lock", _in_progress)
-    changes, snapshots = ask_store("log of changes", read_change_log), ask_store("catalogue", read_catalogue)
+    changes, snapshots = ask_store("change log", read_change_log), ask_store("catalogue", read_catalogue)
     seen = _observe(ports)
     seen_nodes = tuple(NodeLook(node.name, node.place, answer()) for node, answer in looks)
     marker, in_progress, catalogue, log = own_ids(), lock(), snapshots(), changes()
@@ -209,9 +210,10 @@ def _in_progress(archive: Archive) -> str:
     held = read_lock(archive)
     if held is None:
         return ""
-    return (
-        f"a recovery that {held.by} began at {held.since:%Y-%m-%d %H:%M:%S} UTC has not ended, and until then no other one is "
-        f"carried out: etcd-dr recover status {held.recovery_id}"
+    return hint(
+        f"The recovery that {held.by} started at {held.since:%Y-%m-%d %H:%M:%S} UTC has not finished. No other "
+        "recovery can run until it is finished or aborted. Check its progress:",
+        ShellCommand(f"etcd-dr recover status {held.recovery_id}"),
     )
 
 
@@ -237,7 +239,7 @@ def _hashes(ports: AssessPorts, view: ClusterView, catalogue: Catalogue | None, 
         with connect_to_member(connector, endpoint, member_id) as member:
             return member.hash_kv(revision=question.revision, deadline=deadline)
 
-    silence = Failure("etcd.timeout", "no answer in time")
+    silence = Failure("etcd.timeout", "timed out waiting for a response")
     until = ports.context.clock.monotonic() + deadline
     asked = {
         member_id: _ask(lanes, f"hash {member_id}", partial(ask, endpoint, member_id), silence=silence, until=until)
@@ -375,8 +377,10 @@ class LogReader:
         except Cancelled:
             raise
         except EtcdDrError as error:
-            mend = error.next_step.partition("\n")[0] or "See what it covers: etcd-dr snapshot list"
-            problem = f"the log of changes can be read until {moment(reached.at)} only: {error}. {mend}"
+            mend = error.next_step or hint(
+                "Check which period the change log covers:", ShellCommand("etcd-dr snapshot list")
+            )
+            problem = hint(f"the change log is readable only up to {moment(reached.at)}: {error}", mend)
         found = None
         if not problem or reached.changes:
             # Of a revision that was named it is known when it came, and not when the next one did.
@@ -399,22 +403,23 @@ class LogReader:
                     break
                 if span.first > later.revision + LEAST_BUMP:
                     notes.append(
-                        f"a recovery came before {moment(span.since)}: what that took back is in this list as well"
+                        "this list also includes changes that were already discarded by a recovery before "
+                        f"{moment(span.since)}"
                     )
                 elif span.first > later.revision + 1:
-                    notes.append(f"what came between {moment(until)} and {moment(span.since)} was not recorded")
+                    notes.append(f"changes between {moment(until)} and {moment(span.since)} were not recorded")
                 behind = self._behind(Moment(wanted.snapshot, span.segments, span.until, span.last))
                 behind.revision = max(later.revision, span.first - 1)
                 behind.cluster_id = None  # a recovery gives a new one
                 later.take(behind)
                 until = max(until, span.until)
                 if not is_whole:
-                    notes.append(f"what came after {moment(until)} is not in this list: there is too much of it")
+                    notes.append(f"changes after {moment(until)} are not listed because there are too many")
                     return later.given_up(since=since, until=until, notes=notes)
             if restored is not None:
                 notes.append(
-                    f"what came after {moment(restored)} is not in this list: a snapshot was restored then by other means, and "
-                    "revisions count on from an older one"
+                    f"changes after {moment(restored)} are not listed because a snapshot was restored with another "
+                    "tool at that time, which reset the revision to an older value"
                 )
             elif endpoints and self.feeds is not None:
                 now = self.archive.context.clock.now()
@@ -425,7 +430,7 @@ class LogReader:
         except Cancelled:
             raise
         except EtcdDrError as error:
-            notes.append(f"what came after {moment(until)} is not in this list: {error}")
+            notes.append(f"changes after {moment(until)} are not listed: {error}")
         return later.given_up(since=since, until=until, notes=notes)
 
     @staticmethod
@@ -434,7 +439,10 @@ class LogReader:
         first = member.first_kept(behind=later.revision)
         is_short = first > later.revision + 1
         later.take(member.changes(since=first))
-        told = f"of what came after {moment(since)} the members have their last minutes only, up to revision {first - 1} nothing is known"
+        told = (
+            f"changes from {moment(since)} through revision {first - 1} are unknown because the members have already "
+            "compacted them"
+        )
         return [told] if is_short else []
 
 

@@ -20,8 +20,9 @@ from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_target, local_bytes_needed
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
-from etcd_dr.domain.text import ago, size
+from etcd_dr.domain.text import ago, count, size
 from etcd_dr.errors import EtcdDrError, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import Restorer
 from etcd_dr.ports.object_store import Decoder
 from etcd_dr.workflows.archive import Archive
@@ -73,16 +74,20 @@ def check_plan(
     """Yield the checks that need the plan of the restore. Raises whatever `make_plan` raises."""
     candidate = _restore_of(candidates)
     if not candidate.is_possible:
-        yield failed("plan", candidate.obstacle, "To see every recovery method, run:\netcd-dr recover assess")
+        yield failed(
+            "plan",
+            candidate.obstacle,
+            hint("To see every recovery method, run:", ShellCommand("etcd-dr recover assess")),
+        )
         return
     plan = make_plan(candidate)
     preflights = [step for step in plan.steps if isinstance(step, Preflight | TalosPreflight)]
     yield _check_local_disk(sum(step.local_bytes_needed for step in preflights), ports)
     if candidate.needs:
         reasons, flags = "; ".join(candidate.because), " ".join(candidate.needs)
-        yield warned("plan", reasons, f"The restore will ask you to confirm: {flags}")
+        yield warned("plan", reasons, f"The restore will ask you to confirm these options: {flags}")
     else:
-        yield passed("plan", f"{len(plan.steps)} steps on {', '.join(plan.driven_nodes)}")
+        yield passed("plan", f"{count(len(plan.steps), 'step')} on {', '.join(plan.driven_nodes)}")
     for difference in plan.surroundings:
         if difference.hinders:
             yield warned(difference.code, difference.summary, difference.before or difference.after)
@@ -94,9 +99,9 @@ def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: Resto
     yield _check_local_disk(local_bytes_needed(database_bytes, assessment.members), ports)
     member, problem = choose_target(assessment, choose_new_members(assessment), database_bytes)
     if member is None:
-        yield failed("bootstrap", problem, "Check the nodes:\netcd-dr doctor")
+        yield failed("bootstrap", problem, hint("Check the nodes:", ShellCommand("etcd-dr doctor")))
     else:
-        yield passed("bootstrap", f"{member.node} could start etcd from the snapshot")
+        yield passed("bootstrap", f"{member.node} can bootstrap etcd from the snapshot")
     yield left_out("plan", "on Talos, a restore can be planned only after the cluster has lost quorum")
 
 
@@ -120,23 +125,27 @@ def _check_snapshot(
         return failed("store", str(catalogue.failure), catalogue.failure.next_step)
     if snapshot is None:
         reason = f": {_restore_of(candidates).obstacle}" if catalogue.value and catalogue.value.everything else ""
-        hint = "Check the store's URL, then list its snapshots:\netcd-dr snapshot list"
-        return failed("store", f"{location} has no snapshot that can be restored{reason}", hint)
+        next_step = hint("Check the store's URL, then list its snapshots:", ShellCommand("etcd-dr snapshot list"))
+        return failed("store", f"{location} has no snapshot that can be restored{reason}", next_step)
     age = ago(snapshot.taken_at, now=survey.assessment.assessed_at)
     return passed("store", f"{location} has snapshot {snapshot.id}, taken {age}")
 
 
 def _check_write_access(survey: Survey, archive: Archive) -> KitCheck:
     if survey.gathered.in_progress:
-        return failed("journal", "another recovery has not finished", "Check its progress:\netcd-dr recover status")
+        return failed(
+            "journal",
+            "another recovery has not finished",
+            hint("Check its progress:", ShellCommand("etcd-dr recover status")),
+        )
     try:
         guarantees = archive.store.guarantees()
         problem = "" if guarantees.can_write else guarantees.detail
     except StoreError as error:
         problem = str(error)
     if problem:
-        hint = "Use credentials with write access. Otherwise, the restore needs --without-store."
-        return warned("journal", f"cannot write to the store: {problem}", hint)
+        next_step = "Use credentials with write access. Otherwise, the restore needs --without-store."
+        return warned("journal", f"cannot write to the store: {problem}", next_step)
     return passed("journal", "the store accepts the recovery's lock and journal")
 
 
@@ -154,27 +163,27 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
     for member in assessment.members:
         name, report, failure = member.node or member.name, member.node_state.value, member.node_state.failure
         if not member.node:
-            problem, hint = "no known node runs this member", "Specify every node with --ssh-node ADDRESS."
+            problem, next_step = "no known node runs this member", "Specify every node with --ssh-node ADDRESS."
         elif report is None:
-            problem, hint = (failure.message, failure.next_step) if failure else ("the node was not inspected", "")
+            problem, next_step = (failure.message, failure.next_step) if failure else ("the node was not inspected", "")
         elif report.talos is not None:
             yield passed(f"node {name}", "the Talos API responds")
             continue
         elif member.launch is None:
-            problem, hint = report.why_no_launch, "Check the node:\netcd-dr doctor"
+            problem, next_step = report.why_no_launch, hint("Check the node:", ShellCommand("etcd-dr doctor"))
         elif report.fixed:
             problem = f"{report.fixed} is a mount point, so the old data cannot be moved aside"
-            hint = "Mount that disk at etcd's data directory instead."
+            next_step = "Mount that disk at etcd's data directory instead."
         elif report.disk is None:
             yield warned(f"node {name}", f"{report.place}: the free disk space is unknown")
             continue
         else:
             problem = f"{size(report.disk.free_bytes)} of disk space free, and the restore needs {size(needed_bytes)}"
-            hint = f"Free disk space on the file system of {member.launch.data_dir}. Do not delete etcd's files."
+            next_step = f"Free disk space on the file system of {member.launch.data_dir}. Do not delete etcd's files."
             if report.disk.free_bytes >= needed_bytes:
                 yield passed(f"node {name}", f"{report.place}: {problem}")
                 continue
-        failures.setdefault(problem, []).append((name, hint))
+        failures.setdefault(problem, []).append((name, next_step))
     for problem, nodes in failures.items():
         yield failed(f"node {', '.join(name for name, _ in nodes)}", problem, nodes[0][1])
 
@@ -186,7 +195,7 @@ def _check_etcd_api(assessment: Assessment) -> KitCheck:
     unreachable = [member.name for member in assessment.members if not member.is_live]
     if unreachable or not assessment.members:
         detail = f"no response from {', '.join(unreachable) or 'any member'}, so the connection could not be tested"
-        return warned("etcd API", detail, "Check the members:\netcd-dr health")
+        return warned("etcd API", detail, hint("Check the members:", ShellCommand("etcd-dr health")))
     return passed("etcd API", "every member responds")
 
 

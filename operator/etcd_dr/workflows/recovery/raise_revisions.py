@@ -29,6 +29,7 @@ from etcd_dr.domain.recovery.source_choice import server_version
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.proof import room_needed_bytes
 from etcd_dr.errors import SnapshotDamaged
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import FileSink, RestoreOrder, whole_file
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment, room_for
@@ -73,7 +74,7 @@ def fetch_raised(
     ):
         plain, data_dir = directory / "snapshot.db", directory / "raised.etcd"
         built = _fetch(moment, plain, ports=ports, known=known)  # 2
-        with ports.context.phase("raising revisions"):
+        with ports.context.phase("bumping the revision"):
             before = _status(plain, ports, before_bump=True)
             now, log = ports.context.clock.now(), read_change_log(ports.archive)
             highest = highest_logged((span.last for span in log.spans), snapshots=known, until=now)
@@ -93,9 +94,9 @@ def fetch_raised(
         expected = bumped_hash_kv(before.hash_before_bump or 0, last_revision=before.revision, bump=by)
         if after.hash_kv != expected:
             raise SnapshotDamaged(
-                f"with raised revisions its HashKV is {after.hash_kv}, and {expected} follows from what was fetched",
+                f"the hash (HashKV) after the revision bump is {after.hash_kv}, but {expected} was expected",
                 subject=f"snapshot {moment.snapshot.id}",
-                next_step="Nothing was written. Try another one: etcd-dr snapshot list",
+                next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
             )
         written, sha256 = 0, hashlib.sha256()
         with ports.context.phase("writing", total_bytes=size_bytes):
@@ -160,9 +161,9 @@ def _status(database: Path, ports: Toolset, *, before_bump: bool = False) -> Dat
     if found.status is None or not found.is_intact:
         first = f": {found.errors[0].detail}" if found.errors else ""
         raise SnapshotDamaged(
-            f"its database is damaged{first}",
-            subject="the fetched snapshot" if before_bump else "what etcd's tool made of it",
-            next_step="Nothing was written. Try another one: etcd-dr snapshot list",
+            f"the database is damaged{first}",
+            subject="downloaded snapshot" if before_bump else "restored copy of the snapshot",
+            next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
         )
     return found.status
 

@@ -40,7 +40,7 @@ from etcd_dr.domain.recovery.steps import (
     Step,
     TalosBootstrap,
 )
-from etcd_dr.domain.text import moment
+from etcd_dr.domain.text import count, moment
 from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
@@ -53,6 +53,7 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.machine import JournalStore
 from etcd_dr.workflows.recovery import (
@@ -74,27 +75,27 @@ _CHANGED_FOR = 10.0
 _LEAST_LOOKS = 2  # one may take longer than that, where a node is gone
 _LOOK_EVERY = 1.0
 _RELEASE_SECONDS = 60.0
-_NEW_PLAN = "Nothing was done. Make a new plan: etcd-dr recover plan"
+_NEW_PLAN = hint("Nothing was changed. Create a new plan:", ShellCommand("etcd-dr recover plan"))
 _WRITES_TO_THE_STORE = ("accept-cluster-id", "take-snapshot")
 """Steps that are left out without a store."""
 _STAYS = {
-    ("accept-cluster-id",): "the store's marker keeps both cluster ids",
-    ("take-snapshot",): "a snapshot of the new cluster may be in the store; it stays there",
-    ("put-companions",): "files that a node had lost stay there, as the snapshot had them",
-    ("reserve-volume",): "volumes that were reserved stay so, for the claims that they had",
-    ("bind-volume",): "volumes that were given the reclaim policy Retain keep it",
-    ("talos-wipe",): "a node that was wiped stays so; what it had lies in the copies of this recovery",
+    ("accept-cluster-id",): "The store still accepts both the old and the new cluster ID.",
+    ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
+    ("put-companions",): "Missing files that were restored from the snapshot remain on the nodes.",
+    ("reserve-volume",): "Reserved volumes remain reserved for their original PVCs.",
+    ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
+    ("talos-wipe",): "Wiped nodes remain wiped. Their previous data is in the copies that this recovery saved.",
     (
         "talos-bootstrap",
         "talos-await-members",
-    ): "a cluster that was bootstrapped stays; abort changes nothing on Talos nodes",
-    ("remove-member", "talos-remove-member"): "a member that was removed does not come back by itself",
+    ): "If a new cluster was bootstrapped, it remains in place. Aborting does not change Talos nodes.",
+    ("remove-member", "talos-remove-member"): "Removed members do not rejoin the cluster automatically.",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryOutcome:
-    """How a run ended that came to its end. `warnings` are sentences: a lock that is not certain, or was taken over,
+    """How a run ended that came to its end. `warnings` are hints: a lock that is not certain, or was taken over,
     or could not be released; a journal that the store lacks. `lag` is how many entries it lacks."""
 
     plan: Plan
@@ -173,12 +174,16 @@ def abort_recovery(
         state = recorder.progress.state
         if state is RecoveryState.FINISHED:
             run.end()
-            ended = f" since {moment(recorder.progress.ended_at)}" if recorder.progress.ended_at else ""
+            ended = f" at {moment(recorder.progress.ended_at)}" if recorder.progress.ended_at else ""
             raise UsageError(
-                f"is finished{ended}, and is not taken back: what was written after it would be lost",
+                f"cannot abort a recovery that finished{ended}, because all later writes would be lost",
                 subject=f"recovery {recovery_id}",
-                next_step="The old data still lies aside on the nodes; see the report: "
-                f"etcd-dr recover status {recovery_id}\nSee what is there now: etcd-dr recover assess",
+                next_step=hint(
+                    "The old data is still set aside on the nodes. For details, see the report:",
+                    ShellCommand(f"etcd-dr recover status {recovery_id}"),
+                    "To check the current state of the cluster, run:",
+                    ShellCommand("etcd-dr recover assess"),
+                ),
                 context={"state": state.value},
             )
         if state is not RecoveryState.ABORTED:
@@ -209,10 +214,18 @@ def end_hold(plane: ControlPlane | None) -> list[str]:
     try:
         waiting = plane.release(deadline=_RELEASE_SECONDS) if plane is not None else ()
     except NodeError as error:
-        return [f"the StatefulSet may still be held ({error.message}); release it with: etcd-dr recover release"]
-    told = (
-        f"the StatefulSet stays held, because a release would start {', '.join(waiting)}, with or without data. See what "
-        "is left to do: etcd-dr recover assess; or start them as they are: etcd-dr recover release"
+        return [
+            hint(
+                f"Pod scheduling may still be blocked for the StatefulSet ({error.message}). To unblock it, run:",
+                ShellCommand("etcd-dr recover release"),
+            )
+        ]
+    told = hint(
+        "Pod scheduling remains blocked for the StatefulSet, because unblocking it would start "
+        f"{', '.join(waiting)}, possibly without data. Check what still needs to be recovered:",
+        ShellCommand("etcd-dr recover assess"),
+        "To start the blocked pods with whatever data they have, run:",
+        ShellCommand("etcd-dr recover release"),
     )
     return [told] if waiting else []
 
@@ -224,15 +237,22 @@ def _release(recovery_id: str, ports: RecoveryPorts) -> None:
 
 def _was_begun(recovery_id: str, state: RecoveryState) -> UsageError:
     """Return the error for a plan that cannot be run now, with what can be done instead; each is carried out once."""
-    status = f"etcd-dr recover status {recovery_id}"
-    another = "A plan is carried out once; make a new one: etcd-dr recover plan"
+    status = ShellCommand(f"etcd-dr recover status {recovery_id}")
+    another = hint(
+        "A plan can run only once. To recover again, create a new plan:", ShellCommand("etcd-dr recover plan")
+    )
     told = {
-        RecoveryState.FINISHED: ("is finished", f"See its report: {status}\n{another}"),
-        RecoveryState.ABORTED: ("was aborted, and what it had done was undone", another),
-        RecoveryState.ABORTING: ("is being aborted", f"Finish that: etcd-dr recover abort {recovery_id}"),
+        RecoveryState.FINISHED: ("the recovery has already finished", hint("View the report:", status, another)),
+        RecoveryState.ABORTED: ("the recovery was aborted and its changes were reverted", another),
+        RecoveryState.ABORTING: (
+            "the recovery is being aborted",
+            hint("Complete the abort:", ShellCommand(f"etcd-dr recover abort {recovery_id}")),
+        ),
     }
-    resume = f"Resume it: etcd-dr recover resume {recovery_id}"
-    message, next_step = told.get(state, ("is under way", f"See how far it is: {status}\n{resume}"))
+    resume = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {recovery_id}"))
+    message, next_step = told.get(
+        state, ("the recovery is already in progress", hint("Check its progress:", status, resume))
+    )
     return UsageError(message, subject=f"recovery {recovery_id}", next_step=next_step, context={"state": state.value})
 
 
@@ -273,11 +293,13 @@ def _store_is_needed() -> Iterator[None]:
     try:
         yield
     except StoreError as error:
-        error.next_step = (
-            f"{error.next_step}\nNothing was changed by this run. A recovery writes its lock, its journal and a first snapshot "
-            "to the store. To go on without them, add --without-store to the command: then see to it that nobody else "
-            "recovers this cluster; only this machine can resume it; and take a snapshot yourself afterwards"
-        ).lstrip()
+        error.next_step = hint(
+            error.next_step,
+            "This run changed nothing. A recovery writes its lock, its journal and a new snapshot to the store.",
+            "To continue without the store, add --without-store to the command. In that case, make sure that no "
+            "one else is recovering this cluster, and take a snapshot afterward. Only this machine will be able "
+            "to resume the recovery.",
+        )
         raise
 
 
@@ -302,12 +324,12 @@ class _Run:
             self.release()
             raise
         except EtcdDrError as error:
-            self._end_unbegun(f"the last look was not finished: {error}", has_held=has_held)
+            self._end_unbegun(f"the final check before the first step did not complete: {error}", has_held=has_held)
             if isinstance(error, Cancelled):
                 raise Cancelled(error.message, subject=subject, next_step=_NEW_PLAN) from error
             raise
         if changes:
-            told = f"things have changed since the plan was made: {'; '.join(changes)}"
+            told = f"the plan is out of date: {'; '.join(changes)}"
             self._end_unbegun(told, has_held=has_held)
             raise PlanStale(told, subject=subject, next_step=_NEW_PLAN)
         facts = {"plan_digest": str(plan.digest), **self.origin()}
@@ -340,9 +362,12 @@ class _Run:
         confirmed, plan = begun.facts.get("plan_digest") if begun is not None else None, self.work.plan
         if confirmed != str(plan.digest):
             raise JournalDamaged(
-                f"the plan's digest is {plan.digest}, {confirmed} was confirmed",
+                f"the plan's digest is {plan.digest}, but the confirmed digest is {confirmed}",
                 subject=f"recovery {plan.recovery_id}",
-                next_step=f"The plan was changed. Undo what was done: etcd-dr recover abort {plan.recovery_id}",
+                next_step=hint(
+                    "The plan was modified after it was confirmed. Abort the recovery to revert its changes:",
+                    ShellCommand(f"etcd-dr recover abort {plan.recovery_id}"),
+                ),
             )
 
     def carry_out(self) -> RecoveryOutcome:
@@ -362,7 +387,10 @@ class _Run:
         warnings = [*end_hold(work.ports.control_plane), *self._lock_warnings(), *self.release(), *self._what_stays()]
         lag = journal.lag
         if lag:
-            warnings.append(f"the store lacks the last {lag} journal entries; this machine has all of them")
+            warnings.append(
+                f"The store is missing the last {count(lag, 'journal entry', 'journal entries')}. The journal on "
+                "this machine is complete."
+            )
         return RecoveryOutcome(work.plan, work.recorder.progress.state, report, tuple(warnings), lag)
 
     def _keeps_source(self) -> bool:
@@ -378,17 +406,20 @@ class _Run:
 
     def _lock_warnings(self) -> Iterator[str]:
         if self.held is None:
-            yield "without the store no other recovery of this cluster was kept out"
+            yield "This recovery ran without the store, so no lock prevented a concurrent recovery of this cluster."
             if any(step.kind == "accept-cluster-id" for step in self.work.plan.steps):
                 yield (
-                    "the store does not know the new cluster id, and has no snapshot of it. Once it can be written: "
-                    "etcd-dr snapshot save --accept-new-cluster-id"
+                    hint(
+                        "The store has no record of the new cluster ID and no snapshot of the new cluster. When the "
+                        "store is writable, run:",
+                        ShellCommand("etcd-dr snapshot save --accept-new-cluster-id"),
+                    )
                 )
             return
         if not self.held.is_certain:
-            yield "the store cannot keep two writers apart: the lock was looked at and then put"
+            yield "The store does not support conditional writes, so the recovery lock was not acquired atomically."
         if self.held.taken_from is not None:
-            yield f"the lock was taken over from {self.held.taken_from.by}"
+            yield f"The recovery lock was taken over from {self.held.taken_from.by}."
 
     def release(self) -> list[str]:
         """Release the lock; return a warning where the store does not let us."""
@@ -396,7 +427,12 @@ class _Run:
             _release(self.work.recovery_id, self.work.ports)
         except StoreError as error:
             again = f"etcd-dr recover resume {self.work.recovery_id}"
-            return [f"the lock in the store could not be released ({error.message}); release it with: {again}"]
+            return [
+                hint(
+                    f"Failed to release the recovery lock in the store ({error.message}). To release it, run:",
+                    ShellCommand(again),
+                )
+            ]
         return []
 
     def _what_stays(self) -> Iterator[str]:
@@ -407,7 +443,7 @@ class _Run:
         entries = {entry.step for entry in self.work.recorder.entries}
         begun = {step.kind for step in steps if step.id in entries}
         if self._keeps_source():
-            yield f"the survivor's database that was taken here stays: {source_data.source_file(self.work)}"
+            yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.work)}"
         for kinds, told in _STAYS.items():
             if begun & set(kinds):
                 yield told
@@ -429,10 +465,18 @@ def ask_for_hands(step: ByHand, work: Work) -> Facts:
     ask = work.ports.ask_for_hands
     if ask(step) if ask is not None else step.id in work.recorder.progress.waited_for:
         return {"by": work.recorder.by}
+    # An instruction from an earlier release is a single line that includes its command.
+    task, _, details = step.instruction.partition("\n")
+    if task.endswith(":"):
+        details = hint("Run:", details)
     raise HandsNeeded(
-        step.instruction,
+        f"manual step required: {task.rstrip('.:') if details else task}",
         subject=step.node or work.plan.cluster,
-        next_step=f"When it is done: etcd-dr recover resume {work.recovery_id}",
+        next_step=hint(
+            details,
+            "After you complete this step, resume the recovery:",
+            ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
+        ),
     )
 
 
@@ -574,21 +618,25 @@ def _act(step: Step, work: Work, *, undoes: bool) -> EtcdDrError | None:
 
 def _stopped(work: Work, *, undoes: bool) -> Cancelled:
     """Write that the run was stopped, and return the error that says so."""
-    told = f"stopped on request ({work.context.cancellation.reason or 'a request'})"
+    told = f"the recovery was interrupted ({work.context.cancellation.reason or 'stop requested'})"
     work.recorder.write(EntryKind.STOPPED, detail=told)
     return Cancelled(told, subject=f"recovery {work.recovery_id}", next_step=_next_commands(work, undoes=undoes))
 
 
 def _failed(step: Step, error: EtcdDrError, work: Work, *, others: int, undoes: bool) -> StepFailed:
-    more = f" (and {others} more of this phase)" if others else ""
+    more = f" ({count(others, 'other step')} in this phase also failed)" if others else ""
     place = f" on {step.node}" if step.node and step.node not in step.title else ""
-    cause = f"{error.next_step}\n" if error.next_step else ""
+    cause = error.next_step
     if isinstance(error, StoreError) and step.kind in _WRITES_TO_THE_STORE:
-        cause += f"If the store stays so, go on without it: etcd-dr recover resume {work.recovery_id} --without-store\n"
+        cause = hint(
+            cause,
+            "If the store remains unavailable, continue without it:",
+            ShellCommand(f"etcd-dr recover resume {work.recovery_id} --without-store"),
+        )
     return StepFailed(
         f"step {step.id} failed{place}{more}: {error}",
         subject=f"recovery {work.recovery_id}",
-        next_step=f"{cause}{_next_commands(work, undoes=undoes)}",
+        next_step=hint(cause, _next_commands(work, undoes=undoes)),
         context={
             "step": step.id,
             "node": step.node or None,
@@ -605,13 +653,15 @@ def _is_verified(work: Work) -> bool:
 
 
 def _next_commands(work: Work, *, undoes: bool) -> str:
-    back = f"etcd-dr recover abort {work.recovery_id}"
+    back = ShellCommand(f"etcd-dr recover abort {work.recovery_id}")
     if undoes:
-        return f"Resume with: {back}"
-    on = f"Resume with: etcd-dr recover resume {work.recovery_id}"
+        return hint("To continue the abort, run:", back)
+    on = hint("To resume the recovery, run:", ShellCommand(f"etcd-dr recover resume {work.recovery_id}"))
     if _is_verified(work):
-        return (
-            f"The cluster serves and is verified; what is missing does not touch it. {on}\n"
-            f"Aborting now would lose what was written since: {back}"
+        return hint(
+            "The cluster has been verified and is serving requests. The remaining steps do not affect its data.",
+            on,
+            "Aborting now discards all writes made since the cluster was recovered. To abort anyway, run:",
+            back,
         )
-    return f"{on}\nOr abort it with: {back}"
+    return hint(on, "To abort the recovery, run:", back)

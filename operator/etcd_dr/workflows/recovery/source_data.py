@@ -55,6 +55,7 @@ from etcd_dr.errors import (
     SnapshotDamaged,
     VerificationFailed,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode, TalosActor, TalosNode
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.machine import FileSink, RestoreOrder
@@ -108,11 +109,15 @@ def _fetch_snapshot(step: FetchSnapshot, work: Work, files: FileSink) -> Facts:
     status = _sound(examination, subject=step.snapshot_id)
     told, trailer = manifest.trailer_digest, examination.trailer.digest
     if told is not None and trailer != told.hex:
-        raise _unusable(f"its trailer is {trailer}, its manifest says {told.hex}", subject=step.snapshot_id)
+        raise _unusable(
+            f"the snapshot's trailing checksum is {trailer}, but its manifest records {told.hex}",
+            subject=step.snapshot_id,
+        )
     kept, own = manifest.database.hash_kv, status.hash_kv
     if kept and own and own != HashKv(kept.hash, kept.revision, kept.compact_revision):
         raise _unusable(
-            f"its HashKV is {own.hash} at revision {own.revision}, its manifest says {kept.hash} at {kept.revision}",
+            f"the snapshot's hash (HashKV) is {own.hash} at revision {own.revision}, but its manifest records "
+            f"{kept.hash} at revision {kept.revision}",
             subject=step.snapshot_id,
         )
     digest = manifest.plain_digest if examination.trailer.present else _append_trailer(work, path)
@@ -125,15 +130,19 @@ def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work, files: Fi
     if not (before and is_fetched(step, work)):
         _build_planned(planned, manifest, path, work=work, files=files)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(work)), check_trailer=True)
-    status = _sound(examination, subject=f"{step.snapshot_id} and the changes behind it")
+    status = _sound(examination, subject=f"{step.snapshot_id} with the change log applied")
     if status.current_revision != planned.revision:
         raise _unusable(
-            f"its revision is {status.current_revision}, the plan names {planned.revision}", subject=step.snapshot_id
+            f"the restored database is at revision {status.current_revision}, but the plan expects revision "
+            f"{planned.revision}",
+            subject=step.snapshot_id,
         )
     facts = _fetched_facts(work, path, examination, status, digest=_digest(work, path))
     if before.get("hash") not in (None, facts["hash"]):
         raise _unusable(
-            f"its HashKV is {facts['hash']}, and was {before['hash']} when it was built first", subject=step.snapshot_id
+            f"the restored database has hash (HashKV) {facts['hash']}, but it had hash {before['hash']} when it was "
+            "first built",
+            subject=step.snapshot_id,
         )
     return facts | {"changes": planned.changes} | _fit(step, work, path)
 
@@ -143,16 +152,16 @@ def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: 
     archive, snapshot = work.archive(), Snapshot(manifest)
     log, known = read_change_log(archive), read_catalogue(archive)
     if _find(planned, snapshot, log) is None:
-        raise _changed(manifest, f"it does not reach revision {planned.revision} any more")
+        raise _changed(manifest, f"the change log no longer reaches revision {planned.revision}")
     moment = _find(planned, snapshot, log.believing(known.snapshots))
     if moment is None:
-        raise _changed(
-            manifest, f"a snapshot that was taken since disagrees with it before revision {planned.revision}"
-        )
+        raise _changed(manifest, f"a newer snapshot contradicts the change log before revision {planned.revision}")
     decoder = work.ports.tools.decoder
     built = fetch_moment(moment, path, archive=archive, decoder=decoder, files=files, overwrite=True, with_digest=True)
     if built.changes_digest != planned.digest:
-        raise _changed(manifest, f"its changes have {built.changes_digest}, the plan was made with {planned.digest}")
+        raise _changed(
+            manifest, f"the recorded changes have digest {built.changes_digest}, but the plan expects {planned.digest}"
+        )
 
 
 def _find(planned: LogMoment, snapshot: Snapshot, log: ChangeLog) -> Moment | None:
@@ -163,8 +172,13 @@ def _find(planned: LogMoment, snapshot: Snapshot, log: ChangeLog) -> Moment | No
 def _changed(manifest: Manifest, what: str) -> SnapshotDamaged:
     return SnapshotDamaged(
         what,
-        subject=f"the log of changes behind {manifest.snapshot_id}",
-        next_step="Abort this recovery: etcd-dr recover abort\nThen make a new plan, which goes as far as the log does now: etcd-dr recover plan",
+        subject=f"change log after snapshot {manifest.snapshot_id}",
+        next_step=hint(
+            "Abort this recovery:",
+            ShellCommand("etcd-dr recover abort"),
+            "Then create a new plan, which uses the part of the change log that is still available:",
+            ShellCommand("etcd-dr recover plan"),
+        ),
     )
 
 
@@ -176,9 +190,13 @@ def _manifest(step: FetchSnapshot, work: Work) -> Manifest:
     planned = work.plan.source.plain_digest if work.plan.source is not None else None
     if planned is not None and planned != str(manifest.plain_digest):
         raise SnapshotDamaged(
-            f"its manifest names {manifest.plain_digest}, the plan was made with {planned}",
+            f"the manifest records digest {manifest.plain_digest}, but the plan expects {planned}",
             subject=store.url(key),
-            next_step="The manifest was changed. Abort, and make a new plan: etcd-dr recover plan",
+            next_step=hint(
+                "The manifest changed after the plan was created. Abort this recovery, then create a new plan:",
+                ShellCommand("etcd-dr recover abort"),
+                ShellCommand("etcd-dr recover plan"),
+            ),
         )
     return manifest
 
@@ -187,7 +205,10 @@ def place_from_store(step: PlaceData, node: FetchingNode, work: Work, *, size_by
     """Let the node fetch the snapshot itself and place the data from it, if it can; return which way it goes, and why."""
     fetch = next((each for each in work.plan.steps if isinstance(each, FetchSnapshot)), None)
     if fetch is None:
-        return {"through": "exec", "why_no_job": "the data is a survivor's, not a snapshot in the store"}
+        return {
+            "through": "exec",
+            "why_no_job": "the data comes from a surviving member, not from a snapshot in the store",
+        }
     if size_bytes < node.fetches_from_bytes:
         return {"through": "exec", "why_no_job": "the database is smaller than pods.job_from_bytes"}
     built, deadline = built_directory(work, step.member), work.limits.copy_deadline(size_bytes)
@@ -256,7 +277,8 @@ def _equals_live(step: FetchSurvivor, work: Work, path: Path, status: DatabaseSt
         return None
     if mine.hash != live.hash:
         raise _unusable(
-            f"its file has HashKV {mine.hash} at revision {live.revision}, the member itself answers {live.hash}",
+            f"the copied database has hash (HashKV) {mine.hash} at revision {live.revision}, but the running member "
+            f"reports {live.hash}",
             subject=f"member {step.member}",
         )
     return True
@@ -340,7 +362,9 @@ def _fit_login(step: FetchSnapshot | FetchSurvivor, work: Work, path: Path) -> F
     known = known_users(users, login=name, result=result)
     problem, way_out = closed_door(login.in_use, known)
     if problem:
-        raise RecoveryError(problem, subject=work.plan.cluster, next_step=f"No node was touched by this. {way_out}")
+        raise RecoveryError(
+            problem, subject=work.plan.cluster, next_step=hint("This step did not change any node.", way_out)
+        )
     user = find_user(users, name)
     if user is not None and result is LoginResult.CHANGED:
         size_bytes = work.place.size_bytes(path) or 0
@@ -357,8 +381,8 @@ def old_passwords(work: Work) -> str:
         return ""
     then = moment(SnapshotId.parse(source.name).taken_at)
     return (
-        f"; the users of etcd are those of the snapshot of {then}: a password that was changed since is the old one again. "
-        f"Configure the one that {login.in_use.user} had then, and resume"
+        f". The restore reverted all etcd passwords to their values at {then}. Configure the password that "
+        f"{login.in_use.user} had at that time, then resume the recovery"
     )
 
 
@@ -383,7 +407,7 @@ def _append_trailer(work: Work, path: Path) -> Digest:
 def _digest(work: Work, path: Path) -> Digest:
     found = work.place.digest(path)
     if found is None:
-        raise NodeError("vanished after it was read", subject=str(path))
+        raise NodeError("the file disappeared after it was read", subject=str(path))
     return found
 
 
@@ -391,13 +415,17 @@ def _sound(examination: Examination, *, subject: str) -> DatabaseStatus:
     """Return the status of an intact database. Raises SnapshotDamaged with the first thing that is wrong."""
     if examination.status is None or not examination.is_intact:
         first = examination.errors[0] if examination.errors else None
-        told = f"{first.code} at {first.where}: {first.detail}" if first else "it could not be read to its end"
+        told = f"{first.code} at {first.where}: {first.detail}" if first else "the file could not be read completely"
         raise _unusable(f"the database is damaged: {told}", subject=subject)
     return examination.status
 
 
 def _unusable(message: str, *, subject: str) -> SnapshotDamaged:
-    next_step = "It cannot be recovered from. Abort, and choose another source: etcd-dr recover plan"
+    next_step = hint(
+        "This data cannot be used for the recovery. Abort the recovery, then create a plan with another source:",
+        ShellCommand("etcd-dr recover abort"),
+        ShellCommand("etcd-dr recover plan"),
+    )
     return SnapshotDamaged(message, subject=subject, next_step=next_step)
 
 
@@ -458,7 +486,9 @@ def predicted_hash(work: Work) -> HashKv | None:
         return None
     facts = work.facts_of("fetch-snapshot", "fetch-survivor")
     if facts is None:
-        raise RecoveryError("no step has fetched the data to build from", subject=work.recovery_id)
+        raise RecoveryError(
+            "cannot build the data directories because no step has fetched the source data", subject=work.recovery_id
+        )
     own, compacted, bump = facts.get("hash"), facts.get("hash_compacted"), _bump_of(facts, bump)
     if bump and isinstance(compacted, int):
         return bumped_hash_kv(compacted, last_revision=_whole(facts, "last_record"), bump=bump)
@@ -514,7 +544,7 @@ def _proven(step: BuildData, work: Work, directory: Path) -> Facts:
     member_id, cluster_id = _identity(step, work, directory / "member" / "wal")
     database = directory / DATABASE
     if work.place.size_bytes(database) is None:
-        raise _failed(step, "it has no database")
+        raise _failed(step, "the data directory has no database")
     facts = work.once.facts(database, work.place, lambda: _proven_database(step, work, database))
     return {"member_id": member_id, "cluster_id": cluster_id, **facts}
 
@@ -524,10 +554,12 @@ def _proven_database(step: BuildData, work: Work, database: Path) -> Facts:
     examination = boltdb.examine(database, live_keys=False, with_hash_kv=True)
     status = examination.status
     if status is None or not examination.is_intact:
-        raise _failed(step, "its database is damaged")
+        raise _failed(step, "the database is damaged")
     predicted = predicted_hash(work)
     if predicted is not None and status.hash_kv is not None and status.hash_kv != predicted:
-        raise _failed(step, f"its HashKV is {status.hash_kv}, from the source follows {predicted}")
+        raise _failed(
+            step, f"the database has hash (HashKV) {status.hash_kv}, but {predicted} was expected from the source data"
+        )
     return {
         "hash": status.hash_kv.hash if status.hash_kv else None,
         "revision": status.current_revision,
@@ -540,16 +572,18 @@ def _identity(step: BuildData, work: Work, wal_dir: Path) -> tuple[str, str]:
     """Return member id and cluster id from the WAL. Raises VerificationFailed where they are not the planned ones."""
     first = next((name for name in work.place.names(wal_dir) if is_first_wal(name)), None)
     if first is None:
-        raise _failed(step, "it has no WAL that says which member it is")
+        raise _failed(step, "the data directory has no WAL file with a member ID")
     try:
         found = read_wal_identity(work.place.read_head(wal_dir / first, limit_bytes=HEAD_BYTES))
     except WalUnreadable as error:
-        raise _failed(step, f"its WAL does not say which member it is: {error}") from error
+        raise _failed(step, f"cannot read the member ID from the WAL: {error}") from error
     ids, expected = (f"{found.member_id:x}", f"{found.cluster_id:x}"), work.plan.expected
     planned = next((each.id for each in expected.members if each.name == step.member), "none") if expected else ""
     if expected is not None and ids != (planned, expected.cluster_id):
         raise _failed(
-            step, f"it is member {ids[0]} of cluster {ids[1]}, the plan computed {planned} of {expected.cluster_id}"
+            step,
+            f"the data belongs to member {ids[0]} of cluster {ids[1]}, but the plan expects member {planned} of "
+            f"cluster {expected.cluster_id}",
         )
     return ids
 
@@ -557,13 +591,17 @@ def _identity(step: BuildData, work: Work, wal_dir: Path) -> tuple[str, str]:
 def _failed(step: BuildData, message: str) -> VerificationFailed:
     return VerificationFailed(
         message,
-        subject=f"built data of {step.member}",
-        next_step="Nothing was placed. Abort, and choose another source: etcd-dr recover plan",
+        subject=f"data directory built for {step.member}",
+        next_step=hint(
+            "No data was installed on the nodes. Abort the recovery, then create a plan with another source:",
+            ShellCommand("etcd-dr recover abort"),
+            ShellCommand("etcd-dr recover plan"),
+        ),
     )
 
 
 def _whole(facts: Facts, name: str) -> int:
     value = facts.get(name)
     if not isinstance(value, int):
-        raise RecoveryError(f"the journal says no {name} of the source")
+        raise RecoveryError(f"the journal does not record {name} for the source data")
     return value

@@ -46,6 +46,7 @@ from etcd_dr.errors import (
     StoreDenied,
     StoreError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.recovery.journal import StoreJournal, known_plan
@@ -132,23 +133,33 @@ def _put_first(archive: Archive, wanted: RecoveryLock) -> None:
     held = read_lock(archive)
     if held != wanted:
         if held is None:
-            raise RecoveryLocked("the lock vanished as it was taken", subject=store.url(key), next_step="Try again.")
+            raise RecoveryLocked(
+                "the recovery lock disappeared while it was being acquired",
+                subject=store.url(key),
+                next_step="Try again.",
+            )
         raise _locked(archive, held, wanted)
 
 
 def _locked(archive: Archive, held: RecoveryLock, wanted: RecoveryLock) -> RecoveryLocked:
     since = held.since.strftime("%Y-%m-%d %H:%M:%S UTC")
     if held.recovery_id == wanted.recovery_id:
-        next_step = (
-            f"If {held.by} has stopped for good, take over: etcd-dr recover resume {held.recovery_id} --take-over"
+        next_step = hint(
+            f"If you are sure that {held.by} is no longer running the recovery, take it over:",
+            ShellCommand(f"etcd-dr recover resume {held.recovery_id} --take-over"),
         )
     else:
-        next_step = (
-            f"See how far it is: etcd-dr recover status {held.recovery_id}\n"
-            f"It ends with: etcd-dr recover resume {held.recovery_id}, or: etcd-dr recover abort {held.recovery_id}"
+        next_step = hint(
+            "Check the progress of that recovery:",
+            ShellCommand(f"etcd-dr recover status {held.recovery_id}"),
+            "To finish it, run:",
+            ShellCommand(f"etcd-dr recover resume {held.recovery_id}"),
+            "To abort it, run:",
+            ShellCommand(f"etcd-dr recover abort {held.recovery_id}"),
         )
     return RecoveryLocked(
-        f"{held.by} recovers this cluster from {held.place} since {since} (recovery {held.recovery_id})",
+        f"the cluster is locked by recovery {held.recovery_id}, which {held.by} has been running from {held.place} "
+        f"since {since}",
         subject=archive.store.url(lock_key(archive.layout)),
         next_step=next_step,
         context={
@@ -178,16 +189,20 @@ def only_unfinished(journal: JournalStore, said: str | None, *, lock: RecoveryLo
         return unfinished[0]
     if not known:
         raise RecoveryError(
-            "no recovery is known",
+            "no recoveries found",
             subject=journal.place,
-            next_step="Begin one: etcd-dr recover run. One that was begun without the store is known on its machine only.",
+            next_step=hint(
+                "A recovery that was started with --without-store is visible only on the machine that started it. "
+                "To start a recovery, run:",
+                ShellCommand("etcd-dr recover run"),
+            ),
         )
     if not unfinished:
         return None
     raise RecoveryError(
-        f"{len(known)} recoveries are known, and {len(unfinished)} have not ended: {', '.join(unfinished)}",
+        f"{len(unfinished)} of {len(known)} recoveries are unfinished: {', '.join(unfinished)}",
         subject=journal.place,
-        next_step="Say which one; see them with: etcd-dr recover status",
+        next_step=hint("Specify a recovery ID. To list the recoveries, run:", ShellCommand("etcd-dr recover status")),
     )
 
 
@@ -288,7 +303,9 @@ class RecoveryWatch:
     def _lock(self) -> RecoveryLock | None:
         lock = read_lock(self._archive)
         if lock is not None and not is_recovery_id(lock.recovery_id):
-            raise damaged("names no recovery", subject=self._archive.store.url(lock_key(self._layout)))
+            raise damaged(
+                "the lock does not contain a valid recovery ID", subject=self._archive.store.url(lock_key(self._layout))
+            )
         return lock
 
     def _read(self, recovery_id: str, lock: RecoveryLock | None) -> WatchedRecovery | None:

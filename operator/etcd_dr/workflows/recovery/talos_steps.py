@@ -43,7 +43,6 @@ from etcd_dr.domain.recovery.estimates import shortages
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.talos import (
     IN_CONTAINER,
-    REPLACE_CONTAINER,
     SAVE_AND_REPLACE_CONTAINERS,
     restart_containers,
 )
@@ -57,6 +56,7 @@ from etcd_dr.errors import (
     StreamBroken,
     VerificationFailed,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import TalosActor, TalosFleet, TalosNode
 from etcd_dr.workflows.nodes.examine import QUESTIONS
 from etcd_dr.workflows.recovery.node_steps import check_this_machine
@@ -64,6 +64,7 @@ from etcd_dr.workflows.recovery.source_data import built_directory, save_talos_f
 from etcd_dr.workflows.recovery.work import NotYet, Work
 
 PLATFORM = "talos"
+RECREATE_CONTAINER = "Recreate the node's container with the same address and machine configuration."
 _ASKED = (
     "version",
     "machine_type",
@@ -194,11 +195,14 @@ def _check_node(name: str, step: steps.TalosPreflight, work: Work) -> str:
     talos = look_at_node(work, name)
     if talos.machine_type.value in ("init", "worker"):
         raise NodeFault(
-            f"is a machine of type {talos.machine_type.value}",
+            f"the node has machine type {talos.machine_type.value}, but a recovery requires controlplane",
             subject=name,
-            next_step="Name control plane nodes only. On a machine of type init Talos ignores a recovery and makes an "
-            "empty cluster: talosctl edit machineconfig --mode=staged, set machine.type to controlplane, then reboot "
-            "it.",
+            next_step=hint(
+                "Specify only control-plane nodes. On a node of type init, Talos ignores the snapshot and "
+                "bootstraps an empty cluster. For such a node, set machine.type to controlplane, then reboot the "
+                "node:",
+                ShellCommand(f"talosctl -n {name} edit machineconfig --mode=staged"),
+            ),
         )
     _check_container(name, talos, work)
     if name == step.target:
@@ -214,7 +218,7 @@ def _check_container(name: str, talos: TalosReport, work: Work) -> None:
     if talos.release.is_container and (is_wiped or is_rebooted):
         container = talos.launch.member_name if talos.launch is not None else "NAME"
         instead = SAVE_AND_REPLACE_CONTAINERS if is_wiped else restart_containers([container])
-        raise NodeFault(IN_CONTAINER, subject=name, next_step=f"Nothing was touched yet. {instead}")
+        raise NodeFault(IN_CONTAINER, subject=name, next_step=hint("Nothing has been changed yet.", instead))
 
 
 def _is_wiped(name: str, work: Work) -> bool:
@@ -227,10 +231,11 @@ def _check_room(name: str, talos: TalosReport, work: Work) -> None:
     size, is_wiped = (source.plain_size_bytes or 0 if source is not None else 0), _is_wiped(name, work)
     for short in shortages(talos, source_bytes=size, is_wiped=is_wiped):
         raise NodeFault(
-            f"has {short.free_bytes} bytes free on {short.mounted_on}{' once it is wiped' if is_wiped else ''}, the recovery "
-            f"needs {short.needed_bytes} there",
+            f"not enough disk space on {short.mounted_on}: the recovery requires {short.needed_bytes} bytes, but "
+            f"only {short.free_bytes} bytes {'will be free after the wipe' if is_wiped else 'are free'}",
             subject=name,
-            next_step=f"Free some space on {short.mounted_on} of that node, or give it a larger disk; nothing was touched yet.",
+            next_step=f"Free disk space on {short.mounted_on}, or give the node a larger disk. Nothing has been "
+            "changed yet.",
             context={"free_bytes": short.free_bytes, "needed_bytes": short.needed_bytes},
         )
 
@@ -257,7 +262,11 @@ def copy_data(step: steps.TalosCopyData, work: Work) -> Facts:
     database = work.place.path("copies", step.node, "snap", "db")
     digest = work.place.digest(database)
     if digest is None:
-        raise NodeFault("gave no database to copy", subject=step.node, next_step="See how it is: etcd-dr doctor")
+        raise NodeFault(
+            "the node has no database to copy",
+            subject=step.node,
+            next_step=hint("Check the node:", ShellCommand("etcd-dr doctor")),
+        )
     examination = boltdb.examine(database, live_keys=False)
     return {
         "digest": str(digest),
@@ -276,9 +285,11 @@ def _copy_file(step: steps.TalosCopyData, work: Work, node: TalosActor, name: st
         digest, size = save_talos_file(work, node, f"{DATA_DIRECTORY}/member/{name}", path, at_least=at_least)
         if size >= at_least:
             if digest != work.place.digest(path):
-                raise NodeFault(f"the copy of {name} is not what was read", subject=step.node)
+                raise NodeFault(
+                    f"the local copy of {name} does not match the data read from the node", subject=step.node
+                )
             return size
-    raise NodeFault(f"gave {size} of {at_least} bytes of {name}", subject=step.node)
+    raise NodeFault(f"received only {size} of {at_least} bytes of {name}", subject=step.node)
 
 
 def wipe(step: steps.TalosWipe, work: Work) -> Facts:
@@ -310,9 +321,13 @@ def reset_and_wait(name: str, labels: tuple[str, ...], work: Work, *, boot: str)
             raise NotYet(f"{name}: {service_text(talos)}")
         if talos.has_data is not False:
             raise NodeFault(
-                "rebooted, and its data is still there: the reset did not wipe it",
+                "the node rebooted, but the reset did not wipe its etcd data",
                 subject=name,
-                next_step="See what it says: talosctl dmesg | tail -50; then resume, which wipes it again.",
+                next_step=hint(
+                    "Check the node's kernel log:",
+                    ShellCommand(f"talosctl -n {name} dmesg | tail -50"),
+                    "Then resume the recovery to retry the wipe.",
+                ),
                 context={"labels": ", ".join(labels)},
             )
         return now
@@ -324,7 +339,7 @@ def _next_boot(work: Work, name: str, *, after: object) -> str:
     """Return the boot id once it is another one."""
     now = boot_id(work, name)
     if not now or now == after:
-        raise NotYet(f"{name}: it did not reboot")
+        raise NotYet(f"{name}: the node has not rebooted")
     return now
 
 
@@ -339,9 +354,9 @@ def await_ready(step: steps.TalosAwaitReady, work: Work) -> Facts:
             if talos.has_data is not False:
                 raise NotYet(f"{name}: {DATA_DIRECTORY} is not empty: {service_text(talos)}")
             if talos.stage and talos.stage not in SETTLED_STAGES:
-                raise NotYet(f"{name}: the machine is {talos.stage}")
+                raise NotYet(f"{name}: the node is in stage {talos.stage}")
             if is_time_synced(talos.time_status.value) is False:
-                raise NotYet(f"{name}: its time is not in sync")
+                raise NotYet(f"{name}: the node's clock is not synchronized")
         return {"nodes": len(step.nodes)}
 
     return work.retry(look, seconds=step.deadline_seconds)
@@ -393,9 +408,14 @@ def bootstrap(step: steps.TalosBootstrap, work: Work) -> Facts:
                 continue
         work.retry(partial(_check_restored, step, work, boot=boot), seconds=step.deadline_seconds)
     raise NodeFault(
-        f"was bootstrapped {_ROUNDS} times, and something undid it each time (reboots?)",
+        f"the bootstrap did not persist after {_ROUNDS} attempts, possibly because the node keeps rebooting",
         subject=step.node,
-        next_step="See what it says: etcd-dr doctor; talosctl dmesg | tail -50. Let it settle, then resume.",
+        next_step=hint(
+            "Check the node and its kernel log:",
+            ShellCommand("etcd-dr doctor"),
+            ShellCommand(f"talosctl -n {step.node} dmesg | tail -50"),
+            "Wait until the node is stable, then resume the recovery.",
+        ),
     )
 
 
@@ -403,16 +423,16 @@ def _refuse_container(name: str, work: Work) -> None:
     """Raise NodeFault for a container with the remains of a failed restore: Talos cannot wipe it."""
     if look_at_node(work, name).release.is_container:
         raise NodeFault(
-            f"has the remains of a failed restore. {IN_CONTAINER}",
+            "the node has leftover data from a failed restore, and Talos cannot wipe a node that runs in a container",
             subject=name,
-            next_step=f"Do this, then resume: {REPLACE_CONTAINER}",
+            next_step=f"{RECREATE_CONTAINER} Then resume the recovery.",
         )
 
 
 def _state(talos: TalosReport, work: Work) -> _State:
     """Return how far the node is. Raises NotYet while it boots or its directory could not be looked at."""
     if talos.has_data is None or not talos.etcd.state:
-        raise NotYet(f"{talos.address} does not answer")
+        raise NotYet(f"{talos.address} is not responding")
     if talos.has_data is False:
         if talos.etcd.state in ("Waiting", "Starting", "Initialized"):
             raise NotYet(f"{talos.address}: {service_text(talos)}")
@@ -429,9 +449,12 @@ def _check_others(step: steps.TalosBootstrap, work: Work) -> None:
         talos = look_at_node(work, name)
         if talos.has_data is not False:
             raise NodeFault(
-                "has data in its data directory: no other node may be bootstrapped beside it",
+                "cannot bootstrap another node while this node still has etcd data",
                 subject=name,
-                next_step="It was bootstrapped, or not wiped. Look at it: etcd-dr doctor; then make a new plan.",
+                next_step=hint(
+                    "This node was either bootstrapped separately or not wiped. Inspect it, then create a new plan:",
+                    ShellCommand("etcd-dr doctor"),
+                ),
                 context={"service": service_text(talos)},
             )
 
@@ -441,7 +464,7 @@ def _upload(step: steps.TalosBootstrap, work: Work) -> int:
     database = built_directory(work, step.member) / DATABASE
     size = work.place.size_bytes(database)
     if size is None:
-        raise RecoveryError("the snapshot to upload was not prepared here", subject=work.recovery_id)
+        raise RecoveryError("the snapshot to upload has not been prepared on this machine", subject=work.recovery_id)
 
     def send() -> None:
         with work.talos(step.node) as node:
@@ -510,9 +533,10 @@ def _check_restored(step: steps.TalosBootstrap, work: Work, *, boot: str) -> Non
     talos = look_at_node(work, step.node)
     if has_failed(talos):
         raise NodeFault(
-            f"etcd could not be restored: {talos.etcd.text}",
+            f"Talos failed to restore etcd: {talos.etcd.text}",
             subject=step.node,
-            next_step="Remove what it names (room, version, image). Resuming wipes what it left behind and tries again.",
+            next_step="Fix the reported problem, such as disk space, the etcd version or the image. Resuming the "
+            "recovery wipes the partial restore and tries again.",
             context={"service_state": talos.etcd.state, "service_text": talos.etcd.text},
         )
     has_forgotten = talos.has_data is False and boot_id(work, step.node) not in ("", boot)
@@ -529,8 +553,12 @@ def _served(step: steps.TalosBootstrap, work: Work) -> Facts:
     expected = {each.id for each in work.plan.expected.members} if work.plan.expected is not None else set()
     if expected and member_id not in expected:
         raise VerificationFailed(
-            f"serves as member {member_id}, the plan computed {', '.join(sorted(expected))}",
+            f"the node is running member {member_id}, but the plan expects {', '.join(sorted(expected))}",
             subject=step.node,
-            next_step="Another cluster runs there. Look before anything is wiped: etcd-dr doctor; then make a new plan.",
+            next_step=hint(
+                "A different cluster is running on this node. Inspect the node before you wipe anything, then "
+                "create a new plan:",
+                ShellCommand("etcd-dr doctor"),
+            ),
         )
     return {"member_id": member_id, "raft_term": status.raft_term, "database_bytes": status.db_size_bytes}

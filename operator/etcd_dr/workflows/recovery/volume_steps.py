@@ -17,6 +17,7 @@ from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import EntryKind, Facts
 from etcd_dr.domain.recovery.volumes import GIVEN_UP, RELEASED_AT, why_unfit
 from etcd_dr.errors import KubernetesError, NodeFault, ResourceConflict, UsageError, VerificationFailed
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.volumes import Volumes
 from etcd_dr.workflows.recovery.work import NotYet, Work
 
@@ -26,9 +27,10 @@ _UNMARKED = {GIVEN_UP: "", RELEASED_AT: ""}
 def _opened(work: Work) -> AbstractContextManager[Volumes]:
     if work.ports.volumes is None:
         raise UsageError(
-            "is a plan for etcd in pods, and the configuration names no StatefulSet",
+            "the plan is for etcd in pods, but the configuration does not specify a StatefulSet",
             subject=f"recovery {work.recovery_id}",
-            next_step="Resume with the configuration that it was made with: --statefulset NAMESPACE/NAME",
+            next_step="Resume with the configuration that was used to create the plan, or specify --statefulset "
+            "NAMESPACE/NAME.",
         )
     return closing(work.ports.volumes())
 
@@ -44,7 +46,7 @@ def bind_volume(step: steps.BindVolume, work: Work) -> Facts:
     work.node(step.node).stop_etcd(recovery_id=work.recovery_id, deadline=work.limits.node_deadline)
     with _opened(work) as volumes:
         if (present := volumes.bound_to(step.claim)) not in ("", step.volume):
-            volumes.annotate(present, {GIVEN_UP: f"recovery {work.recovery_id} put {step.volume} in its place"})
+            volumes.annotate(present, {GIVEN_UP: f"recovery {work.recovery_id} replaced it with {step.volume}"})
         _until_done(lambda: volumes.bind(step.volume, step.claim), work)
         volumes.annotate(step.volume, _UNMARKED)
     return {"kept": step.instead_of}
@@ -73,9 +75,9 @@ def _verdict(step: steps.BindVolume, work: Work) -> str:
     last = {entry.step: entry for entry in work.recorder.entries if entry.kind in (EntryKind.DONE, EntryKind.FAILED)}
     failed = {work.plan.step(name).kind: entry for name, entry in last.items() if entry.kind is EntryKind.FAILED}
     if check.kind in failed and f"{_label(check, step.node)}: " in failed[check.kind].detail:
-        return f"recovery {work.recovery_id} found its data unfit"
+        return f"recovery {work.recovery_id} found its data unusable"
     if check.serving_revision is not None and failed.keys() & {"await-cluster", "verify-cluster"}:
-        return f"its member did not serve with it in recovery {work.recovery_id}"
+        return f"its member failed to serve requests from it during recovery {work.recovery_id}"
     return ""
 
 
@@ -92,6 +94,7 @@ def _until_done(act: Callable[[], str], work: Work) -> None:
 
 
 def _label(step: steps.CheckVolumes, node: str) -> str:
+    """Return the label of a node's volumes. Do not change its format: an abort looks for it in stored journals."""
     return f"{' and '.join(step.volumes[node])} of {node}"
 
 
@@ -101,9 +104,9 @@ def check_volumes(step: steps.CheckVolumes, work: Work) -> Facts:
     def look(name: str) -> DataState:
         state = work.node(name).look(deadline=work.limits.node_deadline)
         if state.data is None:
-            raise NodeFault(f"its data cannot be looked at: {state.problem}", subject=name)
+            raise NodeFault(f"cannot inspect the member's data: {state.problem}", subject=name)
         if state.data.is_whole and state.data.peek is None and not state.data.damage:  # which is no verdict on it
-            raise NodeFault("its database could not be read", subject=name)
+            raise NodeFault("cannot read the member's database", subject=name)
         return state.data
 
     with ThreadPoolExecutor(work.limits.parallel_steps, thread_name_prefix="volume") as pool:
@@ -112,7 +115,12 @@ def check_volumes(step: steps.CheckVolumes, work: Work) -> Facts:
         raise VerificationFailed(
             "; ".join(f"{_label(step, node)}: {why}" for node, why in unfit.items()),
             subject=work.plan.cluster,
-            next_step="etcd was not started on it. Abort, and make a new plan, which goes without this volume.",
+            next_step=hint(
+                "etcd was not started on the volume. Abort the recovery, then create a new plan, which will not use "
+                "the volume:",
+                ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
+                ShellCommand("etcd-dr recover plan"),
+            ),
         )
     return {
         "cluster_id": id_text(next(iter(found.values())).cluster_id or 0),
@@ -121,7 +129,7 @@ def check_volumes(step: steps.CheckVolumes, work: Work) -> Facts:
 
 
 def give_up_volumes(step: steps.GiveUpVolumes, work: Work) -> Facts:
-    return _mark(step, f"recovery {work.recovery_id} went on without it", work)
+    return _mark(step, f"recovery {work.recovery_id} continued without it", work)
 
 
 def keep_volumes(step: steps.GiveUpVolumes, work: Work) -> Facts:

@@ -34,6 +34,7 @@ from etcd_dr.errors import (
     TlsRefused,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import ControlPlane, Node, TalosActor, TalosFleet
 from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
@@ -169,7 +170,7 @@ class OnceForAll:
         """
         with self._turn:
             if self._has_failed:
-                raise Cancelled("the database that this step was to share could not be restored")
+                raise Cancelled("this step depends on a shared database that could not be restored")
             if self._restored is None:
                 self._has_failed = True
                 self._restored = restore(None)
@@ -210,7 +211,9 @@ class Work:
     def archive(self) -> Archive:
         """Return where the cluster's snapshots are kept. Raises RecoveryError where this recovery goes without a store."""
         if not self.ports.has_store:
-            raise RecoveryError("this step needs the store, and the recovery goes without it", subject=self.recovery_id)
+            raise RecoveryError(
+                "this step requires the store, but the recovery is running without a store", subject=self.recovery_id
+            )
         return self.ports.tools.archive
 
     @property
@@ -239,9 +242,11 @@ class Work:
             if node.name == name:
                 return node
         raise UsageError(
-            f"is not among the configured nodes: {', '.join(node.name for node in nodes) or 'none'}",
+            "the node is not in the configuration (configured nodes: "
+            f"{', '.join(node.name for node in nodes) or 'none'})",
             subject=f"node {name}",
-            next_step="The plan was made with another configuration. Resume with that one: --config FILE",
+            next_step="The plan was created with a different configuration. Resume with that configuration by "
+            "specifying --config FILE.",
         )
 
     @contextmanager
@@ -249,9 +254,10 @@ class Work:
         """Lend a connection to a Talos node; nothing is asked yet. Raises UsageError where Talos is not configured."""
         if self.ports.talos is None:
             raise UsageError(
-                "is a plan for Talos, and the configuration does not say how Talos is reached",
+                "the plan is for Talos, but the configuration does not specify how to connect to Talos",
                 subject=f"recovery {self.recovery_id}",
-                next_step="Resume with the configuration that it was made with: --talosconfig FILE --nodes IP,IP,IP",
+                next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
+                "FILE --nodes IP,IP,IP.",
             )
         with closing(self.ports.talos.open(name)) as node:
             yield node
@@ -266,9 +272,10 @@ class Work:
         """Lend a connection that may change the cluster. Raises UsageError where etcd's API is not configured."""
         if self.ports.etcd is None:
             raise UsageError(
-                "etcd's own API is needed, and its certificates are not configured",
+                "this step requires the etcd API, but no etcd client certificates are configured",
                 subject=endpoint,
-                next_step="Configure them (etcd: endpoints, cacert, cert, key), and resume.",
+                next_step="Set etcd.endpoints, etcd.cacert, etcd.cert and etcd.key in the configuration, then "
+                "resume the recovery.",
             )
         with closing(self.ports.etcd.administer(endpoint)) as connection:
             yield connection
@@ -317,11 +324,15 @@ class Work:
                 problem = f"{error.subject}: {error.message}" if error.subject else error.message
             ends_at = min(ends_at, clock.monotonic() + seconds)
             if clock.monotonic() >= ends_at:
-                look = "members are: etcd-dr health" if self.ports.talos is None else "nodes are: etcd-dr doctor"
+                look = (
+                    hint("Check the members:", ShellCommand("etcd-dr health"))
+                    if self.ports.talos is None
+                    else hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
+                )
                 raise MemberTimeout(
                     f"{problem} (waited {seconds:.0f} s)",
                     subject=self.plan.cluster,
-                    next_step=f"See how the {look}",
+                    next_step=(look),
                     context={"reason": "deadline"},
                 )
             self.ports.pause(self.limits.look_again_seconds)
