@@ -63,7 +63,10 @@ def fetch(order: dict[str, Any], directory: Path) -> None:
     from etcd_dr.domain.snapshots.manifest import StageFacts  # noqa: PLC0415 - likewise
 
     if order.get("format") != FORMAT:
-        raise UnsupportedFormat(f"the image has etcd-dr {__version__}, which cannot fetch for {order.get('release')}")
+        raise UnsupportedFormat(
+            f"the image contains etcd-dr {__version__}, which cannot download snapshots for etcd-dr "
+            f"{order.get('release')}"
+        )
     stages = tuple(StageFacts(**stage) for stage in order["stages"])
     chunks = _downloaded(order["url"], ca_bundle=order["ca_bundle"])
     if order["file_key"]:
@@ -93,7 +96,7 @@ class _Blocks:
 
     def write(self, piece: bytes) -> None:
         if os.fstat(self._file.fileno()).st_nlink == 0:
-            raise EtcdDrError("the recovery has removed the file that was being fetched")
+            raise EtcdDrError("the recovery deleted the file during the download")
         self._file.write(piece)
         data = self._rest + piece
         whole = len(data) - len(data) % BLOCK_BYTES
@@ -126,21 +129,21 @@ def _downloaded(url: str, *, ca_bundle: str) -> Iterator[bytes]:
                 if answer.status != (206 if position else 200):
                     code = re.search(r"<Code>(\w+)", answer.read(1000).decode(errors="replace"))
                     kind = StoreUnreachable if answer.status >= 500 else StoreError
-                    raise kind(f"{server} answers {answer.status} {code[1] if code else answer.reason}")
+                    raise kind(f"{server} returned HTTP {answer.status} {code[1] if code else answer.reason}")
                 for chunk in answer.stream(_READ_BYTES, decode_content=False):
                     position, tries = position + len(chunk), 0
                     yield chunk
         except (urllib3.exceptions.HTTPError, StoreUnreachable) as error:
             if tries >= _TRIES_WITHOUT_PROGRESS:
                 why = error.__cause__ or error
-                raise StoreUnreachable(f"the pod gets nothing from the store at {server}: {why}") from error
+                raise StoreUnreachable(f"the pod cannot download from the store at {server}: {why}") from error
         else:
             return
 
 
 def main(order: str, directory: str) -> int:
     os.umask(0o077)
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped before the snapshot was whole"))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("the download was stopped before the snapshot was complete"))
     try:
         fetch(json.loads(Path(order).read_text()), Path(directory))
     except (EtcdDrError, OSError) as error:

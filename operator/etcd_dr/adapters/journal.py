@@ -37,6 +37,7 @@ from etcd_dr.domain.recovery.journal import (
 )
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Busy, FileUnreadable, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import FileSink
 
 _BLOCK_BYTES = 256 << 10  # two of them stay in the cache of a processor
@@ -45,7 +46,7 @@ Found = TypeVar("Found")
 
 def _translated(place: Path) -> AbstractContextManager[None]:
     return local_files.translated(
-        place, next_step="Free some space, or name a larger directory for the state of recoveries."
+        place, next_step="Free disk space, or specify a state directory with more space (--state-dir DIRECTORY)."
     )
 
 
@@ -66,7 +67,7 @@ class DirectoryJournal:
 
     def append(self, entry: JournalEntry) -> None:
         path = _folder(self._root, entry.recovery_id) / "journal" / entry_name(entry.number)
-        self._store(path, canonical_json(entry), what="another entry")
+        self._store(path, canonical_json(entry), what="a different journal entry")
 
     def plan(self, recovery_id: str) -> Plan | None:
         path = _folder(self._root, recovery_id) / "plan.json"
@@ -93,7 +94,7 @@ class DirectoryJournal:
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
         if not is_report_name(name):
-            raise UsageError("is not the name of a report", subject=name[:80])
+            raise UsageError("invalid report name", subject=name[:80])
         folder = _folder(self._root, recovery_id)
         with _translated(folder):
             make_directory(folder)
@@ -106,16 +107,18 @@ class DirectoryJournal:
             is_new = put_new(path, body)
         if not is_new and _read(path) != body:
             raise Busy(
-                f"{what} is there already: another process carries out this recovery",
+                f"{what} already exists because another process is running this recovery",
                 subject=str(path),
-                next_step="See how far it is: etcd-dr recover status",
+                next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             )
 
 
 def _folder(root: Path, recovery_id: str) -> Path:
     if not is_recovery_id(recovery_id):
         raise UsageError(
-            "is not the id of a recovery", subject=recovery_id[:80], next_step="List them: etcd-dr recover status"
+            "invalid recovery ID",
+            subject=recovery_id[:80],
+            next_step=hint("List the recoveries:", ShellCommand("etcd-dr recover status")),
         )
     return root / recovery_id
 
@@ -150,7 +153,7 @@ class DirectoryWorkPlace:
     def path(self, *names: str) -> Path:
         path = self.directory.joinpath(*names)
         if not path.resolve().is_relative_to(self.directory.resolve()):
-            raise UsageError("lies outside of the place of this recovery", subject=str(path))
+            raise UsageError("the path is outside the recovery's working directory", subject=str(path))
         with _translated(self.directory):
             make_directory(path.parent)
         return path
@@ -216,7 +219,7 @@ def free_bytes_for(directory: Path) -> int:
         existing = next(path for path in (directory, *directory.parents) if path.exists())
         if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
             raise FileUnreadable(
-                "is not a writable directory",
+                "the path is not a writable directory",
                 subject=str(existing),
                 next_step="Select another directory with --state-dir DIR.",
             )
@@ -241,9 +244,9 @@ class DirectoryWorkPlaces:
                 fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError as error:
                 raise Busy(
-                    "is being carried out by another process of this machine",
+                    "another process on this machine is running this recovery",
                     subject=f"recovery {recovery_id}",
-                    next_step=f"See how far it is: etcd-dr recover status {recovery_id}",
+                    next_step=hint("Check its progress:", ShellCommand(f"etcd-dr recover status {recovery_id}")),
                     context={"place": str(directory)},
                 ) from error
             yield DirectoryWorkPlace(directory)

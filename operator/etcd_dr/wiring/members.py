@@ -424,7 +424,7 @@ def look_at_nodes(
     silent = {
         each.name: each.failure.message
         if each.failure
-        else each.why_unknown or "no etcd of this cluster was found there"
+        else each.why_unknown or "no etcd member of this cluster was found on the node"
         for each in seen.nodes
         if each.name not in known
     }
@@ -457,13 +457,18 @@ def open_directory(path: Path, context: Context, *, wal: str | None) -> tuple[Ca
 
     found = find_data_directory(path, wal=Path(wal) if wal else None)  # first: it says why a path may not be looked at
     if not path.is_dir():
-        raise FileUnreadable("is no directory", subject=str(path), next_step="Name what etcd has as --data-dir.")
+        raise FileUnreadable(
+            "the path is not a directory",
+            subject=str(path),
+            next_step="Specify etcd's data directory (the value of its --data-dir flag).",
+        )
     if found is None or found.database is None or found.wal is None:
         raise UnsupportedFormat(
-            "has no database or no log, and both count for an upgrade",
+            "the database or the WAL is missing, and the upgrade check requires both",
             subject=str(path),
-            next_step="Name what etcd has as --data-dir; a log that is kept apart is named by ETCD_WAL_DIR. A database alone is a file: "
-            f"--from {path}/member/snap/db",
+            next_step="Specify etcd's data directory (the value of its --data-dir flag). If the WAL is in a "
+            "separate directory, set ETCD_WAL_DIR. To check only the database, specify --from "
+            f"{path}/member/snap/db.",
         )
     shell = LocalShell(str(path), place=str(path), cancellation=context.cancellation)
     places = str(found.database.parent), str(found.wal)
@@ -478,7 +483,9 @@ def read_directory(path: Path, context: Context, *, wal: str | None) -> Surveyed
     open_files, _ = open_directory(path, context, wal=wal)
     records = read_member_records(open_files(), member_id=None)
     label = next((each.name for each in records.stored_list if each.id == records.member_id), "") or str(path)
-    return SurveyedMember(label, records.member_id, None, records, unseen={SETTINGS: "a directory does not have them"})
+    return SurveyedMember(
+        label, records.member_id, None, records, unseen={SETTINGS: "a data directory does not contain etcd's settings"}
+    )
 
 
 def ask_downgrade(target: Target, context: Context, minor: str) -> str | None:

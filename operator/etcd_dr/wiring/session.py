@@ -41,6 +41,7 @@ from etcd_dr.errors import (
     RecipientInvalid,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.ports.machine import JournalStore, find_restore_tools
@@ -95,7 +96,11 @@ def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str,
         [name for each in said for name in map(str.strip, each.split(",")) if name] for said in (lost, intact)
     )
     if both := set(gone) & set(safe):
-        raise UsageError("is said to be both lost and intact", subject=min(both), next_step="Leave one of them out.")
+        raise UsageError(
+            "a member cannot be declared both lost and intact",
+            subject=min(both),
+            next_step="Specify the member with either --lost or --intact.",
+        )
     return dict.fromkeys(gone, Statement.LOST) | dict.fromkeys(safe, Statement.INTACT)
 
 
@@ -104,10 +109,18 @@ def parse_plan_choice(said: PlanChoice) -> Choice:
     names_snapshot = any(each is not None for each in (said.snapshot, said.at, said.revision))
     way = Way(said.way) if said.way else Way.RESERVE if said.volume else None
     if names_snapshot and way not in (None, Way.RESTORE):
-        subject = f"--way {said.way}" if said.way else "--volume"
-        raise UsageError("restores no snapshot, and one is named", subject=subject, next_step="Leave one out.")
+        subject = f"--method {said.way}" if said.way else "--volume"
+        raise UsageError(
+            "this option cannot be combined with a snapshot or restore point",
+            subject=subject,
+            next_step="Remove one of the conflicting options.",
+        )
     if said.volume and way is not Way.RESERVE:
-        raise UsageError("reserves no volume, and one is named", subject=f"--way {way}", next_step="Leave one out.")
+        raise UsageError(
+            "this recovery method cannot be combined with --volume",
+            subject=f"--method {way}",
+            next_step="Remove one of the conflicting options.",
+        )
     options = PlanOptions(
         way=Way.RESTORE if names_snapshot or (said.roll_back and way is not Way.RESERVE) else way,
         member=said.member or "",
@@ -128,10 +141,14 @@ def need_checked_members(target: Target) -> None:
     if target.etcd is not None and target.etcd.trusts_anyone:
         # It stops etcd and removes members by what the members say: an impostor could have it end a good one.
         raise UsageError(
-            "a recovery is carried out only with members whose certificates are checked",
+            "a recovery requires verification of the members' TLS certificates",
             subject="--insecure-skip-tls-verify (insecure_skip_tls_verify)",
-            next_step="Leave it out, and name the authority that signed them: --cacert FILE. Renew an expired certificate "
-            "on its host first. To only look: etcd-dr recover assess",
+            next_step=hint(
+                "Remove this option, and specify the CA that signed the members' certificates with --cacert FILE. "
+                "If a certificate has expired, renew it on its host first. To assess the cluster without changing "
+                "it, run:",
+                ShellCommand("etcd-dr recover assess"),
+            ),
         )
 
 
@@ -195,7 +212,7 @@ class Session:
     def archive(self) -> Archive:
         """Where the cluster's snapshots are kept, if there is a store."""
         if self.store is None:
-            raise AssertionError("without a store there is no archive")
+            raise AssertionError("the archive requires a store")
         return Archive(self.store, self.layout, self.context)
 
     def look(self, choice: Choice = NO_CHOICE) -> Look:
@@ -242,7 +259,7 @@ class Session:
         except Cancelled:
             raise
         except EtcdDrError as error:
-            return f"there may be newer backups, which could not be read: {error}"
+            return f"newer external backups may exist but could not be read: {error}"
         return ""
 
     def look_now(self) -> Present | None:
@@ -256,7 +273,7 @@ class Session:
         try:
             return Present.of(self._survey({}).assessment)
         except (ConfigError, FileUnreadable) as error:
-            reason, now = f"nothing can be looked at from here: {error}", self.context.clock.now()
+            reason, now = f"cannot check the cluster from this machine: {error}", self.context.clock.now()
             return Present(now, QuorumStatus.CANNOT_TELL, reason, "etcd-dr recover assess")
 
     def is_statefulset_held(self) -> bool:
@@ -310,9 +327,10 @@ class Session:
         )
         if options.put_back and not any(step.kind == "replace-files" for step in made.steps):
             raise UsageError(
-                "nothing would be put back: no node that takes part has a file that differs from a snapshot's",
+                "there is nothing to replace, because no node in this recovery has a file that differs from the "
+                "snapshot's copy",
                 subject=f"--put-back {' --put-back '.join(options.put_back)}",
-                next_step="Leave it out. Files that a node lacks are put back by themselves.",
+                next_step="Remove --put-back. Files that are missing from a node are restored automatically.",
             )
         self.check_encryption(made)
         return self._with_surroundings(made, look.survey)

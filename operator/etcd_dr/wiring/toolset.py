@@ -84,7 +84,7 @@ class ConfiguredToolset:
     @cached_property
     def archive(self) -> Archive:
         if self._archive is None:
-            raise AssertionError("a workflow without a store asks for it")
+            raise AssertionError("the workflow requires a store, but none was provided")
         return self._archive.with_context(self.context)
 
     @property
@@ -215,9 +215,10 @@ def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
     if said.node_files or said.kubeadm:
         if target.control_plane is None:
             raise ConfigError(
-                "asks for files of nodes, and nothing describes the nodes",
+                "companion files from the nodes are enabled, but no nodes are configured",
                 subject="companions",
-                next_step="Describe them under control_plane, or leave node_files and kubeadm out.",
+                next_step="Describe the nodes in the control_plane section, or remove companions.node_files and "
+                "companions.kubeadm.",
             )
         optional = KUBEADM_FILES if said.kubeadm else ()
         open_plane = partial(open_control_plane, target, context)
@@ -304,9 +305,10 @@ def _read_token(file: Path) -> str:
             return opened.read(_MOST_TOKEN_BYTES).decode()
     except (OSError, UnicodeDecodeError) as error:
         raise FileUnreadable(
-            f"cannot be read: {getattr(error, 'strerror', None) or 'it is no text'}",
+            f"cannot read the token file: {getattr(error, 'strerror', None) or 'not a text file'}",
             subject=str(file),
-            next_step="Name the file with the server token: on a server of k3s /var/lib/rancher/k3s/server/token",
+            next_step="Specify the file that contains the server token. On a k3s server, it is "
+            "/var/lib/rancher/k3s/server/token.",
         ) from error
 
 

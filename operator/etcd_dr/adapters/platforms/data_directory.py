@@ -328,7 +328,7 @@ class DataDirectory:
         try:
             output = self._run(LOOK).output.decode(errors="replace")
         except NodeFault as error:  # the disk answers with errors
-            data = DataState(self._data_dir, exists=True, damage=f"cannot be read: {error.message}")
+            data = DataState(self._data_dir, exists=True, damage=f"cannot read the directory: {error.message}")
             return replace(seen, data=data)
         lines = [line.partition("=")[::2] for line in output.splitlines()]
         found = dict(lines)
@@ -339,7 +339,7 @@ class DataDirectory:
         if has_wal:
             identity, problem = wal_identity(found.get("head", ""))
             if problem:
-                unreadable.append(f"the WAL file {found['wal']} cannot be read: {problem}")
+                unreadable.append(f"cannot read the WAL file {found['wal']}: {problem}")
         if size is not None and (peeks or "unmounted" in found):
             path = f"{self._data_dir}/{DATABASE}"
             try:
@@ -355,7 +355,7 @@ class DataDirectory:
             if problem and not is_unused:
                 peeked = None
                 if not is_running:
-                    unreadable.append(f"the database cannot be read: {problem}")
+                    unreadable.append(f"cannot read the database: {problem}")
         damage = what_is_damaged(has_wal=has_wal, has_database=size is not None, unreadable=unreadable)
         written = [int(value) for name, value in lines if name == "written" and value.isdigit()]
         begun = int(found["begun"]) if found.get("begun", "").isdigit() else 0  # not every file system or stat knows
@@ -432,8 +432,9 @@ class DataDirectory:
         theirs = self._visit.output(scripts.DIGEST, path).decode().split(" ")[0]
         if theirs.removeprefix("\\") != digest.hexdigest():
             raise self._visit.fault(
-                "the database changed while it was read, or it was damaged on the way",
-                next_step="Make sure that no etcd runs on this directory, then run the same command again.",
+                "the database changed while it was being read, or was corrupted in transit",
+                next_step="Make sure that no etcd process is using this data directory, then run the same command "
+                "again.",
                 context={"path": path, "sha256_here": digest.hexdigest(), "sha256_there": theirs},
             )
 
@@ -485,12 +486,14 @@ class DataDirectory:
     def _prepare(self, script: str, source: Path) -> list[str]:
         """Return the lines of a script that makes way for the built directory; none where it is in place."""
         if not (source / DATABASE).is_file() or not any((source / "member" / "wal").glob("*.wal")):
-            raise FileUnreadable("is not a whole data directory: it has no database or no WAL", subject=str(source))
+            raise FileUnreadable(
+                "the data directory is incomplete: the database or the WAL is missing", subject=str(source)
+            )
         prepared = self._run(script, self._visit.recovery_id)
         if prepared.status == scripts.IN_THE_WAY:
             raise self._visit.fault(
-                f"another data directory is in the way: {prepared.output.decode().strip()}",
-                next_step="Set it aside first; nothing was changed.",
+                f"cannot install the data because other etcd data already exists at {prepared.output.decode().strip()}",
+                next_step="Move the existing data aside first. Nothing was changed.",
             )
         return prepared.output.decode().splitlines()
 
@@ -498,9 +501,10 @@ class DataDirectory:
         needed = sum(path.stat().st_size for path in source.rglob("*") if path.is_file()) + _SPARE_BYTES
         if free is not None and free < needed:
             raise self._visit.fault(
-                f"no space left on the node: {needed} bytes are needed beside {self._data_dir}, {free} are free",
-                next_step="Make room on that file system (what earlier recoveries set aside can be removed once it is no "
-                "longer needed), then run the same command again.",
+                f"not enough disk space on the node: the data for {self._data_dir} requires {needed} bytes, but only "
+                f"{free} bytes are free",
+                next_step="Free disk space on that file system, then run the same command again. You can delete "
+                "data that earlier recoveries set aside if you no longer need it.",
                 context={"needed_bytes": needed, "free_bytes": free, "reason": "disk-full"},
             )
 
@@ -518,7 +522,7 @@ class DataDirectory:
         return self._visit.run(script, *places, *arguments, write=write, feed=feed)
 
     def _absent(self, path: str) -> NodeFault:
-        return NodeFault("does not exist on the node", subject=f"{self._visit.node}:{path}")
+        return NodeFault("the path does not exist on the node", subject=f"{self._visit.node}:{path}")
 
 
 def _peek(path: str, visit: Visit, *, size: int, is_in_use: bool) -> tuple[DatabasePeek | None, str]:
@@ -535,7 +539,7 @@ def _peek(path: str, visit: Visit, *, size: int, is_in_use: bool) -> tuple[Datab
         return raw[offset - first * unit :][:count]
 
     if size == 0:
-        return _UNUSED, "it is empty"
+        return _UNUSED, "the file is empty"
     problem = ""
     for _ in range(_LOOKS):
         try:
@@ -558,7 +562,7 @@ def wal_identity(head: str) -> tuple[WalIdentity | None, str]:
     try:
         return read_wal_identity(bytes.fromhex(head)), ""
     except ValueError as error:
-        return None, str(error) if isinstance(error, WalUnreadable) else "its head cannot be read"
+        return None, str(error) if isinstance(error, WalUnreadable) else "the file header is unreadable"
 
 
 def _addresses(lines: Sequence[tuple[str, ...]]) -> Iterator[str]:

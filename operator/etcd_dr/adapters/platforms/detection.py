@@ -18,6 +18,7 @@ from etcd_dr.domain.nodes.discovery import ClientFiles, NodeSetup
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, Server
 from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.platforms import ETCD_UNITS
+from etcd_dr.hints import ShellCommand, hint
 
 _USUAL = StaticPodSection.model_construct()
 _API_SERVER_MANIFEST = "kube-apiserver.yaml"
@@ -56,7 +57,7 @@ def detect_setup(visit: Visit) -> NodeSetup | Server:
         except ManifestUnreadable as error:
             raise visit.fault(
                 f"the manifest {directory}/{_USUAL.manifest} {error}",
-                next_step="Compare the manifest with that of another control-plane node.",
+                next_step="Compare the manifest with the same file on another control-plane node.",
             ) from error
         files = _client_files(api_server, {}, launch.settings, on_host=partial(_on_host, manifest))
         return NodeSetup("static-pod", directory, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))
@@ -66,8 +67,9 @@ def detect_setup(visit: Visit) -> NodeSetup | Server:
         if distribution.unit in units:
             return Server(distribution)
     raise visit.fault(
-        f"found no etcd: {directory}/{_USUAL.manifest} and the unit {ETCD_UNITS[0]} do not exist",
-        next_step="If etcd is set up differently, describe the nodes in a configuration file: etcd-dr docs control-planes",
+        f"etcd was not found: neither {directory}/{_USUAL.manifest} nor the unit {ETCD_UNITS[0]} exists",
+        next_step="If etcd is set up differently, describe the nodes in a configuration file. See `etcd-dr docs "
+        "control-planes`.",
     )
 
 
@@ -76,7 +78,7 @@ def _unit_setup(name: str, unit: Unit, api_server: Mapping[str, str], visit: Vis
     if launch is None:
         raise visit.fault(
             f"cannot determine etcd's data directory from the unit {name}",
-            next_step=f"Check the unit on the node: systemctl cat {name}",
+            next_step=hint("Check the unit on the node:", ShellCommand(f"systemctl cat {name}")),
         )
     environment = unit.environment(Probe(visit, is_for_doctor=False).read_files(*unit.environment_files).values())
     files = _client_files(api_server, environment, launch.settings, on_host=str)

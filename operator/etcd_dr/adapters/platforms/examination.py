@@ -167,7 +167,7 @@ class Probe:
 
         try:
             if self._visit.seconds_left < _LEAST_SECONDS:
-                raise NodeUnreachable("no time was left to ask", subject=self._visit.node)
+                raise NodeUnreachable("the deadline passed before the node could be queried", subject=self._visit.node)
             whole = f"{_BEGIN}{script}exit 0\n"  # what the last command ended with is no answer
             self._visit.run(whole, mark, str(self._seconds_per_command), *arguments, write=write)
         except NodeError as error:

@@ -64,7 +64,9 @@ class FetchingPod(ShellNode):
 
     def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
         if not self._image:
-            raise ConfigError("pods.image does not name etcd-dr's image, which a Job would run", subject=self.name)
+            raise ConfigError(
+                "cannot run a download Job because pods.image does not specify the etcd-dr image", subject=self.name
+            )
         service = self._at(deadline, recovery_id)
         job = self._job(service.visit)
         try:
@@ -162,25 +164,28 @@ class FetchJob:
             if problem is None and time.monotonic() >= self._visit.until:
                 problem = "did not finish in time"
             if problem is not None:
-                raise self._visit.fault(f"the Job {self.name} with the image {self._image} {problem}")
+                raise self._visit.fault(f"Job {self.name} (image {self._image}) {problem}")
             self._pause(_LOOK_AGAIN_SECONDS)
 
 
 def why_failed(pod: Document | None, *, seconds: float) -> str | None:
     """Return what is wrong with the pod of a Job after so many seconds. Empty: it has fetched; None: wait."""
     if pod is None:
-        why = "has no pod: it was deleted, or a quota or a policy refuses it (see kubectl get events)"
+        why = "has no pod, because the pod was deleted or a quota or policy rejected it (see `kubectl get events`)"
         return why if seconds > _SECONDS_FOR_A_POD else None
     status, state = pod.get("status", {}), container_status(pod, _CONTAINER).get("state", {})
     if ended := state.get("terminated"):
         said = ended.get("message", "").strip().rpartition("\n")[2]
         if ("etcd_dr" in said and "No module named" in said) or ended.get("reason") == "StartError":
-            return f"cannot fetch: pods.image is not etcd-dr {__version__} or newer ({one_line(said)})"
+            return (
+                f"cannot download the snapshot because pods.image is not etcd-dr {__version__} or later "
+                f"({one_line(said)})"
+            )
         return f"failed: {one_line(said) or ended.get('reason')}" if ended["exitCode"] else ""
     if status.get("phase") == "Failed":
         return f"failed: {status.get('message') or status.get('reason')}"
     unscheduled = [each for each in status.get("conditions", ()) if each.get("reason") == "Unschedulable"]
     waiting = next(iter(unscheduled), state.get("waiting", {}))
     if waiting.get("reason") not in _ON_ITS_WAY:
-        return f"does not start: {waiting['reason']}: {one_line(waiting.get('message', ''))}"
+        return f"cannot start: {waiting['reason']}: {one_line(waiting.get('message', ''))}"
     return f"did not start within {seconds:.0f} s" if "running" not in state and seconds > _SECONDS_TO_START else None

@@ -41,6 +41,7 @@ from etcd_dr.errors import (
     ResourceInvalid,
     ResourceMissing,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
 KEEPER_OF = "etcd-dr.io/keeper-of"
@@ -58,7 +59,7 @@ _CHECK_BYTES = 256 << 10
 _CHECK_SECONDS = 30.0
 _CHECK_TRANSPORT = """\
 for program in tar sha256sum dd stat find mv; do
-  command -v "$program" > /dev/null || { echo "its image has no $program (control_plane.pods.keeper_image)" >&2; exit 1; }
+  command -v "$program" > /dev/null || { echo "$program is missing from the image (control_plane.pods.keeper_image)" >&2; exit 1; }
 done
 sha256sum
 """
@@ -72,16 +73,19 @@ def as_node_errors(node: str) -> Iterator[None]:
     try:
         yield
     except ApiDenied as error:
-        next_step = "The Role that a recovery needs, and what may refuse its pods: etcd-dr docs pods"
+        next_step = (
+            "Grant the Role that a recovery requires, and check whether an admission policy rejects the utility "
+            "pods. See `etcd-dr docs pods`."
+        )
         if error.context.get("status") != 403:  # the login failed, so a Role would not help
             next_step = error.next_step
         raise NodeDenied(error.message, subject=node, next_step=next_step, context=error.context) from error
     except ApiUnreachable as error:
-        next_step = "See whether the Kubernetes API answers: kubectl get --raw /readyz"
+        next_step = hint("Check whether the Kubernetes API is responding:", ShellCommand("kubectl get --raw /readyz"))
         raise NodeUnreachable(error.message, subject=node, next_step=next_step, context=error.context) from error
     except KubernetesError as error:
         # The advice for a status of the API is about our own resources.
-        again = "Remove the cause that the API server names, then run the same command again."
+        again = "Fix the problem that the API server reported, then run the same command again."
         next_step = again if "status" in error.context else error.next_step
         raise NodeFault(error.message, subject=node, next_step=next_step, context=error.context) from error
 
@@ -337,15 +341,19 @@ class KeeperShell:
             except ExecInterrupted as error:
                 raise_if_cancelled(self._cancellation)
                 is_late = time.monotonic() >= until
-                message = f"no answer within {seconds:.0f} s" if is_late else f"the connection broke: {error}"
-                next_step = "Run the same command again; nothing was deleted."
+                message = (
+                    f"no response within {seconds:.0f} s"
+                    if is_late
+                    else f"the connection to the utility pod was interrupted: {error}"
+                )
+                next_step = "Run the same command again. Nothing was deleted."
                 raise NodeUnreachable(message, subject=self.node, next_step=next_step) from error
         try:
-            return checked(done, node=self.node, doing="its keeper")
+            return checked(done, node=self.node, doing="utility pod")
         except NodeDenied as error:
             error.next_step = (
-                "Set runAsUser in the StatefulSet's template to etcd's user. On nodes that enforce SELinux, also set "
-                "seLinuxOptions.level. See: etcd-dr docs pods"
+                "Set runAsUser in the StatefulSet's pod template to the user that etcd runs as. On nodes that "
+                "enforce SELinux, also set seLinuxOptions.level. See `etcd-dr docs pods`."
             )
             raise
 
@@ -387,7 +395,9 @@ class KeeperShell:
         report = self._pods.report(with_volumes=False)
         if report.statefulset is None:
             raise NodeFault(
-                f"there is no StatefulSet {report}", subject=self.node, next_step="Apply its manifests again."
+                f"StatefulSet {report} does not exist",
+                subject=self.node,
+                next_step="Apply the StatefulSet's manifests again.",
             )
         statefulset = report.statefulset
         create = partial(self._create, statefulset, report, until=until)
@@ -478,15 +488,20 @@ class KeeperShell:
             time.sleep(LOOK_EVERY_SECONDS)
 
     def _not_started(self, why: str) -> NodeError:
-        next_step = (
-            f"See why: kubectl -n {self._pods.namespace} get events --field-selector involvedObject.name={self._keeper}"
+        next_step = hint(
+            "Check the events of the utility pod:",
+            ShellCommand(
+                f"kubectl -n {self._pods.namespace} get events --field-selector involvedObject.name={self._keeper}"
+            ),
         )
         if "Image" in why or why.startswith("StartError"):
-            why += (
-                "; name an image with sh, coreutils and tar that the cluster can pull: control_plane.pods.keeper_image"
+            next_step = hint(
+                "Set control_plane.pods.keeper_image to an image that the cluster can pull and that contains sh, "
+                "coreutils and tar.",
+                next_step,
             )
         return NodeUnreachable(
-            f"a pod that mounts its claim has not started: {why}", subject=self.node, next_step=next_step
+            f"the utility pod that mounts the member's PVC did not start: {why}", subject=self.node, next_step=next_step
         )
 
 

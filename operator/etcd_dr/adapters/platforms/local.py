@@ -33,6 +33,7 @@ from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.domain.nodes.etcd import Launch, refuse_forced
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
 ProgramFile = tuple[str, int, int, int]
@@ -48,7 +49,7 @@ _INHERITED = ("PATH", "HOME", "TMPDIR")
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
     if section.local is None:
-        raise ConfigError("is missing", subject="control_plane.local")
+        raise ConfigError("this configuration section is required", subject="control_plane.local")
     return open_local(section.local.root, names=[node.name for node in section.nodes], cancellation=cancellation)
 
 
@@ -103,9 +104,9 @@ class NodeFile:
             )
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise ConfigError(
-                f"cannot be used: {type(error).__name__}: {error}",
+                f"invalid node file: {type(error).__name__}: {error}",
                 subject=str(path),
-                next_step="See what it must hold: etcd-dr docs control-planes",
+                next_step="For the required contents of this file, see `etcd-dr docs control-planes`.",
             ) from error
 
     def settings(self) -> tuple[EtcdSettings, dict[str, str]]:
@@ -160,7 +161,7 @@ class LocalProcessService(EtcdService):
         except ConfigError as error:
             if not probe.is_for_doctor:
                 raise
-            return replace(seen, why_unknown=f"{error.subject} {error.message}")
+            return replace(seen, why_unknown=str(error))
         seen = replace(
             seen,
             is_running=_runs(node.matches_etcd()),
@@ -221,7 +222,7 @@ class LocalProcessService(EtcdService):
         settings, _ = node.settings()
         if joins is not None:
             if settings.problem:
-                raise self.visit.fault(f"etcd cannot be started to join: {settings.problem}")
+                raise self.visit.fault(f"cannot start etcd as a joining member: {settings.problem}")
             members = {name: list(urls) for name, urls in joins.items()}
             _write_json(self._joining, {"recovery_id": self.visit.recovery_id, "members": members})
         command, environment = list(node.etcd), dict(node.environment)
@@ -260,11 +261,11 @@ class LocalProcessService(EtcdService):
             with process:
                 is_gone = process.end(until=self.visit.until, check=lambda: raise_if_cancelled(self._cancellation))
             if not is_gone:
-                raise self.visit.fault(f"{called} does not end, not even when it is killed")
+                raise self.visit.fault(f"{called} is still running after SIGKILL")
             if time.monotonic() >= self.visit.until:
                 raise self.visit.fault(
-                    f"{called} was ended, and something starts it again",
-                    next_step="Find what does, such as a unit or a supervisor, and stop that first.",
+                    f"{called} keeps restarting after it is stopped",
+                    next_step="Find and stop whatever restarts the process, such as a systemd unit or a supervisor.",
                 )
 
     def _begin(self, command: Sequence[str], log: Path, environment: Mapping[str, str], *, is_there: Matches) -> None:
@@ -272,13 +273,13 @@ class LocalProcessService(EtcdService):
         try:
             child = self._start_program(command, log, {**inherited, **environment})
         except OSError as error:
-            raise self.visit.fault(f"{command[0]} cannot be started: {error}") from error
+            raise self.visit.fault(f"cannot start {command[0]}: {error}") from error
         while not _runs(is_there):
             raise_if_cancelled(self._cancellation)
             if child.poll() is not None or time.monotonic() >= self.visit.until:
                 raise self.visit.fault(
-                    f"{Path(command[0]).name} ended as soon as it was started",
-                    next_step=f"Read its log: tail {log}",
+                    f"{Path(command[0]).name} exited immediately after it started",
+                    next_step=hint("Check its log:", ShellCommand(f"tail {log}")),
                     context={"said": log_tail(log, lines=10)},
                 )
             time.sleep(_LOOK_EVERY_SECONDS)

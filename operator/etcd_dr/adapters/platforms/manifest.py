@@ -65,7 +65,7 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
         files[there] = config.text
     if not settings.knows_data_dir:
         raise ManifestUnreadable(
-            f"does not tell the data directory: {settings.why_unknown}", config_fault=settings.config_fault
+            f"does not specify a known data directory: {settings.why_unknown}", config_fault=settings.config_fault
         )
     inside = settings.launch()
     found = _VERSION.search(str(container.get("image", "")))
@@ -137,9 +137,9 @@ def _load(text: bytes) -> dict[str, Any]:
     try:
         pod = yaml.safe_load(text)
     except (yaml.YAMLError, UnicodeDecodeError) as error:
-        raise ManifestUnreadable(f"is not YAML: {str(error).splitlines()[0]}") from error
+        raise ManifestUnreadable(f"is not valid YAML: {str(error).splitlines()[0]}") from error
     if not isinstance(pod, dict) or pod.get("kind") != "Pod":
-        raise ManifestUnreadable("is not the manifest of a Pod")
+        raise ManifestUnreadable("does not define a Pod")
     return pod
 
 
@@ -162,9 +162,9 @@ def _etcd_container(pod: dict[str, Any]) -> dict[str, Any]:
 def _command(container: dict[str, Any]) -> list[str]:
     words = _words(container)
     if not words:
-        raise ManifestUnreadable("does not say the command that its container runs")
+        raise ManifestUnreadable("does not specify a command for its container")
     if PurePosixPath(words[0]).name in ("sh", "bash", "ash", "dash"):
-        raise ManifestUnreadable("starts its program through a shell")
+        raise ManifestUnreadable("runs its command through a shell")
     return words
 
 
@@ -197,6 +197,6 @@ def _on_host(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:
     for at, source, below in sorted(mounts, key=lambda mount: len(mount[0].parts), reverse=True):
         if inside.is_relative_to(at):
             if source is None:
-                raise ManifestUnreadable(f"keeps {path} on a volume that is no directory of the host")
+                raise ManifestUnreadable(f"stores {path} on a volume that is not a hostPath volume")
             return str(PurePosixPath(source) / below / inside.relative_to(at))
-    raise ManifestUnreadable(f"keeps {path} inside the container, where it is lost with it")
+    raise ManifestUnreadable(f"stores {path} in the container's file system, which is deleted with the container")

@@ -94,11 +94,11 @@ def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log:
     snapshot = _tried(lambda: _newest_snapshot(files), RAFT_SNAPSHOT, unread)
     requests: tuple[V2Request, ...] | None = None
     if not reads_log:
-        unread[LOG] = "it was not asked for"
+        unread[LOG] = "reading the WAL was not requested"
     elif not files.logs:
-        unread[LOG] = "there is none where it belongs, and a member that runs has one"
+        unread[LOG] = "no WAL files were found in the expected location"
     elif RAFT_SNAPSHOT in unread:
-        unread[LOG] = "it counts from the raft snapshot on, which was not read"
+        unread[LOG] = "reading the WAL requires the raft snapshot, which could not be read"
     else:
         requests = _tried(lambda: _requests(files, behind=snapshot.index if snapshot else 0), LOG, unread)
     return MemberRecords(member_id, database, snapshot, requests or (), unread)
@@ -161,7 +161,7 @@ def _requests_up_to(last_mark: int | None, files: MemberFiles, name: str, *, beh
 def peek_beside(read_at: ReadAt) -> DatabasePeek:
     """Return what the small buckets of a database say that etcd may be writing to. Raises PeekFailed."""
     earlier: DatabasePeek | None = None
-    problem = PeekFailed("etcd writes to it faster than it can be read")
+    problem = PeekFailed("etcd is modifying the database too quickly for a consistent read")
     for _ in range(_MOST_LOOKS):
         try:
             seen, is_settled = peek_records(read_at)
@@ -230,9 +230,9 @@ class ShellMemberFiles:
         done = self._visit.run(script, self._path(name), *arguments)
         if done.status == scripts.IS_ABSENT:
             raise NodeFault(
-                "etcd removed it while it was looked for",
+                "etcd deleted the file before it could be read",
                 subject=f"{self._visit.node}:{name}",
-                next_step="It does so with old files. Try again.",
+                next_step="etcd routinely deletes old files. Try again.",
             )
         return done.output
 

@@ -29,6 +29,7 @@ from etcd_dr.domain.nodes.etcd import DataState, Launch
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.upgrades.member_records import FILES, MemberRecords
 from etcd_dr.errors import NodeError, NodeFault, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.kubernetes import ApiAccess
 
@@ -72,8 +73,12 @@ class EtcdService(ABC):
         done = self.visit.wait(scripts.RESTART_UNIT, KUBELET)
         if done.status == scripts.STILL_RUNS:
             raise self.visit.fault(
-                "the kubelet was not restarted in time",
-                next_step="systemd goes on with it. See what holds it up: systemctl status kubelet; journalctl -u kubelet -n 50",
+                "timed out waiting for the kubelet to restart",
+                next_step=hint(
+                    "systemd is still restarting the kubelet. To find the cause of the delay, run on the node:",
+                    ShellCommand("systemctl status kubelet"),
+                    ShellCommand("journalctl -u kubelet -n 50"),
+                ),
             )
         return done.status != scripts.IS_ABSENT
 
@@ -94,8 +99,9 @@ class EtcdService(ABC):
         launch, owner = self.launch()
         if launch is None:
             raise self.visit.fault(
-                "it is not known how etcd is started here, so its data directory is not known either",
-                next_step="Look at the node's manifest or unit, and at control_plane in the configuration.",
+                "cannot determine the data directory because the node's etcd startup configuration is unknown",
+                next_step="Check the node's etcd manifest or systemd unit, and the control_plane section of the "
+                "configuration.",
             )
         return DataDirectory.of(launch, self.visit, owner=owner)
 
@@ -161,10 +167,10 @@ class ShellNode:
         found = DataDirectory.of(launch, service.visit).look(is_running=True, peeks=False)
         if found.fixed:
             raise NodeFault(
-                f"{found.fixed} is a mount point, which no recovery can set aside",
+                f"{found.fixed} is a mount point, so the old data cannot be moved aside",
                 subject=self.name,
-                next_step=f"Nothing was touched yet. Mount that disk one level higher ({PurePosixPath(found.fixed).parent}), or "
-                "restore this member by hand: etcd-dr snapshot fetch",
+                next_step=f"Nothing has been changed yet. Mount that disk at {PurePosixPath(found.fixed).parent} "
+                "instead, or restore this member manually with `etcd-dr snapshot fetch`.",
             )
         return found.disk.free_bytes if found.disk is not None else None
 
@@ -224,9 +230,14 @@ class ShellNode:
         placed = directory.look(is_running=False, peeks=False)
         if placed.data is None:
             raise NodeFault(
-                f"the data was placed where a disk belongs: {placed.missing_disk}",
+                f"the data was written below the mount point of an unmounted disk: {placed.missing_disk}",
                 subject=self.name,
-                next_step="Take this recovery back (etcd-dr recover abort), mount the disk, and look again: etcd-dr recover assess",
+                next_step=hint(
+                    "Abort this recovery:",
+                    ShellCommand("etcd-dr recover abort"),
+                    "Mount the disk, then assess the cluster again:",
+                    ShellCommand("etcd-dr recover assess"),
+                ),
             )
         return placed.data
 
@@ -241,12 +252,12 @@ class ShellNode:
         if done.status == scripts.IS_ABSENT:
             return None
         if len(done.output) > limit_bytes:
-            raise NodeFault(f"is larger than {limit_bytes} bytes", subject=f"{self.name}:{path}")
+            raise NodeFault(f"the file is larger than {limit_bytes} bytes", subject=f"{self.name}:{path}")
         return done.output
 
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
         if not path.startswith("/"):
-            raise UsageError("is not an absolute path", subject=path)
+            raise UsageError("the path must be absolute", subject=path)
         done = self._shell.run(scripts.PUT_FILE, path, f"{mode:o}", deadline=deadline, feed=lambda write: write(body))
         return done.status != scripts.IS_THERE
 

@@ -72,7 +72,7 @@ class ExecSession:
         try:
             status = json.loads(self._status)
         except ValueError as error:
-            raise ExecInterrupted("it was closed before the command finished") from error
+            raise ExecInterrupted("the stream closed before the command finished") from error
         for cause in (status.get("details") or {}).get("causes") or ():
             if cause.get("reason") != "ExitCode":
                 continue
@@ -123,5 +123,5 @@ class ExecSession:
     def _seconds_left(self) -> float:
         seconds = self._until - time.monotonic()
         if seconds <= 0:
-            raise ExecInterrupted("the deadline passed")
+            raise ExecInterrupted("timed out")
         return seconds

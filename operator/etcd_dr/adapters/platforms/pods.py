@@ -68,6 +68,7 @@ from etcd_dr.errors import (
     ResourceConflict,
     ResourceMissing,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Pause, raise_if_cancelled
 from etcd_dr.ports.control_plane import Write
 
@@ -85,7 +86,7 @@ _CONFLICTS = 20
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Pods:
     if section.pods is None:
-        raise ConfigError("is missing", subject="control_plane.pods")
+        raise ConfigError("this configuration section is required", subject="control_plane.pods")
     return Pods(open_statefulset(section.pods), section.pods, cancellation)
 
 
@@ -188,14 +189,14 @@ class PodNode(FetchingPod):
         if found is None or found.claim_of(path, self.name) is not None:
             self.keeper.writes = True
         elif not found.is_mounted_from_api(path):
-            next_step = "Put it into a Secret that the StatefulSet mounts."
-            raise NodeFault(f"{path} lies in no claim, and is not written", subject=self.name, next_step=next_step)
+            next_step = "Put the file in a Secret that the StatefulSet mounts."
+            raise NodeFault(f"cannot write {path} because it is not on a PVC", subject=self.name, next_step=next_step)
 
     def export_data(self, write: Write, *, deadline: float) -> None:
         """A mount point is there also where its data is gone, and an empty archive would be taken for a copy."""
         data = self.look(deadline=deadline).data
         if data is not None and data.is_empty and not data.moved_by_people:  # what recoveries keep is not copied
-            next_step = "See what is left: etcd-dr recover assess"
+            next_step = hint("Check which data remains:", ShellCommand("etcd-dr recover assess"))
             raise NodeFault(f"{data.directory} has no data to copy", subject=self.name, next_step=next_step)
         super().export_data(write, deadline=deadline)
 
@@ -246,19 +247,23 @@ class PodService(EtcdService):
         has_node = pod is not None and "nodeName" in pod["spec"]
         for name, claim in self._claims.items():
             if claim is None or not claim["spec"].get("volumeName"):
-                return "" if self.is_empty else f"its claim {name} has no volume, and another one of its claims has"
+                return "" if self.is_empty else f"PVC {name} has no volume, although another PVC of the pod is bound"
             if "deletionTimestamp" in claim["metadata"]:
-                return f"its claim {name} was deleted, and goes with the pod. {self._keep_volume(claim)}"
+                return (
+                    f"PVC {name} is being deleted and will be removed when the pod is deleted. To keep the data, "
+                    f"retain the volume before you delete the pod: `{self._keep_volume(claim)}`"
+                )
             if claim.get("status", {}).get("phase") == "Lost":
-                return f"the volume {claim['spec']['volumeName']} of its claim {name} is gone"
+                return f"volume {claim['spec']['volumeName']} of PVC {name} no longer exists"
             if has_node and "ReadWriteOncePod" in claim["spec"].get("accessModes", ()):
-                return f"its claim {name} is ReadWriteOncePod, and its pod has it"
+                return f"PVC {name} is ReadWriteOncePod and is in use by the member's pod"
         return ""
 
     def _keep_volume(self, claim: Document) -> str:
+        """Return the command line that retains the volume of a PVC and then deletes the pod."""
         policy = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
         keep = self.report.kubectl("patch", "pv", claim["spec"].get("volumeName", "VOLUME"), "-p", policy)
-        return f"Keep its volume, then delete the pod: {keep} && {self.report.kubectl('delete', 'pod', self._name)}"
+        return f"{keep} && {self.report.kubectl('delete', 'pod', self._name)}"
 
     def read(self, probe: Probe) -> NodeReport:
         self._with_volumes = True
@@ -285,7 +290,7 @@ class PodService(EtcdService):
         statefulset = self.report.statefulset
         seen = replace(seen, hostname=self._name, pods=self.report, is_running=self.runs(), log_tail=self.log())
         if statefulset is None:
-            return replace(seen, why_unknown=f"there is no StatefulSet {self.report}")
+            return replace(seen, why_unknown=f"StatefulSet {self.report} does not exist")
         seen = replace(seen, etcd_version=statefulset.etcd_version, owners=find_owners(self._pods.api, self.report))
         try:
             settings, launch = self._setup()
@@ -306,7 +311,9 @@ class PodService(EtcdService):
     def _setup(self) -> tuple[EtcdSettings, Launch | None]:
         command = self.report.command(self._name)
         if command is None:
-            raise self.visit.fault(f"there is no StatefulSet {self.report}", next_step="Apply its manifests again.")
+            raise self.visit.fault(
+                f"StatefulSet {self.report} does not exist", next_step="Apply the StatefulSet's manifests again."
+            )
         variables = {name: value for name, value in command.environment.items() if name.startswith("ETCD_")}
         settings = EtcdSettings(command.arguments, variables, hidden=command.hidden)
         config = self._read_config(settings.config_file, command) if settings.config_file else None
@@ -318,11 +325,11 @@ class PodService(EtcdService):
             return settings, None
         launch = replace(settings.launch(), liveness_seconds=member_liveness_seconds(self.report, self._name))
         if launch.forces_new_cluster:
-            launch = replace(launch, forces_new_cluster=f"the template of StatefulSet {self.report}")
+            launch = replace(launch, forces_new_cluster=f"the pod template of StatefulSet {self.report}")
         if settings.config_file:
-            launch = replace(launch, problem=f"its settings are in {settings.config_file}, which all members share")
+            launch = replace(launch, problem=f"etcd's settings are in {settings.config_file}, which all members share")
         elif command.script and command.arguments:
-            launch = replace(launch, problem=f"its flags stand in a script of {command.script}")
+            launch = replace(launch, problem=f"etcd's flags are set in a {command.script} script")
         return settings, launch
 
     def _read_config(self, path: str, command: Command) -> ConfigFile | None:
@@ -349,7 +356,10 @@ class PodService(EtcdService):
         statefulset = self.report.statefulset
         for path in filter(None, (launch.data_dir, launch.wal_dir)):
             if statefulset is not None and statefulset.claim_of(path, self._name) is None:
-                return f"{path} lies in no claim of the set's volumeClaimTemplates, and may be gone with the pod"
+                return (
+                    f"{path} is not on a PVC from the StatefulSet's volumeClaimTemplates, so deleting the pod may "
+                    "delete the data"
+                )
         return ""
 
     def refuse_loss(self) -> None:
@@ -357,12 +367,17 @@ class PodService(EtcdService):
         for name, claim in self._claims.items():
             if claim is not None and "deletionTimestamp" in claim["metadata"] and self._name in self.report.pods:
                 raise self.visit.fault(
-                    f"its claim {name} was deleted, and goes with the pod", next_step=self._keep_volume(claim)
+                    f"PVC {name} is being deleted and will be removed when the pod is deleted",
+                    next_step=hint(
+                        "To keep the data, retain the volume before you delete the pod:",
+                        ShellCommand(self._keep_volume(claim)),
+                    ),
                 )
         settings, launch = self._setup()
         if why := self._why_in_no_claim(launch) if launch is not None else settings.why_unknown:
             raise self.visit.fault(
-                f"is not stopped: {why}", next_step="What a recovery needs of a set: etcd-dr docs pods"
+                f"cannot stop the pod safely: {why}",
+                next_step="For the requirements that a StatefulSet must meet for a recovery, see `etcd-dr docs pods`.",
             )
 
     def log(self) -> tuple[str, ...]:
@@ -432,8 +447,8 @@ class PodService(EtcdService):
             return
         if joins is not None and launch is not None and launch.problem:
             raise self.visit.fault(
-                f"etcd cannot be started to join: {launch.problem}",
-                next_step="Take this recovery back: etcd-dr recover abort",
+                f"cannot start etcd as a joining member: {launch.problem}",
+                next_step=hint("Abort this recovery:", ShellCommand("etcd-dr recover abort")),
             )
         self.refuse_loss()
         until, gate = self.visit.until, self._gate
@@ -445,7 +460,7 @@ class PodService(EtcdService):
                 gate.make_anew(self._name, changed, until=until)
             # A volume is attached to one node at a time, and the pod may be given another one.
             self._keeper.close()
-            gate.wait(lambda: not delete_keepers(self._pods, member=self._name), "its keeper has not ended", until)
+            gate.wait(lambda: not delete_keepers(self._pods, member=self._name), "the utility pod to terminate", until)
             gate.start(self._name, until=until)
 
     def restore_launch(self) -> None:
@@ -521,10 +536,12 @@ class Gate:
             return any("waiting" not in each["state"] or each.get("lastState") for each in statuses)
 
         try:
-            self.wait(has_started, f"pod {name} has not started", until)
+            self.wait(has_started, f"pod {name} to start", until)
         except NodeFault as error:
             error.message += f": {why_not_running(self.pods.find('pods', name) or {}, container)}"
-            error.next_step = f"See why: kubectl -n {self.pods.namespace} describe pod {name}"
+            error.next_step = hint(
+                "Check the pod:", ShellCommand(f"kubectl -n {self.pods.namespace} describe pod {name}")
+            )
             raise
 
     def release(self, *, starts_waiting: bool, until: float) -> tuple[str, ...]:
@@ -552,7 +569,7 @@ class Gate:
         def has_seen_labels() -> bool:
             return bool(self._need_set().document["status"].get("updatedReplicas", 0) >= updated)
 
-        self.wait(has_seen_labels, "the set's controller has not seen its pods", until, is_cancelled=False)
+        self.wait(has_seen_labels, "the StatefulSet controller to observe the updated pods", until, is_cancelled=False)
 
         def as_before(found: StatefulSet) -> Document:
             strategy = found.notes.get("updateStrategy")
@@ -564,12 +581,20 @@ class Gate:
     def change_pod(self, name: str, change: Document) -> None:
         self.pods.api.merge(self.pods.path_of("pods", name), change)
 
-    def wait(self, ask: Callable[[], Found | None], lacking: str, until: float, *, is_cancelled: bool = True) -> Found:
+    def wait(self, ask: Callable[[], Found | None], awaited: str, until: float, *, is_cancelled: bool = True) -> Found:
         """Return the first answer that is one. `is_cancelled`: a request to stop ends the wait."""
         while not (found := ask()):
             if time.monotonic() >= until:
-                next_step = f"See what it waits for: kubectl -n {self.pods.namespace} get events; then run the same command again."
-                raise NodeFault(f"{lacking} in time", subject=str(self.pods), next_step=next_step)
+                next_step = hint(
+                    "Check the events for the cause, then run the same command again:",
+                    ShellCommand(f"kubectl -n {self.pods.namespace} get events"),
+                )
+                raise NodeFault(
+                    f"timed out waiting for {awaited}",
+                    subject=str(self.pods),
+                    next_step=next_step,
+                    context={"reason": "deadline"},
+                )
             if is_cancelled:
                 raise_if_cancelled(self._cancellation)
             time.sleep(LOOK_EVERY_SECONDS)
@@ -579,7 +604,9 @@ class Gate:
         found = self.pods.statefulset()
         if found is None:
             raise NodeFault(
-                "there is no such StatefulSet", subject=str(self.pods), next_step="Apply its manifests again."
+                "the StatefulSet does not exist",
+                subject=str(self.pods),
+                next_step="Apply the StatefulSet's manifests again.",
             )
         return found
 
@@ -603,7 +630,7 @@ class Gate:
                 seen = now.document.get("status", {}).get("observedGeneration", 0)
                 return now if seen >= now.document["metadata"]["generation"] else None
 
-            return self.wait(when_seen, "the set's controller has not seen a change", until, is_cancelled=False)
+            return self.wait(when_seen, "the StatefulSet controller to observe the change", until, is_cancelled=False)
 
     def _replace(self, name: str, *, is_right: Callable[[Document], bool], until: float) -> None:
         def is_done() -> bool:
@@ -612,9 +639,10 @@ class Gate:
                 return pod is None
             if not found.is_held:
                 raise NodeFault(
-                    "our scheduling gate was taken from its template",
+                    "the etcd-dr scheduling gate was removed from the pod template",
                     subject=str(self.pods),
-                    next_step="Pause what writes the StatefulSet (etcd-dr docs pods), then run the same command again.",
+                    next_step="Pause the controller or tool that modifies the StatefulSet, then run the same "
+                    "command again. See `etcd-dr docs pods`.",
                 )
             with suppress(ResourceConflict, ResourceMissing):  # the set's controller was quicker
                 if pod is None:
@@ -629,13 +657,14 @@ class Gate:
             return False
 
         try:
-            self.wait(is_done, f"pod {name} has not ended", until)
+            self.wait(is_done, f"pod {name} to terminate", until)
         except NodeFault as error:
             node = (self.pods.find("pods", name) or {}).get("spec", {}).get("nodeName")
-            if node and error.message.endswith("in time"):
-                error.next_step = (
-                    f"Its node {node} may be silent and still run it. Only when that node is off for certain: "
-                    f"kubectl -n {self.pods.namespace} delete pod {name} --force"
+            if node and error.context.get("reason") == "deadline":
+                error.next_step = hint(
+                    f"Node {node} may be unreachable and still running the pod. Force-delete the pod only if you are "
+                    "sure that the node is powered off:",
+                    ShellCommand(f"kubectl -n {self.pods.namespace} delete pod {name} --force"),
                 )
             raise
 

@@ -248,7 +248,7 @@ RECEIVE = (
 mkdir -- "$partial"
 tar -x -f - -C "$partial"
 cd -- "$partial"
-if [ ! -f {DIGESTS} ]; then echo "the stream ended early" >&2; exit 1; fi
+if [ ! -f {DIGESTS} ]; then echo "the data transfer ended prematurely" >&2; exit 1; fi
 if [ -n "${{7:-}}" ]; then
   mv -- "$fetched/{FETCHED}" member/snap/db
   rm -rf -- "$fetched"
@@ -366,7 +366,7 @@ if [ -e "$1" ]; then
   if [ ! -e "$aside" ]; then
     ln -- "$1" "$aside" 2>/dev/null || {{ cp -p -- "$1" "$aside.part"; mv -- "$aside.part" "$aside"; }}
   elif ! same "$aside" "$1"; then
-    echo "$1 was written anew since this recovery set the node's own aside" >&2
+    echo "$1 was modified after this recovery saved a copy of the original" >&2
     exit 1
   fi
   mode=$(stat -L -c %a -- "$1")

@@ -58,12 +58,16 @@ fi
 """
 _PROBLEMS = {
     "missing": "does not exist",
-    "denied": "may not be read",
+    "denied": "is not readable (permission denied)",
     "directory": "is a directory",
-    "other": "is no regular file",
+    "other": "is not a regular file",
 }
 _SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
-_CHANGED = "# Changed by etcd-dr, so that this member could join. The file as it was lies beside it.\n"
+_CHANGED = (
+    "# Modified by etcd-dr so that this member can join the cluster. The original file is in the same directory.\n"
+)
+_LEGACY_CHANGED = "# Changed by etcd-dr, so that this member could join. The file as it was lies beside it.\n"
+"""The header that earlier releases wrote. A resumed recovery must reproduce their file byte for byte."""
 _TAB_AFTER_NAME = re.compile(r"^([^\s#:]+:)[ ]*\t[ \t]*", re.MULTILINE)
 _CONFIG_FILE = "config-file"
 _FORCE = "force-new-cluster"
@@ -138,7 +142,7 @@ class ConfigFile:
         if word.strip() == b"text":
             return cls.parse(path, text)
         why = word.decode(errors="replace").strip()
-        return cls(path, fault=ConfigFault(path, _PROBLEMS.get(why, "was not read"), is_missing=why == "missing"))
+        return cls(path, fault=ConfigFault(path, _PROBLEMS.get(why, "could not be read"), is_missing=why == "missing"))
 
     @classmethod
     def parse(cls, path: str, text: bytes) -> ConfigFile:
@@ -148,11 +152,13 @@ class ConfigFile:
             found = _load(text)
         except yaml.MarkedYAMLError as error:
             line = error.problem_mark.line + 1 if error.problem_mark else 1
-            return cls(path, said, fault=ConfigFault(path, f"is not YAML at line {line}: {error.problem}", line=line))
+            return cls(
+                path, said, fault=ConfigFault(path, f"has invalid YAML at line {line}: {error.problem}", line=line)
+            )
         except (yaml.YAMLError, UnicodeDecodeError):
-            return cls(path, said, fault=ConfigFault(path, "is not YAML: it is no text"))
+            return cls(path, said, fault=ConfigFault(path, "is not a text file"))
         if found is not None and not isinstance(found, dict):
-            return cls(path, said, fault=ConfigFault(path, "has no settings: it is not YAML of the form NAME: VALUE"))
+            return cls(path, said, fault=ConfigFault(path, "is not a YAML mapping of settings (NAME: VALUE)"))
         return cls(path, said, dict(_settings(found or {})))
 
 
@@ -241,7 +247,7 @@ class EtcdSettings:
         """Why the data directory is not known."""
         if fault := self.config_fault:
             return f"etcd is started with --config-file {fault.path}, which {fault.problem}"
-        return self.hidden or f"its settings are in {self.config_file}, which was not read"
+        return self.hidden or f"etcd's settings are in {self.config_file}, which could not be read"
 
     @property
     def ignored(self) -> tuple[str, ...]:
@@ -254,7 +260,7 @@ class EtcdSettings:
             held = self._in_config.get(name, self._default(name))
             if name != _CONFIG_FILE and held is not None and not _is_same(said, held):
                 written = f"--{name}" if name in self.flags else variable(name)
-                found.append(f"{written}={said} (in force: {held or 'nothing'})")
+                found.append(f"{written}={said} (effective value: {held or 'empty'})")
         return tuple(found)
 
     @property
@@ -324,7 +330,10 @@ class EtcdSettings:
         """Why etcd cannot be started differently, empty where it can."""
         # Given anew, and empty, it counts as set all the same (3.6, 3.7).
         if self.flags.get("discovery-endpoints") and not self.config_file:
-            return "--discovery-endpoints is still set, which is for a first start only, and no other flag ends that: remove it"
+            return (
+                "--discovery-endpoints is still set and must be removed (it applies only to the initial bootstrap "
+                "and cannot be overridden)"
+            )
         return self.hidden
 
     def _forces_new_cluster(self, files: Mapping[str, str]) -> str:
@@ -332,7 +341,7 @@ class EtcdSettings:
         # k3s leaves it in the file after a reset, until its next start.
         if self.get(_FORCE) not in _YES or self.server is not None:
             return ""
-        return place_of(_FORCE, files) or "its flags or variables"
+        return place_of(_FORCE, files) or "etcd's flags or environment variables"
 
     def joining(self, members: Mapping[str, Sequence[str]]) -> Joining:
         """Return what makes it join these members (name to peer URLs, its own included), where it has
@@ -360,7 +369,8 @@ def config_to_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     settings = settings_to_join(members)
     replaced = {*settings, *_FIRST_DAY}
     found = {name: value for name, value in (_load(text) or {}).items() if str(name).lower() not in replaced}
-    return f"{_CHANGED}{yaml_text({**found, **settings})}".encode()
+    header = _LEGACY_CHANGED if text.startswith(_LEGACY_CHANGED.encode()) else _CHANGED
+    return f"{header}{yaml_text({**found, **settings})}".encode()
 
 
 def hidden_by(program: str, script: bytes) -> str:
@@ -370,7 +380,7 @@ def hidden_by(program: str, script: bytes) -> str:
     """
     if not script or _PASSES_ON.search(script.decode(errors="replace").replace("\\\n", " ")):
         return ""
-    return f"{program} is a script, and etcd may not see the flags and variables that are set outside of it"
+    return f"{program} is a script, so etcd may not receive flags and environment variables that are set outside it"
 
 
 def place_of(name: str, files: Mapping[str, str]) -> str:

@@ -37,6 +37,7 @@ from etcd_dr.adapters.programs import Completed, DeadlinePassed, Feed, Write, ru
 from etcd_dr.config.connections import SshSection
 from etcd_dr.domain.text import one_line
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault, NodeUnreachable, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 
 _ANSWERS = range(10, 40)
@@ -111,7 +112,7 @@ class Visit:
     def begin(cls, shell: Shell, *, deadline: float, recovery_id: str | None = None) -> Visit:
         """Raises UsageError for an id that cannot be part of names on the node."""
         if recovery_id is not None and not _RECOVERY_ID.fullmatch(recovery_id):
-            raise UsageError("is not a recovery id", subject=recovery_id[:80])
+            raise UsageError("invalid recovery ID", subject=recovery_id[:80])
         return cls(shell, time.monotonic() + deadline, recovery_id or "")
 
     @property
@@ -183,9 +184,11 @@ class LocalShell:
             done = run_program(command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=write)
         except DeadlinePassed as error:
             raise NodeFault(
-                f"did not finish within {round(deadline, 1):g} s", subject=self.node, context={"said": str(error)}
+                f"the command did not finish within {round(deadline, 1):g} s",
+                subject=self.node,
+                context={"said": str(error)},
             ) from error
-        return checked(done, node=self.node, doing="the local shell")
+        return checked(done, node=self.node, doing="local shell")
 
     def close(self) -> None:
         """Nothing is open."""
@@ -198,7 +201,7 @@ class SshShell:
 
     def __init__(self, node: str, *, address: str, settings: SshSection, cancellation: Cancellation) -> None:
         if address.startswith("-") or not address:
-            raise ValueError(f"{address!r} is no address")
+            raise ValueError(f"{address!r} is not a valid address")
         self.node = node
         self.place = f"ssh {settings.user + '@' if settings.user else ''}{address}"
         self._address = address
@@ -224,7 +227,7 @@ class SshShell:
         except DeadlinePassed as error:
             # What earlier questions left of the time may be next to nothing.
             raise NodeUnreachable(
-                f"no answer within {deadline:.0f} s" if deadline >= 1 else "no answer in time",
+                f"no response within {deadline:.0f} s" if deadline >= 1 else "timed out waiting for a response",
                 subject=self.node,
                 next_step=self._try_by_hand(),
                 context={"said": str(error)},
@@ -270,7 +273,7 @@ class SshShell:
         return [program, *(f"-o{option}" for option in options), *arguments, "-W", destination, "--", self._address]
 
     def _try_by_hand(self) -> str:
-        return f"Try it by hand: {self.login} true"
+        return hint("Test the ssh connection:", ShellCommand(f"{self.login} true"))
 
     def _ssh(self) -> list[str]:
         settings = self._settings
@@ -307,27 +310,33 @@ class SshShell:
     def _failed(self, done: Completed) -> NodeError:
         """Return what it means that the script did not report how it ended."""
         errors = done.errors
-        last = one_line(next((line for line in reversed(errors.splitlines()) if line.strip()), f"status {done.status}"))
+        last = one_line(
+            next((line for line in reversed(errors.splitlines()) if line.strip()), f"exit status {done.status}")
+        )
         kind: type[NodeError] = NodeDenied
         next_step = self._try_by_hand()
         if _SUDO_REFUSES.search(errors):
-            message = "sudo refuses"
-            next_step = "Let this user run sudo without a password on the node, or log in as root."
+            message = "sudo failed"
+            next_step = "Allow this user to run sudo without a password on the node, or log in as root."
         elif _LOGIN_REFUSED.search(errors):
-            message = "the login is refused"
+            message = "the ssh login was denied"
         elif _HOST_KEY_CHANGED.search(errors):
             message = "the ssh host key has changed"
-            next_step = (
+            next_step = hint(
                 "If the node was reinstalled, verify its new fingerprint and remove the old key from known_hosts. "
-                f"This command shows both:\n{self.login} true"
+                "This command shows the fingerprint and the location of the old key:",
+                ShellCommand(f"{self.login} true"),
             )
         elif _HOST_KEY_REVOKED.search(errors):
             message = "the ssh host key is revoked"
         elif _HOST_KEY_REJECTED.search(errors):
             message = "the ssh host key is unknown"
-            next_step = f"Connect to each node once, verify its fingerprint, and accept the key:\n{self.login} true"
+            next_step = hint(
+                "Connect to each node once, verify its fingerprint, and accept the key:",
+                ShellCommand(f"{self.login} true"),
+            )
         elif done.status in (_SSH_FAILED, -9, -15):
-            kind, message = NodeUnreachable, "no connection"
+            kind, message = NodeUnreachable, "cannot connect over ssh"
         else:
             kind, message = NodeFault, "the login shell cannot run sh"
         context: dict[str, str | int | float | bool | None] = {"said": errors[-2000:], "status": done.status}
@@ -365,20 +374,21 @@ def checked(done: Completed, *, node: str, doing: str) -> Completed:
         raise NodeFault(
             f"{doing}: no space left on the node ({reason})",
             subject=node,
-            next_step="Make room on that file system of the node (df shows which), then run the same command again.",
+            next_step="Free disk space on the node, then run the same command again. To find the full file system, "
+            "run `df` on the node.",
             context={**context, "reason": "disk-full"},
         )
     if _NO_RIGHT.search(done.errors):
         raise NodeDenied(
             f"{doing}: {reason}",
             subject=node,
-            next_step="Log in as root, or let sudo be used without a password (control_plane.ssh.sudo).",
+            next_step="Log in as root, or allow passwordless sudo (see control_plane.ssh.sudo).",
             context=context,
         )
     raise NodeFault(
         f"{doing}: {reason}",
         subject=node,
-        next_step="The node's own output is in the context. Nothing was deleted; run the same command again once the cause "
-        "is removed.",
+        next_step="Nothing was deleted. Fix the cause, then run the same command again. To see more of the node's "
+        "output, add --log-level debug.",
         context=context,
     )

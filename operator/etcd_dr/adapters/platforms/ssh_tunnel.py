@@ -13,6 +13,7 @@ from etcd_dr.adapters.platforms.shell import SshShell
 from etcd_dr.adapters.programs import DeadlinePassed, run_program
 from etcd_dr.domain.text import one_line
 from etcd_dr.errors import EtcdError, MemberUnreachable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 
 _SSH_FAILED = 255
@@ -78,6 +79,6 @@ class SshTunnel:
         return MemberUnreachable(
             f"{cause} (through {self._shell.place})",
             subject=self._endpoint.url,
-            next_step="Check whether etcd is running on the node: etcd-dr doctor",
+            next_step=hint("Check whether etcd is running on the node:", ShellCommand("etcd-dr doctor")),
             context={"reason": "connect"},
         )

@@ -42,8 +42,9 @@ from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection
 from etcd_dr.domain.health.observation import Answer
 from etcd_dr.domain.nodes.etcd import Launch, refuse_forced
 from etcd_dr.domain.nodes.report import ContainerStatus, NodeReport
-from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.text import for_count, host_and_port
 from etcd_dr.errors import Failure, NodeFault, NodeUnreachable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.kubernetes import ApiAccess
 
@@ -114,8 +115,8 @@ class StaticPodService(EtcdService):
                 called = where if probe.is_for_doctor else f"the manifest {self._file}"
                 seen = replace(seen, why_unknown=f"{called} {error}", config_fault=error.config_fault)
         elif not probe.is_for_doctor:
-            moved = f"; one lies at {seen.elsewhere[0]}" if seen.elsewhere else ""
-            seen = replace(seen, why_unknown=f"there is no manifest {self._file} in {self._manifests_dir}{moved}")
+            moved = f", but an etcd manifest was found at {seen.elsewhere[0]}" if seen.elsewhere else ""
+            seen = replace(seen, why_unknown=f"the manifest {self._file} is missing from {self._manifests_dir}{moved}")
         if manifest is not None:
             seen = replace(seen, etcd=manifest.launch, etcd_version=manifest.version)
         apiserver = next((m for m in seen.manifests.value or () if m.pod == "kube-apiserver"), None)
@@ -212,9 +213,13 @@ class StaticPodService(EtcdService):
         found = self._find(self._file).get(self._file)
         if found is None:
             raise self.visit.fault(
-                f"there is no {self._file} in {self._manifests_dir}, nor one that was moved away",
-                next_step="Put the manifest back, from a backup of the node or from a snapshot's companions (etcd-dr snapshot "
-                "fetch --companions NEW-DIRECTORY), then run this again.",
+                f"{self._file} is missing from {self._manifests_dir}, and no copy that a recovery moved aside was "
+                "found",
+                next_step=hint(
+                    "Restore the manifest from a backup of the node or from a snapshot's companion files, then run "
+                    "the same command again. To download the companion files, run:",
+                    ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
+                ),
             )
         where, text = found
         manifest = self._read(where, text)
@@ -228,8 +233,12 @@ class StaticPodService(EtcdService):
         done = self.visit.wait(scripts.AWAIT_THERE, manifest.program, manifest.signature)
         if done.status == scripts.IS_ABSENT:
             raise self.visit.fault(
-                "the kubelet has not started etcd in time",
-                next_step="Look at it there: journalctl -u kubelet -n 50; crictl ps -a --name etcd",
+                "timed out waiting for the kubelet to start etcd",
+                next_step=hint(
+                    "Check the kubelet log and the etcd container on the node:",
+                    ShellCommand("journalctl -u kubelet -n 50"),
+                    ShellCommand("crictl ps -a --name etcd"),
+                ),
                 context=self.visit.last_words(pod_scripts.LOG, manifest.container),
             )
 
@@ -241,7 +250,7 @@ class StaticPodService(EtcdService):
         try:
             copy = joining(text, joins)
         except ManifestUnreadable as error:
-            raise self.visit.fault(f"etcd cannot be started to join: {error}") from error
+            raise self.visit.fault(f"cannot start etcd as a joining member: the manifest {error}") from error
         part = f"{self._file}.joining"
         self.visit.write_file(f"{self.recovery_dir}/{part}", copy, mode="600")
         self.visit.output(pod_scripts.TAKE_PLACE, *self._places(self._file), part)
@@ -258,9 +267,12 @@ class StaticPodService(EtcdService):
         done = self.visit.run(pod_scripts.MOVE_BACK, *places, *files)
         if done.status == scripts.IS_ABSENT:
             raise self.visit.fault(
-                f"{', '.join(done.output.decode().splitlines())}: neither in {self._manifests_dir} nor where this recovery "
-                "moved it",
-                next_step=f"Look for it: ls {self._beside}/etcd-dr-*/ ; another recovery may have moved it.",
+                f"cannot find {', '.join(done.output.decode().splitlines())} in {self._manifests_dir} or in this "
+                "recovery's directory on the node",
+                next_step=hint(
+                    "Another recovery may have moved the manifest. To search for it, run on the node:",
+                    ShellCommand(f"ls {self._beside}/etcd-dr-*/"),
+                ),
             )
 
     def _places(self, file: str) -> tuple[str, str, str]:
@@ -289,7 +301,7 @@ class StaticPodService(EtcdService):
         except ManifestUnreadable as error:
             raise self.visit.fault(
                 f"the manifest {file} {error}",
-                next_step=f"Compare it with another node's: {self._manifests_dir}/{file}",
+                next_step=f"Compare {self._manifests_dir}/{file} with the same file on another control-plane node.",
             ) from error
 
     def _have_taken_up(self, program: str, signature: str) -> bool:
@@ -337,9 +349,14 @@ class StaticPodService(EtcdService):
             else f"timeout 60 crictl stop --timeout {_ETCD_ENDS_SECONDS} $(crictl ps -q --name '^{running[0][0]}$')"
         )
         raise self.visit.fault(
-            f"{names} still {'run' if len(running) > 1 else 'runs'} although the manifest was moved away",
-            next_step="The kubelet ends no pod before it has reached an API server, and crictl is missing there or failed. "
-            f"End it on the node, then run the same command again: {by_hand}",
+            f"{names} "
+            f"{for_count(len(running), 'is still running after its manifest was', 'are still running after their manifests were')} "
+            "moved aside",
+            next_step=hint(
+                "The kubelet does not stop pods until it has connected to an API server, and crictl is missing or "
+                "failed on the node. Run this command on the node, then try again:",
+                ShellCommand(by_hand),
+            ),
             context={"said": done.errors[-1000:]},
         )
 
@@ -369,14 +386,16 @@ def _containers(answers: Answers) -> Answer[tuple[ContainerStatus, ...]]:
     if text is None or status is None:
         return Answer()
     if status in _TIMED_OUT:
-        return Answer.failed(Failure(NodeUnreachable.code, "crictl did not answer in time"))
+        return Answer.failed(Failure(NodeUnreachable.code, "crictl timed out"))
     try:
         listed = json.loads(text)["containers"] if status == 0 else None
     except (ValueError, KeyError, TypeError):
         listed = None
     if not isinstance(listed, list):
         said = (*answers.lines("containers"), *answers.lines("errors:containers"))
-        return Answer.failed(Failure(NodeFault.code, said[-1].strip() if said else f"crictl ended with {status}"))
+        return Answer.failed(
+            Failure(NodeFault.code, said[-1].strip() if said else f"crictl exited with status {status}")
+        )
     return Answer(tuple(_container_status(each) for each in listed if isinstance(each, dict)))
 
 

@@ -35,6 +35,7 @@ from etcd_dr.config.connections import ControlPlaneSection, SystemdSection
 from etcd_dr.domain.nodes.distributions import Server, server_started_by, with_settings
 from etcd_dr.domain.nodes.etcd import Launch, refuse_forced
 from etcd_dr.domain.nodes.report import NodeReport
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 
 PROPERTIES = "LoadState,ActiveState,SubState,MainPID,User,Group,WorkingDirectory,ExecStart,Environment,EnvironmentFiles"
@@ -55,7 +56,7 @@ if [ ! -e "$ran" ]; then
   settle "$4/$2"
 fi
 mkdir -p -- "$3/$1.d"
-printf '[Unit]\\n# Written by etcd-dr: kept down by recovery %s until it ends.\\nAssertPathExists=%s\\n' \\
+printf '[Unit]\\n# Written by etcd-dr. Recovery %s keeps this unit stopped until it finishes.\\nAssertPathExists=%s\\n' \\
   "$2" "/etcd-dr-recovery-$2-keeps-this-unit-down" > "$3/$1.d/zz-etcd-dr-$2.conf.part"
 mv -f -- "$3/$1.d/zz-etcd-dr-$2.conf.part" "$3/$1.d/zz-etcd-dr-$2.conf"
 settle "$3/$1.d/zz-etcd-dr-$2.conf" "$3/$1.d"
@@ -170,7 +171,15 @@ class Unit:
         command = self.command(environment)
         program = command[0] if command else ""
         is_etcd = PurePosixPath(program).name == "etcd"
-        hidden = hidden_by(program, script) if is_etcd else f"the unit starts {program or 'nothing'}, not etcd itself"
+        hidden = (
+            hidden_by(program, script)
+            if is_etcd
+            else (
+                f"the unit runs {program} instead of running etcd directly"
+                if program
+                else "the unit has no start command"
+            )
+        )
         variables = {name: value for name, value in environment.items() if name.startswith("ETCD_")}
         return program, EtcdSettings(command[1:] if is_etcd else (), variables, hidden=hidden)
 
@@ -293,7 +302,10 @@ def exec_start_as_written(cat: str, *, without: str) -> str:
 
 def joining_drop_in(exec_start: str, flags: Sequence[str], *, environment_file: str | None) -> str:
     """Return the drop-in that starts the same command with more flags, and with variables from a file."""
-    lines = ["# Written by etcd-dr: etcd joins an existing cluster. `recover abort` removes this.", "[Service]"]
+    lines = [
+        "# Written by etcd-dr so that etcd joins an existing cluster. `etcd-dr recover abort` removes this file.",
+        "[Service]",
+    ]
     if flags:
         lines += ["ExecStart=", f"ExecStart={' '.join([exec_start, *map(_quoted, flags)])}"]
     if environment_file is not None:
@@ -353,7 +365,9 @@ class SystemdService(EtcdService):
             writers={_name(name): writer.main_pid != 0 for name, writer in writers if writer.exists},
         )
         if not unit.exists:
-            return replace(seen, why_unknown="" if probe.is_for_doctor else f"there is no unit {self._unit}"), None
+            return replace(
+                seen, why_unknown="" if probe.is_for_doctor else f"the unit {self._unit} does not exist"
+            ), None
         program, settings, files = read_settings(
             unit,
             lambda names: probe.read_files(*names),
@@ -408,7 +422,7 @@ class SystemdService(EtcdService):
 
     def _write_joining(self, settings: EtcdSettings, joins: Mapping[str, Sequence[str]]) -> None:
         if settings.problem:
-            raise self.visit.fault(f"etcd cannot be started to join: {settings.problem}")
+            raise self.visit.fault(f"cannot start etcd as a joining member: {settings.problem}")
         how = settings.joining(joins)
         cat = self.visit.output(_CAT, self._unit).decode(errors="replace")
         variables = None
@@ -423,19 +437,21 @@ class SystemdService(EtcdService):
     def _stop(self, name: str) -> bool:
         done = self.visit.wait(_STOP, *self._places(name))
         if done.status == scripts.STILL_RUNS:
-            raise self.visit.fault(f"{name} does not stop", next_step=_look_there(name))
+            raise self.visit.fault(f"timed out waiting for {name} to stop", next_step=_look_there(name))
         return done.output.strip() == b"yes"
 
     def _start(self, name: str) -> None:
         done = self.visit.wait(_START, *self._places(name))
         if done.status == scripts.IN_THE_WAY:
             raise self.visit.fault(
-                f"{name} is kept down by another recovery: {done.output.decode().strip()}",
-                next_step="Finish or abort that one first: etcd-dr recover status",
+                f"another recovery is preventing {name} from starting (drop-in file {done.output.decode().strip()})",
+                next_step=hint(
+                    "Finish or abort the other recovery first. To find it, run:", ShellCommand("etcd-dr recover status")
+                ),
             )
         if done.status == scripts.IS_ABSENT:
             raise self.visit.fault(
-                f"{name} was started and has no process",
+                f"{name} was started, but it has no running process",
                 next_step=_look_there(name),
                 context=self.visit.last_words(_LOG, self._unit),
             )
@@ -452,4 +468,8 @@ def _name(unit: str) -> str:
 
 
 def _look_there(unit: str) -> str:
-    return f"Look at it there: systemctl status {unit}; journalctl -u {unit} -n 50"
+    return hint(
+        "Check the unit and its log on the node:",
+        ShellCommand(f"systemctl status {unit}"),
+        ShellCommand(f"journalctl -u {unit} -n 50"),
+    )

@@ -78,7 +78,7 @@ def refuse_unpaused(owners: Iterable[Owner], *, statefulset: str) -> None:
     """Raise OwnerActive unless all are paused."""
     if active := [owner for owner in owners if not owner.is_paused]:
         raise OwnerActive(
-            "cannot confirm that all controllers and scripts that modify the StatefulSet or its data are paused: "
+            "controllers or scripts that could interfere with a recovery are not confirmed as paused: "
             f"{', '.join(owner.title for owner in active)}",
             subject=f"StatefulSet {statefulset}",
             next_step=hint(*to_pause(active), "Nothing was changed. After they are paused, try again."),

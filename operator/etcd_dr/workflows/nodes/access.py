@@ -7,6 +7,7 @@ from contextlib import closing
 
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.errors import EtcdError, Failure, NodeError, NodeFault
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane, Node, TalosFleet
 
 _NODE_SECONDS = 20.0
@@ -25,7 +26,7 @@ def _check_node(node: Node) -> NodeAccess:
     except NodeError as error:
         return NodeAccess(node.name, node.place, Failure.of(error))
     if report.etcd is None:
-        failure = Failure(NodeFault.code, report.why_no_launch, "Check the node: etcd-dr doctor")
+        failure = Failure(NodeFault.code, report.why_no_launch, hint("Check the node:", ShellCommand("etcd-dr doctor")))
         return NodeAccess(node.name, node.place, failure)
     return NodeAccess(node.name, node.place)
 

@@ -26,6 +26,7 @@ from etcd_dr.domain.nodes.discovery import (
     with_unique_names,
 )
 from etcd_dr.errors import ConfigError
+from etcd_dr.hints import hint
 from etcd_dr.ports.discovery import NodeInspector
 
 ConfirmNodes = Callable[[Sequence[DiscoveredNode], Sequence[DiscoveredNode]], None]
@@ -139,11 +140,14 @@ def _raise_if_other_cluster(nodes: Sequence[DiscoveredNode], stored: Sequence[Li
         return
     stored_nodes = add_members([], stored)
     raise ConfigError(
-        f"the newest snapshot was taken on {_addresses(stored_nodes) or 'another machine'}, "
-        f"but the etcd found from here runs on {_addresses(nodes)}",
-        next_step="Check that this is the right store, then specify the nodes.\n"
-        f"To restore the snapshot's own nodes, add: {ssh_node_flags(stored_nodes) or '--ssh-node ADDRESS'}\n"
-        f"To replace the data of the cluster found here, add: {ssh_node_flags(with_unique_names(nodes))}",
+        f"the newest snapshot was taken on {_addresses(stored_nodes) or 'another machine'}, but the detected etcd "
+        f"cluster runs on {_addresses(nodes)}",
+        next_step=hint(
+            "Check that this is the right store, then specify the nodes.",
+            "To restore to the nodes where the snapshot was taken, add: "
+            f"{ssh_node_flags(stored_nodes) or '--ssh-node ADDRESS'}",
+            f"To replace the data of the detected cluster, add: {ssh_node_flags(with_unique_names(nodes))}",
+        ),
     )
 
 

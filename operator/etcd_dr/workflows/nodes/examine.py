@@ -74,9 +74,9 @@ def choose_named(known: Sequence[NodeSection], words: Collection[str]) -> list[s
     unknown = [word for word in words if word not in addresses and word not in addresses.values()]
     if unknown:
         raise UsageError(
-            "is no node of the configuration",
+            "the node is not in the configuration",
             subject=unknown[0][:80],
-            next_step=f"Known are: {', '.join(addresses)}",
+            next_step=f"Specify one of the configured nodes: {', '.join(addresses)}",
         )
     return [name for name, address in addresses.items() if {name, address} & set(words)]
 
@@ -188,7 +188,7 @@ def examine_hosts(
 
 
 def _silent(node: ExaminedNode, deadline: float) -> NodeReport:
-    return NodeReport(node.name, failure=Failure(NodeUnreachable.code, f"no answer within {deadline:g} s"))
+    return NodeReport(node.name, failure=Failure(NodeUnreachable.code, f"no response within {deadline:g} s"))
 
 
 def _resource(kind: talos.ResourceKind, resource_id: str) -> Question:
@@ -232,13 +232,13 @@ def _data(node: TalosNode, left: float) -> DataState:
     database = next((row for row in snap if row.name.rpartition("/")[2] == "db"), None)
     wals = [row for row in wal if row.name.endswith(".wal")]
     rows = [*wals, *([database] if database else [])]
-    damage = "" if database is not None else "there is no database"
+    damage = "" if database is not None else "the database is missing"
     return DataState(
         talos.DATA_DIRECTORY,
         exists=True,
         has_wal=bool(wals),
         database_bytes=database.size_bytes if database else 0,
-        damage=damage if wals else "there is no WAL",
+        damage=damage if wals else "the WAL is missing",
         written_at=max((row.modified_at for row in rows if row.modified_at is not None), default=None),
     )
 
@@ -315,7 +315,7 @@ def examine_talos(
         nodes = tuple(look.so_far() for look in looks)
         judged = rounds.judged() if rounds is not None else None
         if rounds is not None and judged is None:
-            silence = Answer[Any].failed(Failure(MemberTimeout.code, f"no answer within {deadline:g} s"))
+            silence = Answer[Any].failed(Failure(MemberTimeout.code, f"no response within {deadline:g} s"))
             nodes = tuple(replace(node, status=silence, members=silence) for node in nodes)
     finally:
         for look in looks:
@@ -371,7 +371,7 @@ class _NodeLook:
         version = self._answers.get("version", NOT_ASKED)
         if version.failure_code in _NO_CONNECTION:
             return TalosReport(self.node.address, **dict.fromkeys(_QUESTIONS, version))
-        answers, silence = dict(self._answers), Failure(MemberTimeout.code, f"no answer within {self.deadline:g} s")
+        answers, silence = dict(self._answers), Failure(MemberTimeout.code, f"no response within {self.deadline:g} s")
         for question, _ in self.lanes:
             if question:
                 answers.setdefault(question, Answer.failed(silence))

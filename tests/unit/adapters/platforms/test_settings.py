@@ -100,6 +100,14 @@ def test_config_file_is_changed_to_join() -> None:
     assert config_to_join(changed, {"m1": ["http://a:2380"]}) == changed
 
 
+def test_a_config_file_that_an_earlier_release_changed_to_join_stays_identical() -> None:
+    members = {"m1": ["http://a:2380"]}
+    settings = config_to_join(b"name: m1\n", members).partition(b"\n")[2]
+    earlier = b"# Changed by etcd-dr, so that this member could join. The file as it was lies beside it.\n" + settings
+
+    assert config_to_join(earlier, members) == earlier
+
+
 @pytest.mark.parametrize(
     ("arguments", "environment", "is_forced"),
     [
