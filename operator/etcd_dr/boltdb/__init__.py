@@ -22,6 +22,7 @@ Every proof of this product rests on this package, so its rules are strict:
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -32,6 +33,7 @@ from etcd_dr.boltdb.worker_pool import WORTHWHILE_BYTES, worker_pool
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.database import Examination, HashKv
 from etcd_dr.errors import SnapshotDamaged
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.boltdb.peek import FileVersions
@@ -90,9 +92,15 @@ def examine(
             status = examination(source_bytes, pool, wanted=wanted, findings=findings, stop=stop)
         trailer = trailer_check.outcome(stop)
         if not trailer.present:
-            findings.warning("trailer.absent", "end of file", "no SHA-256 trailer: not a snapshot stream, or cut off")
+            findings.warning(
+                "trailer.absent",
+                "end of file",
+                "no trailing SHA-256 checksum (the file is truncated, or was not saved through the snapshot API)",
+            )
         if trailer.matches is False:
-            findings.error("trailer.mismatch", "end of file", "the SHA-256 of the bytes is not the one that was sent")
+            findings.error(
+                "trailer.mismatch", "end of file", "the trailing SHA-256 checksum does not match the file contents"
+            )
         return Examination(status, findings.listed, trailer, source_bytes.size, findings.suppressed_count)
 
 
@@ -225,7 +233,10 @@ def _read_by_pages(source: Source, *, in_place: bool = True) -> Iterator[ReadAt]
             raise SnapshotDamaged(
                 f"the database is damaged: {error}",
                 subject=source_bytes.name,
-                next_step=f"List everything that is wrong with it: etcd-dr snapshot status '{source_bytes.name}'",
+                next_step=hint(
+                    "List all problems in the file:",
+                    ShellCommand(f"etcd-dr snapshot status {shlex.quote(source_bytes.name)}"),
+                ),
             ) from error
         finally:
             view.release()

@@ -48,6 +48,7 @@ from etcd_dr.boltdb.tree import (
 )
 from etcd_dr.boltdb.window import Window
 
+_ROOT_BUCKET = "root bucket"
 _MAX_NESTING = 16
 
 _LEAVES_AT_ONCE = 64
@@ -131,13 +132,11 @@ class Entry:
 
 def _root_buckets(pages: Pages, root: int) -> list[Bucket]:
     """Return the top-level buckets in order of their names."""
-    leaves = walk(pages, root, order=ByteKeys, where="root bucket")
+    leaves = walk(pages, root, order=ByteKeys, where=_ROOT_BUCKET)
     buckets = []
-    for entry in entries(pages, leaves, where="root bucket"):
+    for entry in entries(pages, leaves, where=_ROOT_BUCKET):
         if entry.bucket is None:
-            pages.findings.error(
-                "root.record", f"root bucket, {shown(entry.key)}", "a record where only buckets belong"
-            )
+            pages.findings.error("root.record", f"root bucket, {shown(entry.key)}", "expected a bucket, found a record")
         else:
             buckets.append(entry.bucket)
     return buckets
@@ -182,7 +181,7 @@ def entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[E
             is_below_fence = leaf + 1 == len(leaves) or key < leaves.fence.values[leaf + 1]
             if not is_in_place or key < low or not is_below_fence:
                 place = f"{where}, page {leaves.page[leaf]}"
-                pages.findings.error("key.order", place, f"{shown(key)} is outside its place")
+                pages.findings.error("key.order", place, f"key {shown(key)} is out of order")
             last_key = key
             page, value, at = int(leaves.page[leaf]), view[start + key_size : end], start + key_size + to_file[owner]
             yield _entry(pages, key, value, flags=flags, start=at, page=page, where=where)
@@ -199,19 +198,23 @@ def check_nested(pages: Pages, bucket: Bucket) -> None:
     while waiting:
         nested, depth = waiting.pop()
         if depth > _MAX_NESTING:
-            pages.findings.lost("bucket.depth", nested.where, f"nested deeper than {_MAX_NESTING} buckets")
+            pages.findings.lost(
+                "bucket.depth", nested.where, f"buckets are nested more than {_MAX_NESTING} levels deep"
+            )
             continue
         waiting.extend((entry.bucket, depth + 1) for entry in entries_of(pages, nested) if entry.bucket is not None)
 
 
 def _entry(pages: Pages, key: bytes, value: memoryview, *, flags: int, start: int, page: int, where: str) -> Entry:
     if flags & ~BUCKET_FLAG:
-        pages.findings.error("element.flags", f"{where}, page {page}, {shown(key)}", f"flags are {flags:#x}")
+        pages.findings.error(
+            "element.flags", f"{where}, page {page}, {shown(key)}", f"invalid element flags {flags:#x}"
+        )
     if not flags & BUCKET_FLAG:
         return Entry(key, value, offset=start)
-    place = f"{where}, {shown(key)}" if where != "root bucket" else f"bucket {_plain(key)}"
+    place = f"{where}, {shown(key)}" if where != _ROOT_BUCKET else f"bucket {_plain(key)}"
     if len(value) < IN_BUCKET.size:
-        pages.findings.lost("bucket.malformed", place, f"its entry has {len(value)} bytes, fewer than 16")
+        pages.findings.lost("bucket.malformed", place, f"the bucket header is too short ({len(value)} of 16 bytes)")
         return Entry(key, pages.image.view[0:0])
     root, _ = IN_BUCKET.unpack_from(value)
     return Entry(key, pages.image.view[0:0], Bucket(key, place, root, page, start, len(value)))
@@ -223,14 +226,18 @@ def _plain(name: bytes) -> str:
 
 def _inline_count(pages: Pages, bucket: Bucket, offset: int, size: int) -> int | None:
     if size < HEADER_BYTES:
-        pages.findings.lost("bucket.malformed", bucket.where, f"{size} bytes hold no inline page")
+        pages.findings.lost(
+            "bucket.malformed", bucket.where, f"the inline page is too short ({size} of at least {HEADER_BYTES} bytes)"
+        )
         return None
     _, flags, count, _ = PAGE_HEADER.unpack_from(pages.image.view, offset)
     if flags != LEAF_FLAG:
-        pages.findings.lost("page.type", bucket.where, f"flags of the inline page are {flags:#06x}, expected a leaf")
+        pages.findings.lost("page.type", bucket.where, f"invalid inline page flags {flags:#06x}, expected a leaf page")
         return None
     if HEADER_BYTES + ELEMENT_BYTES * count > size:
-        pages.findings.lost("page.count", bucket.where, f"{count} elements do not fit into the inline page")
+        pages.findings.lost(
+            "page.count", bucket.where, f"the element count ({count}) exceeds the capacity of the inline page"
+        )
         return None
     return int(count)
 
@@ -241,19 +248,21 @@ def _claim_freelist(pages: Pages, meta: Meta) -> Words | None:
         return None
     place, findings = f"freelist, page {meta.freelist}", pages.findings
     if meta.freelist >= pages.limit:
-        findings.error("page.missing", place, "lies beyond the end of the file")
+        findings.error("page.missing", place, "the page is beyond the end of the file")
         return None
     offset = meta.freelist * pages.page_size
     page_id, flags, count, overflow = PAGE_HEADER.unpack_from(pages.image.view, offset)
     span = slice(meta.freelist, meta.freelist + 1 + overflow)
     if page_id != meta.freelist:
-        findings.error("page.self_id", place, f"says it is page {page_id}")
+        findings.error("page.self_id", place, f"the page header has the wrong page ID ({page_id})")
     elif flags != FREELIST_FLAG:
-        findings.error("page.type", place, f"flags are {flags:#06x}, expected a freelist")
+        findings.error("page.type", place, f"invalid page flags {flags:#06x}, expected a freelist page")
     elif span.stop > pages.limit:
-        findings.error("page.overflow", place, f"{overflow} overflow pages reach beyond page {pages.limit - 1}")
+        findings.error(
+            "page.overflow", place, f"the overflow count ({overflow}) extends beyond the last page ({pages.limit - 1})"
+        )
     elif pages.claimed[span].any():
-        findings.error("page.shared", place, "is referred to more than once")
+        findings.error("page.shared", place, "the page is referenced more than once")
     else:
         pages.claimed[span] = True
         return _listed_free(pages, offset, count, (1 + overflow) * pages.page_size, place)
@@ -265,18 +274,18 @@ def check_freelist(pages: Pages, free: Words) -> None:
     findings = pages.findings
     outside = (free < 2) | (free >= pages.limit)
     for index in findings.sample(np.flatnonzero(outside)):
-        findings.error("freelist.bounds", "freelist", f"page {int(free[index])} is no page of the file")
+        findings.error("freelist.bounds", "freelist", f"page {int(free[index])} is out of bounds")
     listed = np.sort(free[~outside].astype(np.int64))
     for index in findings.sample(np.flatnonzero(listed[1:] == listed[:-1])):
-        findings.error("freelist.double", f"page {listed[index]}", "is listed as free twice")
+        findings.error("freelist.double", f"page {listed[index]}", "the page appears in the freelist twice")
     for index in findings.sample(np.flatnonzero(pages.claimed[listed])):
-        findings.error("freelist.reachable", f"page {listed[index]}", "is listed as free and in use")
+        findings.error("freelist.reachable", f"page {listed[index]}", "the page is in use but appears in the freelist")
     if findings.is_incomplete:
         return  # What a damaged page refers to is unknown, and would all count as leaked.
     accounted = pages.claimed.copy()
     accounted[listed] = True
     for page in findings.sample(np.flatnonzero(~accounted)):
-        findings.error("freelist.leaked", f"page {page}", "is neither free nor in use")
+        findings.error("freelist.leaked", f"page {page}", "the page is neither in use nor in the freelist")
 
 
 def _listed_free(pages: Pages, offset: int, count: int, span: int, place: str) -> Words | None:
@@ -286,7 +295,7 @@ def _listed_free(pages: Pages, offset: int, count: int, span: int, place: str) -
     if count == _COUNT_IS_FIRST:
         begin, count = 1, int(words[0])
     if count > room - begin:
-        pages.findings.error("freelist.count", place, f"{count} entries do not fit into the page")
+        pages.findings.error("freelist.count", place, f"the entry count ({count}) exceeds the capacity of the page")
         return None
     return words[begin : begin + count]
 
@@ -328,7 +337,12 @@ def _check_size(source: OpenedSource, meta: Meta, findings: Findings) -> None:
         findings.lost(
             "file.truncated",
             f"byte {source.data_size}",
-            f"{meta.high_water} pages of {meta.page_size} bytes need {needed} bytes, {needed - source.data_size} are missing",
+            f"the file is truncated: {meta.high_water} pages of {meta.page_size} bytes require {needed} bytes "
+            f"({needed - source.data_size} missing)",
         )
     elif source.has_trailer and source.data_size > needed:
-        findings.warning("file.excess", f"byte {needed}", f"{source.data_size - needed} bytes before the trailer")
+        findings.warning(
+            "file.excess",
+            f"byte {needed}",
+            f"unexpected data between the last page and the checksum ({source.data_size - needed} bytes)",
+        )

@@ -81,7 +81,7 @@ def _read_member(key: bytes, value: bytes) -> Member:
     member_id = _hex_id(key)
     document = _json_object(value)
     if document.get("id") != member_id:
-        raise _Unfit(f"the value is about another member: {str(document.get('id'))[:40]}")
+        raise _Unfit(f"the member ID in the value ({str(document.get('id'))[:40]}) does not match the key")
     return Member(
         id=member_id,
         name=_text(document.get("name", "")),
@@ -106,39 +106,39 @@ def _alarm(contents: Contents, key: bytes, _value: bytes) -> None:
 def _lease(contents: Contents, key: bytes, value: bytes) -> None:
     contents.lease_count += 1
     if len(key) != 8:
-        raise _Unfit(f"a lease id has 8 bytes, not {len(key)}")
+        raise _Unfit(f"invalid lease ID length {len(key)}, expected 8 bytes")
     lease = message_of(value).integers
     if lease.get(1, 0) != int.from_bytes(key):
-        raise _Unfit(f"the value is about another lease: {signed(lease.get(1, 0)):016x}")
+        raise _Unfit(f"the lease ID in the value ({signed(lease.get(1, 0)):016x}) does not match the key")
 
 
 def _hex_id(key: bytes) -> int:
     if not 1 <= len(key) <= 16 or not all(byte in b"0123456789abcdef" for byte in key):
-        raise _Unfit("the key is no member id")
+        raise _Unfit("the key is not a valid member ID")
     return int(key, 16)
 
 
 def _json_object(value: bytes) -> dict[str, object]:
     if len(value) > _MAX_JSON_BYTES:
-        raise _Unfit("too long to be what etcd writes there")
+        raise _Unfit("the value is too large")
     try:
         document = json.loads(value)
     except (ValueError, RecursionError) as error:
-        raise _Unfit("the value is no JSON") from error
+        raise _Unfit("the value is not valid JSON") from error
     if not isinstance(document, dict):
-        raise _Unfit("the value is no JSON object")
+        raise _Unfit("the value is not a JSON object")
     return document
 
 
 def _flag(value: bytes) -> bool:
     if value not in (b"\x00", b"\x01"):
-        raise _Unfit(f"neither on nor off: {shown(value)}")
+        raise _Unfit(f"invalid boolean value {shown(value)}")
     return value == b"\x01"
 
 
 def _text(value: object) -> str:
     if not isinstance(value, str):
-        raise _Unfit("a text is something else")
+        raise _Unfit("expected a string")
     return value
 
 
@@ -151,19 +151,19 @@ def _texts(value: object) -> tuple[str, ...]:
     if value is None:
         return ()
     if not isinstance(value, list):
-        raise _Unfit("a list is something else")
+        raise _Unfit("expected a list")
     return tuple(_text(item) for item in value)
 
 
 def _number(value: bytes) -> int:
     if len(value) != 8:
-        raise _Unfit(f"a number has 8 bytes, not {len(value)}")
+        raise _Unfit(f"invalid integer length {len(value)}, expected 8 bytes")
     return int.from_bytes(value)
 
 
 def _revision(value: bytes) -> int:
     if len(value) != 17 or value[8:9] != b"_" or value[0] >= 0x80:
-        raise _Unfit(f"{shown(value)} is no revision")
+        raise _Unfit(f"invalid revision {shown(value)}")
     return int.from_bytes(value[:8])
 
 
@@ -171,7 +171,7 @@ def _read_version(value: bytes) -> str:
     """Return a stored version, as `3.5.0`. Raises ValueError."""
     text = value.decode("ascii", errors="replace")
     if not _VERSION.fullmatch(text):
-        raise _Unfit(f"{shown(value)} is no version")
+        raise _Unfit(f"invalid version {shown(value)}")
     return text
 
 
@@ -183,7 +183,7 @@ def open_downgrade(value: bytes) -> str | None:
 
 def _append(listed: list[T], item: T) -> None:
     if len(listed) >= _MAX_LISTED:
-        raise _Unfit(f"more than {_MAX_LISTED} of them")
+        raise _Unfit(f"the bucket has more than {_MAX_LISTED} entries")
     listed.append(item)
 
 

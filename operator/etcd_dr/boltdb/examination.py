@@ -28,6 +28,7 @@ database in which little changed is compared in little time.
 
 from __future__ import annotations
 
+import shlex
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
@@ -57,6 +58,7 @@ from etcd_dr.boltdb.worker_pool import WorkerPool, spill_for
 from etcd_dr.domain.database import DatabaseStatus, HashKv, key_of
 from etcd_dr.domain.snapshots.usage import Figures, Usage
 from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
+from etcd_dr.hints import ShellCommand, hint
 
 _META_BUCKET = b"meta"
 _REVISION_KEY = struct.Struct(">Qcq")  # main, '_', sub (mvcc/revision.go)
@@ -132,7 +134,7 @@ def examination(
     if key_bucket is None:
         pool.stop()
         if not findings.is_incomplete:
-            findings.error("bucket.missing", "root bucket", "no bucket `key`: not a database of etcd")
+            findings.error("bucket.missing", "root bucket", "not an etcd database: bucket `key` is missing")
         _read_small_buckets(database, reading)
     else:
         _read_all_buckets(database, SharedReader(database.pages, key_bucket, pool, stop=stop), reading, wanted)
@@ -245,7 +247,10 @@ def _hash_kv(
         live = sum(result.live_count for result in reader.perform(MarkDropped(end, before_bump)))
     if live == 0 and not before_bump:
         if finished_compaction != compact_revision and reader.records_up_to(compact_revision - 1):
-            raise _Inconclusive(f"no key is alive at revision {revision}, and older records are still stored")
+            raise _Inconclusive(
+                f"cannot compute HashKV: there are no live keys at revision {revision}, and older records have not "
+                "been compacted yet"
+            )
         compacted = 0
     checksum = crc32c(KEY_BUCKET)
     for result in reader.hash_up_to(end=end, compacted=compacted, compact_revision=compact_revision):
@@ -283,7 +288,7 @@ def hash_kv_of(
         raise RevisionUnavailable(
             str(reason),
             subject=source.name,
-            next_step="Compare at a later revision, once the cluster holds a key or its compaction has finished.",
+            next_step="Compare at a later revision, after a key has been written or the compaction has finished.",
             context={"reason": "inconclusive", "revision": at_r, "compact_revision": at_c},
         ) from None
 
@@ -293,10 +298,10 @@ def open_records(source: OpenedSource, findings: Findings, *, in_place: bool = T
     database = open_database(source, findings, in_place=in_place)
     bucket = database.bucket(KEY_BUCKET) if database is not None else None
     if bucket is None and not findings.error_count:
-        findings.lost("bucket.missing", "root bucket", "no bucket `key`: not a database of etcd")
+        findings.lost("bucket.missing", "root bucket", "not an etcd database: bucket `key` is missing")
     need_whole(source, findings)
     if database is None or bucket is None:
-        raise AssertionError("that is a finding")
+        raise AssertionError("a missing database or bucket must be reported as a finding")
     return database, bucket
 
 
@@ -308,7 +313,9 @@ def need_whole(source: OpenedSource, findings: Findings) -> None:
     raise SnapshotDamaged(
         f"the database is damaged: {first.where}: {first.detail}",
         subject=source.name,
-        next_step=f"List everything that is wrong with it: etcd-dr snapshot status '{source.name}'",
+        next_step=hint(
+            "List all problems in the file:", ShellCommand(f"etcd-dr snapshot status {shlex.quote(source.name)}")
+        ),
         context={"code": first.code, "findings": findings.error_count},
     )
 
@@ -324,17 +331,18 @@ def _must_be_answerable(
     }
     if revision > current:
         raise RevisionUnavailable(
-            f"revision {revision} is later than the file's last one, {current}",
+            f"revision {revision} is later than the last revision in the file ({current})",
             subject=source.name,
-            next_step="Take a newer snapshot, or ask for an earlier revision.",
+            next_step="Take a newer snapshot, or specify an earlier revision.",
             context={**context, "reason": "future"},
         )
     if compact_revision < contents.compact_revision or revision < compact_revision:
         raise RevisionUnavailable(
-            f"the file cannot answer for revision {revision} compacted at {compact_revision}: "
-            f"it is compacted at {contents.compact_revision} itself",
+            f"cannot compute HashKV for revision {revision} with compact revision {compact_revision}: the file's "
+            f"compact revision is {contents.compact_revision}",
             subject=source.name,
-            next_step="Ask the member for the file's own revision, and use the compact revision of its answer.",
+            next_step="Request HashKV from the member at the file's revision, and use the compact revision from the "
+            "response.",
             context={**context, "reason": "compacted"},
         )
 

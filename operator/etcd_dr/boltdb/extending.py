@@ -17,6 +17,7 @@ written anew, too. Pages are filled to nine tenths, as bbolt fills what only gro
 from __future__ import annotations
 
 import os
+import shlex
 import struct
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -52,6 +53,7 @@ from etcd_dr.boltdb.single_pages import (
 )
 from etcd_dr.boltdb.tree import BRANCH_ELEMENTS, PAGE_HEADERS, Ints
 from etcd_dr.errors import SnapshotDamaged
+from etcd_dr.hints import ShellCommand, hint
 
 _MOST_ELEMENTS = 0xFFFF
 _META_HEAD = struct.Struct("<IIIIQQQQQ")  # magic, version, page size, flags, root, sequence, freelist, pages, txid
@@ -144,9 +146,11 @@ def extend_database(
             )
         except PeekFailed as error:
             raise SnapshotDamaged(
-                f"changes cannot be put behind it: {error}",
+                f"cannot append changes to the database: {error}",
                 subject=str(path),
-                next_step=f"List everything that is wrong with it: etcd-dr snapshot status '{path}'",
+                next_step=hint(
+                    "List all problems in the file:", ShellCommand(f"etcd-dr snapshot status {shlex.quote(str(path))}")
+                ),
             ) from error
 
 
@@ -167,7 +171,7 @@ class _Extension:
         head = os.pread(descriptor, HEAD_BYTES, 0)
         meta = read_meta(memoryview(head), data_size=size, findings=Findings())
         if meta is None:
-            raise PeekFailed("it has no valid meta page")
+            raise PeekFailed("no valid meta page")
         self._meta: Meta = meta
         self._pages = PageReader(lambda offset, count: os.pread(descriptor, count, offset), meta)
         self._next_page = meta.high_water
@@ -187,7 +191,7 @@ class _Extension:
             for element in leaves_below(self._pages, self._meta.root)
         }
         if b"key" not in entries:
-            raise PeekFailed("it has no bucket `key`")
+            raise PeekFailed("bucket `key` is missing")
         entries[b"key"] = self._bucket(b"key", self._grown(entries[b"key"][2], records, left_out))
         for name, content in small.items():
             rows = ((0, key, value) for key, value in sorted(content.items()))
@@ -209,7 +213,7 @@ class _Extension:
     def _grown(self, entry: bytes, records: NewRecords, left_out: LeftOut | None) -> int:
         """Return the new root of a bucket to which the records were added on the right."""
         if len(entry) < IN_BUCKET.size:
-            raise PeekFailed("a bucket's entry is too short")
+            raise PeekFailed("a bucket header is too short")
         root: int = IN_BUCKET.unpack_from(entry)[0]
         if left_out is not None:
             added = [*self._new_leaves(left_out.old), *self._new_leaves(records.rows, left_out.new)]

@@ -306,7 +306,7 @@ def _check_order(records: Records, leaves: Leaves[RevisionKeys], leaf: Ints, fin
     falling[firsts] |= records.keys.take(firsts).before(low)
     falling[lasts] |= ~records.keys.take(lasts).before(_upper(leaves, leaf[owner[lasts]]))
     for row in findings.sample(np.flatnonzero(falling)):
-        detail = f"{records.keys.text(row)} is outside its place"
+        detail = f"{records.keys.text(row)} is out of order"
         findings.error("key.order", _place(records, row), detail)
 
 
@@ -328,7 +328,7 @@ def _report_malformed_keys(
         start, size = int(elements.start[row]), int(elements.key_size[row])
         key = image.view[start : start + size]
         place = f"{WHERE}, page {spans.page[elements.owner[row]]}"
-        findings.lost("key.malformed", place, f"{shown(key)} is no revision")
+        findings.lost("key.malformed", place, f"key {shown(key)} is not a valid revision")
 
 
 def _without_buckets(elements: Elements, spans: PageSpans, findings: Findings) -> Elements:
@@ -336,9 +336,9 @@ def _without_buckets(elements: Elements, spans: PageSpans, findings: Findings) -
     for row in findings.sample(np.flatnonzero(elements.extra != 0)):
         place = f"{WHERE}, page {spans.page[elements.owner[row]]}"
         if is_bucket[row]:
-            findings.lost("record.bucket", place, "a bucket where only records belong")
+            findings.lost("record.bucket", place, "expected a record, found a nested bucket")
         else:
-            findings.error("element.flags", place, f"flags are {int(elements.extra[row]):#x}")
+            findings.error("element.flags", place, f"invalid element flags {int(elements.extra[row]):#x}")
     return elements.kept(~is_bucket)
 
 

@@ -174,7 +174,9 @@ def judged(value: memoryview, *, main: int, is_tombstone: bool) -> tuple[str, st
         return None
     create, mod, version = (signed(found.integers.get(number, 0)) for number in (2, 3, 4))
     if mod != main or not 1 <= create <= mod or version < 1:
-        detail = f"create revision {create}, mod revision {mod}, version {version} at revision {main}"
+        detail = (
+            f"inconsistent record at revision {main}: create revision {create}, mod revision {mod}, version {version}"
+        )
         return "record.implausible", detail
     return None
 
@@ -184,7 +186,7 @@ def _fields_once(value: memoryview) -> Message:
     if message.repeated is not None:
         raise Malformed(f"field {message.repeated} appears twice")
     if 1 not in message.texts:
-        raise Malformed("no key")
+        raise Malformed("the record has no key")
     if 5 in message.integers or any(number in message.texts for number in _INTEGER_FIELDS):
         raise Malformed("a field has the wrong type")
     return message

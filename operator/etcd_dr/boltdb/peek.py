@@ -40,6 +40,7 @@ from etcd_dr.boltdb.single_pages import (
 from etcd_dr.boltdb.source import TRAILER_BYTES, TRAILER_MODULUS
 from etcd_dr.domain.database import DatabasePeek, KeyVersion, StoredVersions, key_of
 from etcd_dr.errors import RevisionUnavailable
+from etcd_dr.hints import ShellCommand, hint
 
 _FILLERS = b"\0\t\n\r\x1a \xff"
 _CHUNK_BYTES = 1 << 20
@@ -67,7 +68,7 @@ def peek(read_at: ReadAt, *, is_in_use: bool = False) -> DatabasePeek:
         term=contents.term,
     )
     if is_in_use and _newest_txid(read_at) != pages.txid:
-        raise PeekFailed("it was written to while it was read")
+        raise PeekFailed("the database was modified while it was being read")
     return found
 
 
@@ -124,8 +125,8 @@ def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
     buckets = {element.key: element.value for element in leaves_below(pages, meta.root) if element.is_bucket}
     if b"key" not in buckets or b"meta" not in buckets:
         if not any(True for bucket in buckets.values() for _ in _records_in(pages, bucket)):
-            raise NothingWritten("nothing was ever written to it")
-        raise PeekFailed("it has no bucket `key` or no bucket `meta`, so it is not etcd's")
+            raise NothingWritten("the database has never been written to")
+        raise PeekFailed("not an etcd database: bucket `key` or bucket `meta` is missing")
     return pages, buckets
 
 
@@ -173,7 +174,7 @@ def leaves_below(pages: PageReader, root: int) -> Iterator[Element]:
         number, depth = waiting.pop()
         seen += 1
         if depth > MAX_DEPTH or seen > 1000:
-            raise PeekFailed("a small bucket's tree has no end")
+            raise PeekFailed("the page tree of a metadata bucket is too large or contains a cycle")
         page = pages.page(number)
         if page.is_branch:
             waiting.extend((element.child, depth + 1) for element in reversed(list(page.elements())))
@@ -201,14 +202,14 @@ def _last_key(pages: PageReader, bucket: bytes) -> bytes | None:
         return None
     key = page.element(page.count - 1).key
     if len(key) not in (17, 18) or key[8:9] != b"_":
-        raise PeekFailed("the last record of bucket `key` is not a revision")
+        raise PeekFailed("the last key in bucket `key` is not a valid revision")
     return key
 
 
 def _opened_bucket(bucket: bytes) -> tuple[Page | None, int]:
     """Return the page that lies in the bucket's entry itself, or the number of its root page."""
     if len(bucket) < IN_BUCKET.size:
-        raise PeekFailed("a bucket's entry is too short")
+        raise PeekFailed("a bucket header is too short")
     root, _ = IN_BUCKET.unpack_from(bucket)
     return (None, root) if root else (Page(bucket[IN_BUCKET.size :]), 0)
 
@@ -320,8 +321,12 @@ class FileVersions:
         """
         if (earliest := min(wanted.values(), default=self.compact_revision)) < self.compact_revision:
             raise RevisionUnavailable(
-                f"revision {earliest} was compacted: the database begins at {self.compact_revision}",
-                next_step="An older snapshot may have it: etcd-dr snapshot list",
+                f"revision {earliest} has been compacted (the database history starts at revision "
+                f"{self.compact_revision})",
+                next_step=hint(
+                    "An older snapshot may contain this revision. List the snapshots:",
+                    ShellCommand("etcd-dr snapshot list"),
+                ),
                 context={"reason": "compacted", "revision": earliest, "compact_revision": self.compact_revision},
             )
         missing, found = dict(wanted), {}

@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from etcd_dr.domain.database import Damage, DamageSeverity
+from etcd_dr.domain.text import count
 
 if TYPE_CHECKING:
     from etcd_dr.boltdb.tree import Ints
@@ -169,13 +170,15 @@ class _Unfit(Exception):
 def read_meta(view: memoryview, *, data_size: int, findings: Findings) -> Meta | None:
     """Return the meta that counts, or None (with an error) when neither page holds a valid one."""
     if data_size < 2 * _PAGE_SIZES[0]:
-        findings.lost("file.too_short", "file", f"{data_size} bytes cannot hold two meta pages")
+        findings.lost(
+            "file.too_short", "file", f"the file is too small for two meta pages ({count(data_size, 'byte')})"
+        )
         return None
     try:
         page_size = _page_size(view[:data_size])
     except _Unfit as unfit:
         code, detail = unfit.args
-        findings.lost(code, "page 0 and page 1", f"no valid meta page; on page 0 {detail}")
+        findings.lost(code, "page 0 and page 1", f"no valid meta page (page 0: {detail})")
         return None
     valid: list[Meta] = []
     for number in (0, 1):
@@ -183,14 +186,16 @@ def read_meta(view: memoryview, *, data_size: int, findings: Findings) -> Meta |
         try:
             valid.append(_meta_at(view, offset, page_size=page_size))
         except _Unfit as unfit:
-            findings.warning(unfit.args[0], place, f"{unfit.args[1]}; the other meta page is valid")
+            findings.warning(unfit.args[0], place, f"{unfit.args[1]} (the other meta page is valid)")
             continue
         # bbolt opens a file whose meta is sound under a damaged page header, and so do we.
         page_id, flags, _, _ = PAGE_HEADER.unpack_from(view, offset)
         if page_id != number:
-            findings.warning("page.self_id", place, f"says it is page {page_id}; the meta on it is valid")
+            findings.warning(
+                "page.self_id", place, f"the page header has the wrong page ID ({page_id}), but the metadata is valid"
+            )
         elif flags != META_FLAG:
-            detail = f"flags are {flags:#06x}, a meta page has {META_FLAG:#06x}; the meta on it is valid"
+            detail = f"invalid page flags {flags:#06x} (expected {META_FLAG:#06x}), but the metadata is valid"
             findings.warning("page.type", place, detail)
     return max(valid, key=lambda meta: meta.txid)
 
@@ -212,23 +217,25 @@ def _meta_at(view: memoryview, offset: int, *, page_size: int | None = None) -> 
     """Return the meta of the page at a byte offset; `page_size` is the other one's. Raises _Unfit."""
     raw = bytes(view[offset + PAGE_HEADER.size : offset + _META_END])
     if len(raw) < _META.size:
-        raise _Unfit("file.truncated", "the file ends before it")
+        raise _Unfit("file.truncated", "the meta page is truncated")
     magic, version, own_size, _, root, _, freelist, high_water, txid, checksum = _META.unpack(raw)
     if magic != MAGIC:
-        raise _Unfit("meta.magic", f"magic is {magic:#010x}, bbolt's is {MAGIC:#010x}")
+        raise _Unfit("meta.magic", f"invalid magic number {magic:#010x}, expected {MAGIC:#010x}")
     if version != VERSION:
-        raise _Unfit("meta.version", f"version is {version}, only {VERSION} is known")
+        raise _Unfit("meta.version", f"unsupported bbolt format version {version}, expected {VERSION}")
     if checksum != fnv1a(raw[:56]):
-        raise _Unfit("meta.checksum", f"checksum is {checksum:#018x}, content gives {fnv1a(raw[:56]):#018x}")
+        raise _Unfit("meta.checksum", f"checksum mismatch: stored {checksum:#018x}, computed {fnv1a(raw[:56]):#018x}")
     if own_size not in _PAGE_SIZES:
-        raise _Unfit("meta.page_size", f"page size is {own_size}")
+        raise _Unfit("meta.page_size", f"invalid page size {own_size}")
     # What bbolt would never write (meta.go, Write).
     if not 2 <= root < high_water:
-        raise _Unfit("meta.root", f"root is page {root}, high water is {high_water}")
+        raise _Unfit("meta.root", f"root page {root} is out of bounds for high-water mark {high_water}")
     if freelist != NO_FREELIST and not 2 <= freelist < high_water:
-        raise _Unfit("meta.freelist", f"freelist is page {freelist}, high water is {high_water}")
+        raise _Unfit("meta.freelist", f"freelist page {freelist} is out of bounds for high-water mark {high_water}")
     if page_size not in (None, own_size):
-        raise _Unfit("meta.page_size", f"page size is {own_size}, the other says {page_size}")
+        raise _Unfit(
+            "meta.page_size", f"page size {own_size} does not match page size {page_size} in the other meta page"
+        )
     return Meta(own_size, root, freelist, high_water, txid)
 
 
@@ -258,15 +265,15 @@ class Page:
     def __init__(self, raw: bytes | memoryview, *, number: int | None = None) -> None:
         self._raw, self._number = raw, number
         if len(raw) < PAGE_HEADER.size:
-            raise PeekFailed(f"{self._where} is cut off")
+            raise PeekFailed(f"{self._where} is truncated")
         _, flags, self.count, _ = PAGE_HEADER.unpack_from(raw)
         self.is_branch: bool = flags == BRANCH_FLAG
         if flags not in (BRANCH_FLAG, LEAF_FLAG):
-            raise PeekFailed(f"{self._where} is neither a branch nor a leaf (flags {flags:#06x})")
+            raise PeekFailed(f"{self._where} is neither a branch page nor a leaf page (flags {flags:#06x})")
         if self.count == 0 and self.is_branch:
-            raise PeekFailed(f"{self._where} is a branch without children")
+            raise PeekFailed(f"{self._where} is a branch page with no children")
         if PAGE_HEADER.size + 16 * self.count > len(raw):
-            raise PeekFailed(f"{self._where} has no room for its {self.count} elements")
+            raise PeekFailed(f"{self._where} is too small for its element count ({self.count})")
 
     @property
     def _where(self) -> str:
@@ -282,7 +289,7 @@ class Page:
             child = 0
         start = at + position
         if start + key_size + value_size > len(self._raw):
-            raise PeekFailed(f"{self._where}, element {number}, reaches outside of its page")
+            raise PeekFailed(f"element {number} of {self._where} extends beyond the page")
         key = bytes(self._raw[start : start + key_size])
         value = bytes(self._raw[start + key_size : start + key_size + value_size])
         return Element(key, value, bool(flags & BUCKET_FLAG), child)
@@ -308,7 +315,7 @@ class Page:
             middle = at + position + key_size
             end = middle + value_size
             if end > size:
-                raise PeekFailed(f"{self._where} has an element that reaches outside of it")
+                raise PeekFailed(f"an element of {self._where} extends beyond the page")
             found.append((bytes(raw[middle - key_size : middle]), raw[middle:end]))
         return found
 
@@ -327,17 +334,17 @@ class PageReader:
     def page(self, number: int) -> Page:
         size = self._meta.page_size
         if not 2 <= number < self._meta.high_water:
-            raise PeekFailed(f"page {number} lies outside of the file ({self._meta.high_water} pages)")
+            raise PeekFailed(f"page {number} is out of bounds (the file has {self._meta.high_water} pages)")
         raw = self._read_at(number * size, size)
         if len(raw) < size:
-            raise PeekFailed(f"the file ends before page {number}")
+            raise PeekFailed(f"the file is truncated before the end of page {number}")
         said, _, _, overflow = PAGE_HEADER.unpack_from(raw)
         if said != number:
-            raise PeekFailed(f"page {number} says that it is page {said}")
+            raise PeekFailed(f"page {number} has the wrong page ID ({said}) in its header")
         if overflow:
             if overflow * size > _MAX_PAGE_BYTES or number + overflow >= self._meta.high_water:
-                raise PeekFailed(f"page {number} claims {overflow} pages more, which are not there")
+                raise PeekFailed(f"page {number} has an invalid overflow count ({overflow})")
             raw = self._read_at(number * size, (1 + overflow) * size)
             if len(raw) < (1 + overflow) * size:
-                raise PeekFailed(f"the file ends within page {number}")
+                raise PeekFailed(f"the file is truncated in the overflow pages of page {number}")
         return Page(raw, number=number)

@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import mmap
 import os
+import shlex
 import stat
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -24,6 +25,7 @@ from pathlib import Path
 
 from etcd_dr.domain.database import Trailer
 from etcd_dr.errors import Cancelled, FileUnreadable
+from etcd_dr.hints import ShellCommand, hint
 
 TRAILER_BYTES = 32  # as in domain/snapshots/stream.py, which would take as long to load as all of this
 TRAILER_MODULUS = 512
@@ -78,9 +80,9 @@ class OpenedSource:
 def not_read_whole(name: str) -> FileUnreadable:
     """Return the error for bytes that were there when the file was opened, and cannot be had."""
     return FileUnreadable(
-        "the file shrank, or the disk could not read all of it",
+        "cannot read the entire file: it was truncated while open, or a disk read failed",
         subject=name,
-        next_step="Look for input/output errors: dmesg | tail",
+        next_step=hint("Check the kernel log for I/O errors:", ShellCommand("dmesg | tail")),
     )
 
 
@@ -121,7 +123,10 @@ def _open_regular(path: Path) -> int:
         raise FileUnreadable(
             "not a regular file",
             subject=str(path),
-            next_step="Name the database file itself, for example: etcd-dr snapshot status member/snap/db",
+            next_step=hint(
+                "Specify the path of the database file. For example:",
+                ShellCommand("etcd-dr snapshot status member/snap/db"),
+            ),
         )
     return fd
 
@@ -129,9 +134,9 @@ def _open_regular(path: Path) -> int:
 def _unreadable(path: Path, error: OSError | ValueError) -> FileUnreadable:
     reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
     return FileUnreadable(
-        f"cannot be read: {reason.lower()}",
+        f"cannot read the file: {reason.lower()}",
         subject=str(path),
-        next_step=f"Check the name and the permissions: ls -l '{path}'",
+        next_step=hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}")),
     )
 
 
@@ -204,4 +209,4 @@ class TrailerCheck:
 
     def _look(self) -> None:
         if self._is_given_up:
-            raise Cancelled("the trailer was not read to its end")
+            raise Cancelled("checksum verification was canceled")

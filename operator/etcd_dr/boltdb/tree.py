@@ -38,6 +38,7 @@ from numpy.typing import NDArray
 
 from etcd_dr.boltdb.single_pages import BRANCH_FLAG, LEAF_FLAG, Findings, shown
 from etcd_dr.boltdb.window import Window
+from etcd_dr.domain.text import for_count
 
 if TYPE_CHECKING:
     from etcd_dr.boltdb.buckets import ByteKeys
@@ -201,23 +202,31 @@ def _is_readable(
     start, end = elements.start[first : first + count], elements.end[first : first + count]
     outside = np.flatnonzero((start < begin) | (end > page_end))
     if len(outside):
-        findings.lost("element.bounds", f"{where}, element {outside[0]}", f"{len(outside)} of {count} reach outside")
+        findings.lost(
+            "element.bounds",
+            f"{where}, element {outside[0]}",
+            f"{len(outside)} of {count} elements {for_count(len(outside), 'is', 'are')} out of bounds",
+        )
         return False
     by_place = np.argsort(start, kind="stable")
     if (end[by_place][:-1] > start[by_place][1:]).any():
-        findings.lost("element.overlap", where, "elements share bytes")
+        findings.lost("element.overlap", where, "elements overlap")
         return False
     gap = int(start[0]) - begin
     if gap and gap % ELEMENT_BYTES == 0 and (start[1:] == end[:-1]).all():
         findings.lost(
-            "page.count", where, f"{count} elements, but room for {count + gap // ELEMENT_BYTES} before the data"
+            "page.count",
+            where,
+            f"the element count is {count}, but the element table has {count + gap // ELEMENT_BYTES} slots",
         )
         return False
     empty = int((elements.key_size[first : first + count] == 0).sum())
     if empty:
-        findings.error("key.empty", where, f"{empty} keys without a byte")
+        findings.error("key.empty", where, f"the page has {empty} empty {for_count(empty, 'key', 'keys')}")
     if gap or (start[1:] != end[:-1]).any():
-        findings.warning("page.layout", where, "whole, but not laid out as bbolt does it")
+        findings.warning(
+            "page.layout", where, "the page is intact, but its layout differs from the standard bbolt layout"
+        )
     return True
 
 
@@ -425,7 +434,7 @@ def _to_the_leaves(pages: Pages, level: _Level[K], levels_left: int, *, where: s
     while levels_left and level.branch.any():
         level, levels_left = _next_level(pages, level, where=where), levels_left - 1
     if level.branch.any():
-        pages.findings.lost("tree.depth", where, f"deeper than {MAX_DEPTH} levels")
+        pages.findings.lost("tree.depth", where, f"the tree is more than {MAX_DEPTH} levels deep")
         level = level.kept(~level.branch)
     return Leaves(level.page, level.lower, level.fence, level.spans(pages.page_size))
 
@@ -502,7 +511,7 @@ def _check_separator_form(
         page = part.page[elements.owner[index]]
         start, size = int(elements.start[index]), int(elements.key_size[index])
         key = image.view[start : start + size]
-        findings.error("key.malformed", f"{where}, page {page}", f"separator {shown(key)} is no revision")
+        findings.error("key.malformed", f"{where}, page {page}", f"separator key {shown(key)} is not a valid revision")
 
 
 def _check_separators(pages: Pages, level: _Level[K], parent: Ints, lower: K, is_first: Flags, *, where: str) -> None:
@@ -518,7 +527,7 @@ def _check_separators(pages: Pages, level: _Level[K], parent: Ints, lower: K, is
         pages.findings.error(
             "key.order",
             f"{where}, page {level.page[parent[index]]}",
-            f"separator {lower.text(index)} is outside its place",
+            f"separator key {lower.text(index)} is out of order",
         )
 
 
@@ -556,10 +565,12 @@ def _report_outside(pages: Pages, ids: Words, *, where: str) -> None:
     for index in pages.findings.sample(np.flatnonzero((ids < 2) | (ids >= pages.limit))):
         page = int(ids[index])
         if 2 <= page < pages.high_water:
-            pages.findings.lost("page.missing", f"{where}, page {page}", "lies beyond the end of the file")
+            pages.findings.lost("page.missing", f"{where}, page {page}", "the page is beyond the end of the file")
         else:
             pages.findings.lost(
-                "page.out_of_bounds", f"{where}, page {page}", f"pages in use are 2 to {pages.high_water - 1}"
+                "page.out_of_bounds",
+                f"{where}, page {page}",
+                f"the page ID is outside the valid range of 2 to {pages.high_water - 1}",
             )
 
 
@@ -567,15 +578,17 @@ def _report_header(pages: Pages, page: int, header: np.void, *, where: str) -> N
     place = f"{where}, page {page}"
     flags, count, overflow = int(header["flags"]), int(header["count"]), int(header["overflow"])
     if int(header["id"]) != page:
-        pages.findings.lost("page.self_id", place, f"says it is page {int(header['id'])}")
+        pages.findings.lost("page.self_id", place, f"the page header has the wrong page ID ({int(header['id'])})")
     elif flags not in (BRANCH_FLAG, LEAF_FLAG):
-        pages.findings.lost("page.type", place, f"flags are {flags:#06x}, expected a branch or a leaf")
+        pages.findings.lost("page.type", place, f"invalid page flags {flags:#06x}, expected a branch or leaf page")
     elif page + overflow >= pages.limit:
-        pages.findings.lost("page.overflow", place, f"{overflow} overflow pages reach beyond page {pages.limit - 1}")
+        pages.findings.lost(
+            "page.overflow", place, f"the overflow count ({overflow}) extends beyond the last page ({pages.limit - 1})"
+        )
     elif count == 0:
-        pages.findings.lost("page.empty", place, "has no elements")
+        pages.findings.lost("page.empty", place, "the page has no elements")
     else:
-        pages.findings.lost("page.count", place, f"{count} elements do not fit into the page")
+        pages.findings.lost("page.count", place, f"the element count ({count}) exceeds the capacity of the page")
 
 
 def claim(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
@@ -601,7 +614,7 @@ def _claimed_singly(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> 
     for index, (begin, more) in enumerate(zip(page.tolist(), overflow.tolist(), strict=True)):
         if pages.claimed[begin : begin + more + 1].any():
             free[index] = False
-            pages.findings.lost("page.shared", f"{where}, page {begin}", "is referred to more than once")
+            pages.findings.lost("page.shared", f"{where}, page {begin}", "the page is referenced more than once")
         else:
             pages.claimed[begin : begin + more + 1] = True
     return free

@@ -56,7 +56,7 @@ class Cancellation(Protocol):
 def raise_if_cancelled(cancellation: Cancellation) -> None:
     """Raise Cancelled once the work was asked to stop."""
     if cancellation.is_cancelled:
-        raise Cancelled(f"stopped on request ({cancellation.reason})")
+        raise Cancelled(f"the operation was canceled ({cancellation.reason})")
 
 
 class EventSink(Protocol):

@@ -112,12 +112,16 @@ def check_new_directory(directory: Path) -> None:
     """Raise UsageError where it has anything in it already, or nothing to stand in."""
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise UsageError(
-            "exists already and is not an empty directory",
+            "the destination already exists and is not an empty directory",
             subject=str(directory),
-            next_step="Name a new directory: nothing is written over.",
+            next_step="Specify a new directory. etcd-dr does not overwrite existing files.",
         )
     if not directory.parent.is_dir():
-        raise UsageError("is not a directory", subject=str(directory.parent), next_step="Make it first.")
+        raise UsageError(
+            "the parent directory does not exist or is not a directory",
+            subject=str(directory.parent),
+            next_step="Create the parent directory first.",
+        )
 
 
 class ScratchDirectories(Protocol):

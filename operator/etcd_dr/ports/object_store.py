@@ -34,12 +34,13 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 from etcd_dr.domain.signatures import NOT_ASKED, SignedRecord, Vouching
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.domain.snapshots.hidden import HiddenObject
     from etcd_dr.domain.snapshots.lifecycle import LifecycleAction
 
-MAKE_ONE = "Make one that signs: etcd-dr keygen --signing --to signing.key"
+MAKE_ONE = hint("To create a signing key, run:", ShellCommand("etcd-dr keygen --signing --to signing.key"))
 OnOmitted = Callable[[str], object]
 Write = Callable[[bytes], object]
 
@@ -267,9 +268,9 @@ class Signatures(Protocol):
 def no_signing_key() -> ConfigError:
     """Return the error for what cannot be done without a signature."""
     return ConfigError(
-        "nothing is known to sign with",
+        "no signing key is configured",
         subject="trust.signing_key",
-        next_step=f"{MAKE_ONE}; then name it: --signing-key signing.key",
+        next_step=hint(MAKE_ONE, "Then specify the key with --signing-key signing.key."),
     )
 
 
