@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, CompanionLimits, companion_name, permission_bits
 from etcd_dr.domain.snapshots.manifest import MissingCompanion
+from etcd_dr.domain.text import count
 from etcd_dr.errors import ConfigError, NodeError, NodeUnreachable
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 from etcd_dr.ports.machine import GatheredFiles
@@ -51,7 +52,7 @@ class LocalFiles:
                 missing[path] = _reason(error)
                 continue
             if len(files) == limits.files:
-                missing[path] = f"more than {limits.files} files"
+                missing[path] = f"the limit of {count(limits.files, 'file')} was reached"
                 break
             files[path] = CompanionFile(name, mode, body)
             left -= len(body)
@@ -64,7 +65,7 @@ class LocalFiles:
         for pattern in self._patterns:
             found = sorted(map(str, Path("/").glob(pattern.lstrip("/")))) if _MAGIC & set(pattern) else [pattern]
             if not found:
-                missing[pattern] = "nothing matches"
+                missing[pattern] = "no files match the pattern"
             for path in found:
                 yield from _files_of(path, missing) if Path(path).is_dir() else [path]
 
@@ -84,10 +85,10 @@ def _read(path: str, *, limit_bytes: int) -> tuple[int, bytes]:
     with os.fdopen(descriptor, "rb") as file:
         facts = os.fstat(descriptor)
         if not stat.S_ISREG(facts.st_mode):
-            raise ValueError("is no regular file")
+            raise ValueError("not a regular file")
         body = file.read(limit_bytes + 1)
     if len(body) > limit_bytes:
-        raise ValueError(f"does not fit into the {limit_bytes} bytes that are left of companions.max_total_bytes")
+        raise ValueError(f"the file exceeds the remaining {count(limit_bytes, 'byte')} of companions.max_total_bytes")
     return permission_bits(facts.st_mode), body
 
 
@@ -136,7 +137,7 @@ class NodeFiles:
                 files.append(CompanionFile(companion_name(node.name, path), mode, body))
                 left -= len(body)
             elif path in self._needed:
-                missing.append((path, "does not exist"))
+                missing.append((path, "the file does not exist"))
         return GatheredFiles(
             tuple(files), tuple(MissingCompanion(name=f"{node.name}{path}", reason=reason) for path, reason in missing)
         )

@@ -24,6 +24,7 @@ from __future__ import annotations
 import codecs
 import contextlib
 import os
+import shlex
 import socket
 import ssl
 from collections.abc import Callable, Iterator, Sequence
@@ -43,6 +44,7 @@ from etcd_dr.config.connections import EtcdInPods, EtcdSection, in_brackets
 from etcd_dr.domain.health.observation import Certificate, CertificateRole
 from etcd_dr.domain.text import as_utf8, host_and_port
 from etcd_dr.errors import ConfigError, EtcdError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.linux import memfd_create
 
 if TYPE_CHECKING:
@@ -206,9 +208,9 @@ def parse_endpoint(url: str) -> Endpoint:
         parts = urlsplit(url)
         if parts.username is not None or parts.password is not None:
             raise ConfigError(
-                "holds a user name or password",
+                "the endpoint URL must not contain a username or password",
                 subject=f"{parts.scheme}://...@{parts.hostname}",
-                next_step="Leave it out of the URL: set username, and put the password into password_file.",
+                next_step="Remove the credentials from the URL. Set username and password_file instead.",
             )
         if (
             parts.scheme in ("http", "https")
@@ -219,11 +221,13 @@ def parse_endpoint(url: str) -> Endpoint:
             host = parts.hostname.replace("%25", "%")  # before the zone of a link-local address (RFC 6874)
             return Endpoint(url=url, host=host, port=parts.port, uses_tls=parts.scheme == "https")
     if right := in_brackets(url):
-        raise ConfigError("is not an endpoint", subject=url, next_step=f"An IPv6 address needs brackets: {right}")
+        raise ConfigError(
+            "invalid endpoint URL", subject=url, next_step=f"Enclose the IPv6 address in brackets: {right}"
+        )
     raise ConfigError(
-        "is not an endpoint",
+        "invalid endpoint URL",
         subject=url,
-        next_step="Write it as https://host:port, or http://host:port where etcd serves without TLS.",
+        next_step="Use the format https://host:port, or http://host:port if etcd does not use TLS.",
     )
 
 
@@ -266,10 +270,13 @@ def read_tls_material(section: EtcdSection) -> TlsMaterial:
         identity = _read_pair(section.cert, section.key) or _read_pair(section.cert, section.key)
         if identity is None:
             raise ConfigError(
-                f"is not the key of the certificate in {section.cert}",
+                f"the private key does not match the certificate in {section.cert}",
                 subject=str(section.key),
-                next_step="Give a certificate and a key that were made together; compare their public keys with: "
-                f"{openssl_on(section.cert, 'x509 -noout -pubkey')}; {openssl_on(section.key, 'pkey -pubout')}",
+                next_step=hint(
+                    "Specify a matching certificate and private key.",
+                    openssl_hint("Show the public key of the certificate", section.cert, "x509 -noout -pubkey"),
+                    openssl_hint("Compare it with the public key of the key file", section.key, "pkey -pubout"),
+                ),
             )
     return TlsMaterial(section.cacert, ca_pem, identity, section.server_name, section.insecure_skip_tls_verify)
 
@@ -278,9 +285,10 @@ def password_of(section: EtcdSection) -> str:
     """Return the password of the configured user. Raises ConfigError."""
     if section.password_file is None:
         raise ConfigError(
-            f"user {section.username} has no password_file",
+            f"password_file is not set for user {section.username}",
             subject="etcd",
-            next_step="Put the password into a file that only this user can read, and name it in password_file.",
+            next_step="Save the password in a file that only the current user can read, and set password_file to "
+            "its path.",
         )
     return read_password(section.password_file)
 
@@ -291,18 +299,24 @@ def read_password(path: Path) -> str:
         password = _read(path, what="password file").decode()
     except UnicodeDecodeError as error:
         raise ConfigError(
-            "is not UTF-8 text", subject=str(path), next_step="Put the password alone into it."
+            "the password file is not valid UTF-8",
+            subject=str(path),
+            next_step="Save the password as UTF-8 text, with nothing else in the file.",
         ) from error
     password, _, rest = password.partition("\n")
     password = password.removesuffix("\r")
     if rest.strip():
         raise ConfigError(
-            "holds several lines",
+            "the password file contains more than one line",
             subject=str(path),
-            next_step="Put the etcd user's password alone into its first line.",
+            next_step="Put the etcd user's password on the first line, and remove all other lines.",
         )
     if not password:
-        raise ConfigError("is empty", subject=str(path), next_step="Put the etcd user's password alone into it.")
+        raise ConfigError(
+            "the password file is empty",
+            subject=str(path),
+            next_step="Save the etcd user's password in the file, with no other content.",
+        )
     return password
 
 
@@ -340,7 +354,9 @@ def read_certificates(path: Path, role: CertificateRole) -> tuple[Certificate, .
     """Return what our client certificate says, or each authority in the CA file. Raises ConfigError."""
     is_ca = role is CertificateRole.CA
     what = "CA file" if is_ca else "client certificate"
-    found = _certificates(_read(path, what=what), path, what=what)[: _MAX_AUTHORITIES if is_ca else 1]
+    found = _certificates(_read(path, what=what, rejects_utf16=not is_ca), path, what=what)[
+        : _MAX_AUTHORITIES if is_ca else 1
+    ]
     with _usable(path, what=what):
         return tuple(described(certificate, role, str(path)) for certificate in found)
 
@@ -405,24 +421,27 @@ def _showing_ours(context: ssl.SSLContext, material: TlsMaterial | None, protoco
 
 def _read_pair(cert_file: Path, key_file: Path) -> ClientIdentity | None:
     """Return None where the certificate and the key have different public keys."""
-    certificate_pem = _read(cert_file, what="client certificate")
-    key_pem = _read(key_file, what="client key")
+    certificate_pem = _read(cert_file, what="client certificate", rejects_utf16=True)
+    key_pem = _read(key_file, what="client key", rejects_utf16=True)
     leaf = _certificates(certificate_pem, cert_file, what="client certificate")[0]
     if _public_bytes(leaf.public_key()) != _public_bytes(_private_key(key_pem, key_file).public_key()):
         return None
     return ClientIdentity(cert_file, key_file, leaf, certificate_pem, key_pem)
 
 
-def _read(path: Path, *, what: str) -> bytes:
+def _read(path: Path, *, what: str, rejects_utf16: bool = False) -> bytes:
     if isinstance(path, HeldFile):
         return path.body
-    check = f"Check the path and its rights with: ls -lL {path}"
+    check = hint("Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(path))}"))
     body = read_named(path, f"the {what}", kind=ConfigError, next_step=check)
-    if what.startswith("client") and body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+    if rejects_utf16 and body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         raise ConfigError(  # OpenSSL reads these files itself
-            f"the {what} is UTF-16 text, as PowerShell writes it",
+            f"the {what} is encoded as UTF-16 (the PowerShell default) instead of UTF-8",
             subject=str(path),
-            next_step=f"Write it anew as UTF-8: iconv -f UTF-16 -t UTF-8 {path} > NEW-FILE",
+            next_step=hint(
+                "Convert the file to UTF-8:",
+                ShellCommand(f"iconv -f UTF-16 -t UTF-8 {shlex.quote(str(path))} > NEW-FILE"),
+            ),
         )
     return as_utf8(body)
 
@@ -434,9 +453,9 @@ def _certificates(pem: bytes, path: Path, *, what: str) -> list[x509.Certificate
     try:
         return x509.load_pem_x509_certificates(pem)
     except (ValueError, UnsupportedAlgorithm) as error:
-        hint = " (it holds a private key)" if b"PRIVATE KEY-----" in pem else ""
+        key_note = " (the file contains a private key)" if b"PRIVATE KEY-----" in pem else ""
         raise ConfigError(
-            f"the {what} holds no PEM certificate that can be read{hint}",
+            f"no valid PEM certificate found in the {what}{key_note}",
             subject=str(path),
             next_step=_look_at(path),
         ) from error
@@ -449,26 +468,27 @@ def _usable(path: Path | None, *, what: str) -> Iterator[None]:
         yield
     except (OSError, ValueError) as error:
         raise ConfigError(
-            f"the {what} cannot be used: {getattr(error, 'strerror', None) or error}",
-            subject=str(path or "this machine's authorities"),
-            next_step=_look_at(path) if path else "Name the CA that signed etcd's certificates: --cacert FILE",
+            f"cannot load the {what}: {getattr(error, 'strerror', None) or error}",
+            subject=str(path or "system CA bundle"),
+            next_step=_look_at(path) if path else "Specify the CA that signed etcd's certificates with --cacert FILE.",
         ) from error
 
 
 def _look_at(path: Path) -> str:
-    return f"See what it is with: {openssl_on(path, 'x509 -noout -subject -dates')}"
+    return openssl_hint("Inspect the file", path, "x509 -noout -subject -dates")
 
 
-def openssl_on(path: Path, words: str) -> str:
-    """Return a command that has openssl read a file."""
-    if not isinstance(path, HeldFile):
-        return f"openssl {words} -in {path}"
-    from etcd_dr.domain.nodes.clients import printed_by  # noqa: PLC0415 - only for etcd in pods
+def openssl_hint(instruction: str, path: Path, arguments: str) -> str:
+    """Return a hint with the command that runs openssl on a local file, a key of a Secret, or a file on a node."""
+    file = str(path)
+    if isinstance(path, HeldFile):
+        from etcd_dr.domain.nodes.clients import printed_by  # noqa: PLC0415 - only for etcd in pods
 
-    if command := printed_by(str(path)):
-        return f"{command} | openssl {words}"
-    node, _, file = str(path).partition(":")
-    return f"openssl {words} -in {file} (on {node})"
+        if command := printed_by(file):
+            return hint(f"{instruction}:", ShellCommand(f"{command} | openssl {arguments}"))
+        node, _, file = file.partition(":")
+        instruction += f" on {node}"
+    return hint(f"{instruction}:", ShellCommand(f"openssl {arguments} -in {shlex.quote(file)}"))
 
 
 @lru_cache(maxsize=16)
@@ -483,13 +503,16 @@ def _private_key(pem: bytes, path: Path) -> PrivateKeyTypes:
         raise ConfigError(
             "the client key is encrypted with a passphrase",
             subject=str(path),
-            next_step=f"Write it without one, readable by this user only: openssl pkey -in {path} -out plain.key",
+            next_step=hint(
+                "Create a copy of the key without a passphrase, and make sure that only the current user can read it:",
+                ShellCommand(f"openssl pkey -in {shlex.quote(str(path))} -out plain.key"),
+            ),
         ) from error
     except (ValueError, UnsupportedAlgorithm) as error:
         raise ConfigError(
-            "the client key is not a PEM private key",
+            "the client key is not a valid PEM private key",
             subject=str(path),
-            next_step="Give the key that belongs to the client certificate, in PEM.",
+            next_step="Specify the private key of the client certificate, in PEM format.",
         ) from error
 
 
@@ -539,9 +562,9 @@ def why_not(
     try:
         connection = dial()
     except socket.gaierror as error:
-        return Reason("connect", f"the name {host} cannot be resolved: {error.strerror}")
+        return Reason("connect", f"cannot resolve host {host}: {error.strerror}")
     except TimeoutError:
-        silence = f"no connection within {seconds:g} s: the host is down, or a firewall drops the packets"
+        silence = f"connection timed out after {seconds:g} s (the host is down, or a firewall is dropping packets)"
         return Reason("connect", silence)
     except (OSError, UnicodeError) as error:
         return Reason("connect", plainly(getattr(error, "strerror", None) or error))
@@ -561,7 +584,7 @@ def _why_not_plain(connection: socket.socket, dial: Callable[[], socket.socket],
     answer = _answer_to(_HTTP2_GREETING, dial)
     if answer is None:
         return Reason("silent")
-    return Reason("not-etcd", "speaks HTTP/1 only") if answer.startswith(b"HTTP/") else None
+    return Reason("not-etcd", "supports only HTTP/1") if answer.startswith(b"HTTP/") else None
 
 
 def _why_not_tls(
@@ -577,7 +600,7 @@ def _why_not_tls(
         with context.wrap_socket(connection, server_hostname=name) as secured:
             has_shaken_hands = True
             if secured.selected_alpn_protocol() != "h2":
-                return Reason("not-etcd", "speaks TLS, but not HTTP/2")
+                return Reason("not-etcd", "supports TLS but not HTTP/2")
             # Greeting a server that has already refused us and closed would fail first, and hide its reason.
             secured.settimeout(min(_REFUSAL_SECONDS, seconds))
             with contextlib.suppress(TimeoutError):

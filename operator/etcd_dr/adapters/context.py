@@ -148,7 +148,9 @@ class CancellablePause:
             if not self._cancellation.is_cancelled:
                 woken.wait(seconds)
         if self._cancellation.is_cancelled:
-            raise Cancelled(f"stopped on request ({self._cancellation.reason})", next_step="Run it again.")
+            raise Cancelled(
+                f"the operation was canceled ({self._cancellation.reason})", next_step="Run the command again."
+            )
 
 
 def steady_allocator() -> None:

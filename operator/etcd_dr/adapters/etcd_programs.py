@@ -28,6 +28,7 @@ import json
 import os
 import re
 import secrets
+import shlex
 import shutil
 import signal
 import struct
@@ -54,6 +55,7 @@ from etcd_dr.errors import (
     ToolMissing,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 from etcd_dr.ports.machine import EtcdProgram, EtcdPrograms, ProgramName, RestoreOrder, find_restore_tools
 
@@ -68,7 +70,7 @@ _META_HEAD = struct.Struct("<IIIIQQQQQ")  # magic, version, page size, flags, ro
 _ELEMENT = struct.Struct("<IIII")  # flags, where the key begins, sizes of key and value
 _NO_ROOM = ("no space left on device", "disk quota exceeded", "file too large")
 _TAIL_CHARACTERS = 2000
-_FREE_SPACE = "Free some space: a restore needs the size of the database and 64 MB for its log."
+_FREE_SPACE = "Free disk space. A restore requires the size of the database plus 64 MB for the write-ahead log."
 _SHARES_UP_TO = (3, 7)
 """The newest minor whose log is known not to depend on the database (tests/real/test_shared_restore.py)."""
 # bbolt's complaints about a file: errors.go, and the panics of page.go, tx.go and freelist.go; a file that is shorter
@@ -172,11 +174,11 @@ def choose_program(
     chosen = choose_version(list(programs), server, must_bump=must_bump)
     if chosen is not None:
         return programs[chosen]
-    line = f"{server.major}.{server.minor}" if server else "any version"
-    ability = " that can raise the revision (3.4.27, 3.5.10, 3.6 and later can)" if must_bump else ""
+    line = f" {server.major}.{server.minor}" if server else ""
+    ability = " with support for --bump-revision (3.4.27+, 3.5.10+, or 3.6 and later)" if must_bump else ""
     listed, looked_in = ", ".join(map(str, sorted(programs))) or "none", ", ".join(places) or "nowhere"
     raise ToolMissing(
-        f"no {name} of {line}{ability} was found; found: {listed}; looked in: {looked_in}",
+        f"cannot find {name}{line}{ability} (versions found: {listed}; searched: {looked_in})",
         subject=name,
         next_step=get_programs(server),
         context={"found": listed, "looked_in": looked_in, "server": str(server) if server else None},
@@ -338,12 +340,13 @@ def restore_command(tool: EtcdProgram, order: RestoreOrder, *, data_dir: Path) -
     wrong = [name for name in names if not name or "," in name or "=" in name] + [url for url in urls if "," in url]
     if wrong:
         raise UsageError(
-            "cannot be written into --initial-cluster: a name has neither a comma nor an equals sign, a URL no comma",
+            "invalid value for --initial-cluster: a member name must not be empty or contain a comma or an equals "
+            "sign, and a URL must not contain a comma",
             subject=repr(wrong[0][:80]),
         )
     if set(order.initial_cluster.get(order.name, ())) != set(order.peer_urls):
         raise UsageError(
-            "its peer URLs are not those that the initial cluster has for it",
+            "the member's peer URLs do not match its entry in --initial-cluster",
             subject=order.name,
             context={"peer_urls": ",".join(order.peer_urls)},
         )
@@ -371,7 +374,7 @@ def explain(done: Completed, *, order: RestoreOrder, tool: EtcdProgram, place: s
     printed, tail = output.lower(), output[-_TAIL_CHARACTERS:]
     if any(words in printed for words in _NO_ROOM):
         return LocalStorageFull(
-            "no room is left for the restored data directory",
+            "not enough disk space for the restored data directory",
             subject=place,
             next_step=_FREE_SPACE,
             context={"output": tail},
@@ -379,17 +382,20 @@ def explain(done: Completed, *, order: RestoreOrder, tool: EtcdProgram, place: s
     problem = _problem(printed, done.status)
     if problem:
         return SnapshotDamaged(
-            f"{tool.name} {tool.version} refuses it: {problem}",
+            f"{tool.name} {tool.version} rejected the snapshot: {problem}",
             subject=str(order.source),
-            next_step=f"See what is wrong with it: etcd-dr snapshot status {order.source}",
+            next_step=hint(
+                "Inspect the snapshot file:", ShellCommand(f"etcd-dr snapshot status {shlex.quote(str(order.source))}")
+            ),
             context={"output": tail},
         )
-    how = f"was ended by signal {-done.status}" if done.status < 0 else f"ended with status {done.status}"
+    how = f"was killed by signal {-done.status}" if done.status < 0 else f"exited with status {done.status}"
     lines = [line.strip() for line in output.splitlines() if line.strip()]
     return ToolFailed(
-        f"snapshot restore {how}: {lines[-1][:300] if lines else 'it printed nothing'}",
+        f"{tool.name} snapshot restore {how}: {lines[-1][:300] if lines else 'no output'}",
         subject=f"{tool.path} ({tool.version})",
-        next_step="What it printed is in the context; the snapshot was not touched.",
+        next_step="The snapshot was not modified. To see the program's output, run the command again with "
+        "--log-level debug.",
         context={"output": tail, "status": done.status},
     )
 
@@ -397,18 +403,23 @@ def explain(done: Completed, *, order: RestoreOrder, tool: EtcdProgram, place: s
 def _problem(printed: str, status: int) -> str:
     """Return what is wrong with the snapshot, empty where it may be whole."""
     if "snapshot missing hash" in printed:  # v3_snapshot.go, copyAndVerifyDB
-        return "it has no sha256 trailer, as a file that was copied from a data directory or cut off"
+        return (
+            "snapshot missing hash (the file has no SHA-256 checksum, so it may be truncated or copied from a data "
+            "directory)"
+        )
     if "expected sha256" in printed:
-        return "its sha256 trailer does not match its bytes"
+        return "SHA-256 checksum mismatch"
     if any(words in printed for words in _BROKEN_FILE) or status in (-signal.SIGBUS, -signal.SIGSEGV):
-        return "its database cannot be read"
+        return "the database is unreadable"
     return ""
 
 
 def _check_source(source: Path) -> None:
     if not source.is_file() or not os.access(source, os.R_OK):
         raise FileUnreadable(
-            "is not a file that can be read", subject=str(source), next_step=f"Look at it: ls -l {source}"
+            "the snapshot is not a readable file",
+            subject=str(source),
+            next_step=hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(source))}")),
         )
 
 
@@ -416,7 +427,11 @@ def _make_way(data_dir: Path, *, unfinished: str) -> None:
     """Remove what earlier calls left unfinished; refuse a directory that is there."""
     if not data_dir.parent.is_dir():
         raise UsageError(
-            "is not a directory", subject=str(data_dir.parent), next_step=f"Make it first: mkdir -p {data_dir.parent}"
+            "the parent of the data directory does not exist or is not a directory",
+            subject=str(data_dir.parent),
+            next_step=hint(
+                "Create the directory first:", ShellCommand(f"mkdir -p {shlex.quote(str(data_dir.parent))}")
+            ),
         )
     for remains in data_dir.parent.glob(f"{glob.escape(unfinished)}*"):
         if remains.is_dir():
@@ -429,5 +444,10 @@ def _make_way(data_dir: Path, *, unfinished: str) -> None:
         return
     except OSError as error:
         raise UsageError(
-            "exists already", subject=str(data_dir), next_step=f"Move it aside first: mv {data_dir} {data_dir}.aside"
+            "the data directory already exists",
+            subject=str(data_dir),
+            next_step=hint(
+                "Rename the existing directory first:",
+                ShellCommand(shlex.join(["mv", str(data_dir), f"{data_dir}.aside"])),
+            ),
         ) from error

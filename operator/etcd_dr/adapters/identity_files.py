@@ -72,12 +72,14 @@ def _recipients(path: Path) -> Iterator[str]:
 
     lines = _lines(text)
     if not lines:
-        raise ValueError("no identity")
+        raise ValueError("the file contains no identities")
     for line in lines:
         try:
             yield str(x25519.Identity.from_str(line).to_public())
         except IdentityError:
-            raise ValueError("not an identity that tells its recipient") from None  # the library may quote the secret
+            raise ValueError(
+                "cannot derive the recipient from this identity"
+            ) from None  # the library may quote the secret
 
 
 def _ssh_recipient(text: str) -> str:
@@ -97,6 +99,6 @@ def _recipient_of_pem(text: str) -> str:
     try:
         key = serialization.load_pem_private_key(text.encode(), password=None)
     except (TypeError, UnsupportedAlgorithm):
-        raise ValueError("it has a passphrase, or is of another kind") from None
+        raise ValueError("the key is protected by a passphrase or has an unsupported type") from None
     public = key.public_key().public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
     return public.decode("ascii")

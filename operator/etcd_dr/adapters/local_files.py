@@ -28,14 +28,18 @@ from pathlib import Path
 from threading import Thread
 
 from etcd_dr.errors import EtcdDrError, FileExists, FileUnreadable, LocalStorageFull, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.linux import copy_file_range, memfd_create
 
 _NO_ROOM = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.ENOMEM}
 _NO_HARD_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK}
-_OTHER_PLACE = "Free some space, or choose another place for the file."
+_OTHER_PLACE = "Free disk space, or choose another location for the file."
 _COPIED_AT_ONCE = 16 << 20
 _FLUSHED_AT_ONCE = 256 << 20
-OTHER_SCRATCH_DIR = "Free some space, or name a larger directory with scratch_dir: (ETCD_DR_SCRATCH_DIR); in the chart: scratch.sizeLimit."
+OTHER_SCRATCH_DIR = (
+    "Free disk space, or set scratch_dir (ETCD_DR_SCRATCH_DIR) to a directory with more space. With the Helm chart, "
+    "increase scratch.sizeLimit."
+)
 _MARGIN_BYTES = 64 << 20
 _GROWTH = 0.05  # the database may have grown since its size was asked
 
@@ -49,7 +53,7 @@ def told_when_full(place: Path, *, next_step: str) -> Iterator[None]:
         if error.errno not in _NO_ROOM:
             raise
         raise LocalStorageFull(
-            f"no room is left: {_reason(error)}", subject=str(place), next_step=next_step, context=_context(error)
+            f"not enough disk space: {_reason(error)}", subject=str(place), next_step=next_step, context=_context(error)
         ) from error
 
 
@@ -61,9 +65,11 @@ def translated(place: Path, *, next_step: str) -> Iterator[None]:
             yield
     except OSError as error:
         raise FileUnreadable(
-            f"cannot be used: {_reason(error)}",
+            f"cannot access the path: {_reason(error)}",
             subject=str(place),
-            next_step=f"Check that it exists and is ours to write: ls -ld {place}",
+            next_step=hint(
+                "Check that the path exists and is writable:", ShellCommand(f"ls -ld {shlex.quote(str(place))}")
+            ),
             context=_context(error),
         ) from error
 
@@ -89,7 +95,7 @@ def read_named(
         with path.open("rb") as file:
             return file.read(limit_bytes)
     except OSError as error:
-        said = f"{what} cannot be read: {_reason(error)}".lstrip()
+        said = f"cannot read {what or 'the file'}: {_reason(error)}"
         raise kind(said, subject=str(path), next_step=next_step) from error
 
 
@@ -100,7 +106,8 @@ def check_room(directory: Path, needed_bytes: int, *, for_what: str, next_step: 
     free_bytes = stats.f_bavail * stats.f_frsize
     if stats.f_blocks and free_bytes < needed_bytes:  # some network file systems do not say how large they are
         raise LocalStorageFull(
-            f"{megabytes(free_bytes)} of {megabytes(stats.f_blocks * stats.f_frsize)} are free, {for_what} needs {megabytes(needed_bytes)}",
+            f"not enough disk space: {for_what} requires {megabytes(needed_bytes)}, but only {megabytes(free_bytes)} "
+            f"of {megabytes(stats.f_blocks * stats.f_frsize)} is free",
             subject=str(directory),
             next_step=next_step,
             context={"free_bytes": free_bytes, "needed_bytes": needed_bytes},
@@ -219,13 +226,17 @@ class PartFiles:
     def begin_file(self, destination: Path, *, overwrite: bool, expected_bytes: int = 0) -> OpenPart:
         if not destination.parent.is_dir():
             raise UsageError(
-                "is not a directory",
+                "the destination directory does not exist or is not a directory",
                 subject=str(destination.parent),
-                next_step=f"Make it first: mkdir -p {shlex.quote(str(destination.parent))}",
+                next_step=hint(
+                    "Create the directory first:", ShellCommand(f"mkdir -p {shlex.quote(str(destination.parent))}")
+                ),
             )
         if destination.is_dir():
             raise UsageError(
-                "is a directory", subject=str(destination), next_step=f"Name a file in it: {destination / 'etcd.db'}"
+                "the destination is a directory",
+                subject=str(destination),
+                next_step=f"Specify a file path, such as {destination / 'etcd.db'}.",
             )
         if not overwrite and os.path.lexists(destination):
             raise _exists(destination)
@@ -280,7 +291,7 @@ class OpenPart:
 
     def _open_descriptor(self) -> int:
         if self._descriptor is None:
-            raise AssertionError("the file was ended")
+            raise AssertionError("the file is already closed")
         return self._descriptor
 
     def _give_name(self) -> None:
@@ -319,7 +330,7 @@ def _flush(descriptor: int) -> None:
 
 def _exists(destination: Path) -> FileExists:
     return FileExists(
-        "exists already",
+        "the file already exists",
         subject=str(destination),
         next_step="Choose another name, or add --overwrite to replace the file.",
     )
@@ -342,7 +353,11 @@ class _LockedNames:
     def _when_full(self) -> str:
         """What to do where there is no room."""
         place = shlex.quote(str(self._directory))
-        return f"See what fills its disk: du -xhd2 $(findmnt -no TARGET -T {place})\n{OTHER_SCRATCH_DIR}"
+        return hint(
+            "Check the disk usage:",
+            ShellCommand(f"du -xhd2 $(findmnt -no TARGET -T {place})"),
+            OTHER_SCRATCH_DIR,
+        )
 
     def sweep(self) -> tuple[str, ...]:
         return self._sweep(self.kind)
@@ -438,7 +453,7 @@ class DirectoryScratch(_LockedNames):
     @contextmanager
     def create(self, *, expected_bytes: int) -> Iterator[OpenScratch]:
         expected_bytes = int(expected_bytes * (1 + _GROWTH))
-        descriptor, path = self._make_locked(expected_bytes, for_what="a scratch copy of the database")
+        descriptor, path = self._make_locked(expected_bytes, for_what="a temporary copy of the database")
         try:
             yield OpenScratch(descriptor, path, self._directory, when_full=self._when_full)
         finally:
@@ -460,9 +475,11 @@ class MemoryScratch:
     def create(self, *, expected_bytes: int) -> Iterator[OpenScratch]:
         if expected_bytes > self._limit_bytes:
             raise LocalStorageFull(
-                f"a database of {megabytes(expected_bytes)} does not fit into {megabytes(self._limit_bytes)}",
+                f"the database ({megabytes(expected_bytes)}) exceeds the in-memory limit of "
+                f"{megabytes(self._limit_bytes)}",
                 subject=self.place,
-                next_step="Let it use a directory: scratch: true, and scratch_dir: if the default is too small.",
+                next_step="Set `scratch: true` to use a directory instead of memory. If the default directory is "
+                "too small, also set scratch_dir.",
                 context={"limit_bytes": self._limit_bytes, "needed_bytes": expected_bytes},
             )
         descriptor = memfd_create("etcd-dr-scratch")

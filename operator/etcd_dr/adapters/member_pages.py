@@ -76,21 +76,21 @@ def _document(page: HttpAnswer, otherwise: str, *, needs: str = "") -> dict[str,
 
 def read_health(page: HttpAnswer) -> HttpHealth:
     """Return what /health says. Raises PageMalformed."""
-    said = _document(page, "/health is not etcd's JSON", needs="health")
+    said = _document(page, "/health did not return the JSON expected from etcd", needs="health")
     return HttpHealth(str(said["health"]).lower() == "true", str(said.get("reason", ""))[:_MAX_REASON])
 
 
 def read_command_line(page: HttpAnswer) -> tuple[str, ...]:
     """Return the words that etcd was started with. Raises PageMalformed."""
-    words = _document(page, "/debug/vars is not Go's JSON", needs="cmdline")["cmdline"]
+    words = _document(page, "/debug/vars did not return the expected expvar JSON", needs="cmdline")["cmdline"]
     if not isinstance(words, list):
-        raise PageMalformed("/debug/vars has no command line")
+        raise PageMalformed("/debug/vars did not return a command line")
     return tuple(map(str, words))
 
 
 def read_versions(page: HttpAnswer) -> StoredVersions:
     """Return what /version says. Raises PageMalformed."""
-    said = _document(page, "/version is not etcd's JSON")
+    said = _document(page, "/version did not return the JSON expected from etcd")
     return StoredVersions(
         *(str(said[name])[:_MAX_REASON] if said.get(name) else None for name in ("etcdcluster", "storage"))
     )
@@ -124,10 +124,10 @@ def read_metrics(page: HttpAnswer) -> MemberMetrics:
     try:
         samples = list(_samples(page.body.decode()))
         if not samples:
-            raise PageMalformed("/metrics has none of etcd's metrics")
+            raise PageMalformed("/metrics returned no etcd metrics")
         return _readings(samples)
     except (ValueError, KeyError, IndexError) as error:
-        raise PageMalformed("/metrics is not Prometheus text") from error
+        raise PageMalformed("/metrics did not return the Prometheus text format") from error
 
 
 def _readings(samples: list[Sample]) -> MemberMetrics:
@@ -162,7 +162,7 @@ def _samples(text: str) -> Iterator[Sample]:
     named = ((line.partition("{")[0].partition(" ")[0], line) for line in text.splitlines())
     wanted = [line for name, line in named if name in _NAMES or (name in _CALLS and _OF_SNAPSHOTS in line)]
     if len(wanted) > _MAX_SAMPLES:
-        raise PageMalformed(f"/metrics has more than {_MAX_SAMPLES} lines that matter")
+        raise PageMalformed(f"/metrics returned more than {_MAX_SAMPLES} relevant samples")
     for family in text_string_to_metric_families("\n".join(wanted) + "\n"):
         for sample in family.samples:
             if math.isfinite(sample.value):
@@ -182,5 +182,5 @@ def _labelled_ids(samples: list[Sample], name: str, label: str) -> list[tuple[in
     """Return the member ids in a label, as numbers and as written. Raises ValueError."""
     texts = {labels[label] for sample, labels, _ in samples if sample == name and label in labels}
     if any(len(text) > 16 for text in texts):
-        raise ValueError(f"{label} is no member id")
+        raise ValueError(f"label {label} is not a valid member ID")
     return [(int(text, 16), text) for text in sorted(texts)]

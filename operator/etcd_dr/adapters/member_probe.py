@@ -126,7 +126,7 @@ class HttpConnection:
         try:
             return self._endpoint.dial(seconds)
         except TimeoutError as error:
-            raise MemberTimeout(f"no connection within {seconds:.3g} s", subject=self._endpoint.url) from error
+            raise MemberTimeout(f"connection timed out after {seconds:.3g} s", subject=self._endpoint.url) from error
 
     def get(self, path: str, *, limit_bytes: int) -> HttpAnswer:
         """Return a page. Raises MemberTimeout, MemberUnreachable, TlsRefused, or EtcdError."""
@@ -145,7 +145,7 @@ class HttpConnection:
                 return bytes(body)
             body += chunk
             if len(body) > limit_bytes:
-                raise EtcdError(f"a page is longer than {limit_bytes} bytes", subject=self._endpoint.url)
+                raise EtcdError(f"the HTTP response exceeds {limit_bytes} bytes", subject=self._endpoint.url)
 
     def _hurry(self) -> None:
         if self._http.sock is not None:
@@ -165,19 +165,19 @@ def told_plainly(url: str, *, seconds: float) -> Iterator[None]:
     try:
         yield
     except TimeoutError as error:
-        raise MemberTimeout(f"no answer within {seconds:g} s", subject=url) from error
+        raise MemberTimeout(f"the request timed out after {seconds:g} s", subject=url) from error
     except ssl.SSLCertVerificationError as error:
-        raise TlsRefused(f"its certificate is not accepted: {error.verify_message}", subject=url) from error
+        raise TlsRefused(f"server certificate verification failed: {error.verify_message}", subject=url) from error
     except HUNG_UP as error:
-        raise MemberUnreachable("the connection broke off", subject=url) from error
+        raise MemberUnreachable("the connection was closed unexpectedly", subject=url) from error
     except ssl.SSLError as error:
-        raise TlsRefused(f"TLS failed: {error.reason or error}", subject=url) from error
+        raise TlsRefused(f"TLS error: {error.reason or error}", subject=url) from error
     except (socket.gaierror, UnicodeError) as error:
-        raise MemberUnreachable(f"the name {urlsplit(url).hostname} is not known: {error}", subject=url) from error
+        raise MemberUnreachable(f"cannot resolve host {urlsplit(url).hostname}: {error}", subject=url) from error
     except OSError as error:
         raise MemberUnreachable(error.strerror or str(error) or "connection lost", subject=url) from error
     except http.client.HTTPException as error:
-        raise EtcdError(f"does not answer in HTTP: {type(error).__name__}", subject=url) from error
+        raise EtcdError(f"invalid HTTP response: {type(error).__name__}", subject=url) from error
 
 
 def shown_certificate(connection: HttpConnection, role: CertificateRole, url: str) -> Answer[Certificate]:
@@ -189,7 +189,7 @@ def shown_certificate(connection: HttpConnection, role: CertificateRole, url: st
     try:
         return Answer(described(x509.load_der_x509_certificate(connection.peer_der), role, url))
     except ValueError:
-        return Answer.failed(Failure(TlsRefused.code, "its certificate cannot be read"))
+        return Answer.failed(Failure(TlsRefused.code, "cannot parse the server certificate"))
 
 
 class SocketPortProbe:
@@ -251,7 +251,7 @@ class _Visit:
             page = self.connection.get(path, limit_bytes=limit_bytes)
             self._read_clock(page, begun=begun)
             if page.status not in _UNDERSTOOD:
-                return Answer.failed(Failure(f"http.{page.status}", f"{path} answers with status {page.status}"))
+                return Answer.failed(Failure(f"http.{page.status}", f"{path} returned HTTP {page.status}"))
             return Answer(understand(page), seconds=self.clock.monotonic() - begun)
         except PageMalformed as error:
             return Answer.failed(Failure(_MALFORMED, str(error)))
@@ -340,7 +340,7 @@ class HttpMemberProbe:
             ready=visit.ask("/readyz?verbose", read_checks),
         )
         # A member that answers nothing at all, not even a refusal, gave no Date either.
-        no_clock = visit.broken or Failure(_MALFORMED, "no response has a Date header")
+        no_clock = visit.broken or Failure(_MALFORMED, "no response included a Date header")
         clock = Answer(visit.reading) if visit.reading else Answer[ClockReading].failed(no_clock)
         return replace(probe, clock=clock)
 

@@ -25,6 +25,7 @@ from etcd_dr.adapters.etcd_programs import EtcdutlRestorer, InstalledPrograms
 from etcd_dr.adapters.local_files import OTHER_SCRATCH_DIR, told_when_full
 from etcd_dr.domain.readiness.kit import KitArchive
 from etcd_dr.errors import FileUnreadable, ToolFailed, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import ScratchDirectories, StartedProgram
 
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -34,7 +35,7 @@ _COMMAND = "bin/etcd-dr"
 _STARTING_SECONDS = 60.0
 _GZIP_LEVEL, _READ_BYTES = 4, 1 << 20  # level 6 takes twice as long for 3 % less
 _ZSTD = b"\x28\xb5\x2f\xfd"
-_FETCH = "Take it from the releases page, or make it: make release"
+_FETCH = hint("Download the archive from the releases page, or build it from source:", ShellCommand("make release"))
 
 
 def this_architecture() -> str:
@@ -49,7 +50,7 @@ class ReleasedArchive:
         named = _NAME.fullmatch(file.name)
         if named is None:
             raise UsageError(
-                "is not named as the archives of etcd-dr are: etcd-dr-VERSION-linux-ARCHITECTURE.tar.zst",
+                "invalid archive name: expected etcd-dr-VERSION-linux-ARCHITECTURE.tar.zst",
                 subject=str(file),
                 next_step=_FETCH,
             )
@@ -62,7 +63,7 @@ class ReleasedArchive:
                 if found := _ETCD.fullmatch(member.name):
                     minors.add(found["minor"])
         if not has_command:
-            raise FileUnreadable(f"has no {_COMMAND} in it", subject=str(file), next_step=_FETCH)
+            raise FileUnreadable(f"the archive does not contain {_COMMAND}", subject=str(file), next_step=_FETCH)
         self.archive = KitArchive(f"{named['program']}.tar.gz", tuple(sorted(minors)), unpacked_bytes)
 
     def pack(self, write: Callable[[bytes], object]) -> None:
@@ -105,9 +106,10 @@ def started(file: Path, archive: KitArchive, *, scratch: ScratchDirectories) -> 
     named = _NAME.fullmatch(file.name)
     if named is not None and named["architecture"] != this_architecture():
         raise ToolFailed(
-            f"is for {named['architecture']}, and this machine is {this_architecture()}",
+            f"the archive is built for {named['architecture']}, but this machine is {this_architecture()}",
             subject=file.name,
-            next_step="Test the kit on a control-plane node; for those like this machine, make it with an archive of theirs: --archive FILE",
+            next_step="Test the kit on a control-plane node. If the nodes have this machine's architecture, create "
+            "the kit again and use --archive FILE to specify an archive for that architecture.",
         )
     with scratch.open(expected_bytes=archive.unpacked_bytes) as place:
         with _opened(file) as packed:
@@ -135,9 +137,10 @@ def _reported_version(root: Path, file: Path, place: Path) -> str:
         told = getattr(error, "stderr", None) or b""
         reason = told.decode(errors="replace").strip().rpartition("\n")[2] or str(error)
         raise ToolFailed(
-            f"does not start on this machine: {reason}"[:300],
+            f"the etcd-dr program in the archive failed to start: {reason}"[:300],
             subject=file.name,
-            next_step=f"If no program may run in {place.parent}, name another directory with scratch_dir: (ETCD_DR_SCRATCH_DIR).",
+            next_step=f"If {place.parent} does not allow running programs (noexec), set scratch_dir "
+            "(ETCD_DR_SCRATCH_DIR) to another directory.",
         ) from error
 
 
@@ -153,7 +156,7 @@ def _opened(file: Path) -> Iterator[tarfile.TarFile]:
         with unpack(file, "rb") as plain, tarfile.open(fileobj=plain, mode="r|") as packed:
             yield packed
     except (OSError, EOFError, tarfile.TarError, zlib.error, zstandard.ZstdError) as error:
-        raise FileUnreadable(f"cannot be unpacked: {error}", subject=str(file), next_step=_FETCH) from error
+        raise FileUnreadable(f"cannot extract the archive: {error}", subject=str(file), next_step=_FETCH) from error
 
 
 class _Sink:

@@ -109,9 +109,11 @@ def run_program(
         except OSError as error:
             is_absent = isinstance(error, FileNotFoundError)
             raise ToolMissing(
-                "is not installed on this machine" if is_absent else f"cannot be run: {error.strerror}",
+                f"{command[0]} is not installed on this machine"
+                if is_absent
+                else f"cannot run {command[0]}: {error.strerror}",
                 subject=command[0],
-                next_step=f"Install it, or put {command[0]} on PATH.",
+                next_step=f"Install {command[0]}, or add its directory to PATH.",
             ) from error
         with _Ending(process, seconds=deadline) as ending, cancellation.on_cancel(ending.kill):
             feeder = _Feeder(process, feed, kill=ending.kill)
@@ -354,7 +356,7 @@ def free_ports(count: int, *, environ: Mapping[str, str] | None = None) -> list[
     candidates = sorted(random.sample(ports, len(ports)), key=_given_ports.__contains__)
     chosen = list(itertools.islice(filter(_is_free, candidates), count))
     if len(chosen) < count:
-        raise OSError(f"no {count} free ports between {ports.start} and {ports.stop}")
+        raise OSError(f"not enough free ports between {ports.start} and {ports.stop} ({count} required)")
     _given_ports.update(chosen)
     return chosen
 

@@ -16,6 +16,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
+import shlex
 import textwrap
 from collections.abc import Iterator
 from contextlib import suppress
@@ -43,6 +44,7 @@ from etcd_dr.domain.signatures import (
 )
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError, EtcdDrError, FileUnreadable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import MAKE_ONE, JudgedObject, no_signing_key
 
 if TYPE_CHECKING:
@@ -75,14 +77,14 @@ class SshSignature:
     def parse(cls, blob: bytes) -> SshSignature:
         """Raises ValueError for what is none."""
         if blob[:10] != _MAGIC + _VERSION.to_bytes(4, "big"):
-            raise ValueError("no SSH signature of version 1")
+            raise ValueError("not a version 1 SSH signature")
         key, rest = _take(blob[10:])
         namespace, rest = _take(rest)
         _, rest = _take(rest)
         digest, rest = _take(rest)
         signature, rest = _take(rest)
         if rest or digest not in _DIGESTS:
-            raise ValueError("no SSH signature that is known here")
+            raise ValueError("unsupported SSH signature format")
         return cls(key, namespace, digest, signature)
 
     @property
@@ -119,7 +121,7 @@ def from_armor(text: bytes) -> bytes:
     """Return the binary form. Raises ValueError for what is no signature."""
     found = _ARMOR.search(text)
     if found is None:
-        raise ValueError("no SSH signature")
+        raise ValueError("not an SSH signature")
     return base64.b64decode(found[1])
 
 
@@ -135,7 +137,7 @@ def public_half(body: bytes) -> tuple[bytes, bytes]:
     Raises ValueError for what is none.
     """
     if not body.startswith(_PRIVATE_MAGIC):
-        raise ValueError("no private key of OpenSSH")
+        raise ValueError("not an OpenSSH private key")
     cipher, rest = _take(body[len(_PRIVATE_MAGIC) :])
     _kdf, rest = _take(rest)
     _options, rest = _take(rest)
@@ -151,23 +153,23 @@ def _verify(key: bytes, signature: bytes, signed: bytes) -> None:
     kind, key = _take(key)
     signed_as, rest = _take(signature)
     if signed_as != kind:
-        raise ValueError("signed by another kind of key than it says")
+        raise ValueError("the signature type does not match the key type")
     raw, rest = _take(rest)
     if kind.startswith((b"ecdsa-", b"sk-ecdsa-")):
         _curve, key = _take(key)
     point, application = _take(key)
     if kind.startswith(b"sk-"):
         if len(rest) != 5 or not rest[0] & _TOUCHED:
-            raise ValueError("nobody touched the key")
+            raise ValueError("the signature was made without touching the hardware key")
         signed = hashlib.sha256(_take(application)[0]).digest() + rest + hashlib.sha256(signed).digest()
     elif rest:
-        raise ValueError("something follows the signature")
+        raise ValueError("unexpected data after the signature")
     if kind in (b"ssh-ed25519", b"sk-ssh-ed25519@openssh.com"):
         Ed25519PublicKey.from_public_bytes(point).verify(raw, signed)
     elif kind in (b"ecdsa-sha2-nistp256", b"sk-ecdsa-sha2-nistp256@openssh.com"):
         _verify_ecdsa(point, raw, signed)
     else:
-        raise ValueError("a kind of key that is not known here")
+        raise ValueError("unsupported key type")
 
 
 def _verify_ecdsa(point: bytes, signature: bytes, signed: bytes) -> None:
@@ -189,7 +191,7 @@ def _take(data: bytes) -> tuple[bytes, bytes]:
     """Return the string at the beginning, and what follows it."""
     end = 4 + int.from_bytes(data[:4], "big")
     if len(data) < max(4, end):
-        raise ValueError("cut off")
+        raise ValueError("the data is truncated")
     return data[4:end], data[end:]
 
 
@@ -329,9 +331,9 @@ def listed_signers(section: TrustSection) -> Iterator[Signer]:
 def _signers_in(path: Path) -> Iterator[Signer]:
     body = read_named(
         path,
-        "the trusted signers",
-        next_step="Name a file with lines such as ssh-ed25519 AAAA… operator@prod, or the key itself: "
-        "--signer 'ssh-ed25519 AAAA…'",
+        "the trusted signers file",
+        next_step="Specify a file with one public key per line, such as `ssh-ed25519 AAAA… operator@prod`. "
+        "Alternatively, specify the key directly with --signer 'ssh-ed25519 AAAA…'.",
     )
     lines = as_utf8(body).decode(errors="replace").splitlines()
     found = 0
@@ -341,13 +343,18 @@ def _signers_in(path: Path) -> Iterator[Signer]:
         try:
             yield Signer.parse(_as_public_line(line.strip()))
         except ValueError as error:
-            public = f"Its public half is what belongs here: etcd-dr keygen -y {path} > signing.key.pub"
+            public = hint(
+                "Specify the public key, not the private key. To extract the public key, run:",
+                ShellCommand(f"etcd-dr keygen -y {shlex.quote(str(path))} > signing.key.pub"),
+            )
             next_step = public if "PRIVATE KEY" in line else MAKE_ONE
             raise ConfigError(str(error), subject=f"{path}, line {number}", next_step=next_step) from error
         found += 1
     if not found:
         raise ConfigError(
-            "names nobody, so nothing in the store would be trusted", subject=str(path), next_step=MAKE_ONE
+            "the trusted signers file contains no keys, so no record in the store would be trusted",
+            subject=str(path),
+            next_step=MAKE_ONE,
         )
 
 
@@ -360,5 +367,5 @@ def _as_public_line(line: str) -> str:
     if found is None:
         return line
     if found["options"] not in (None, f'namespaces="{NAMESPACE}*"'):
-        raise ValueError("the key is bound by options that are not known here: write the key alone")
+        raise ValueError("the key has unsupported allowed_signers options (specify the key without options)")
     return f"{found['key']} {found['names']}"

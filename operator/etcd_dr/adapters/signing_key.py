@@ -17,6 +17,7 @@ import base64
 import binascii
 import os
 import re
+import shlex
 import shutil
 import stat
 from collections.abc import Iterator, Sequence
@@ -43,6 +44,7 @@ from etcd_dr.adapters.signatures import SshSignature, from_armor, key_text, publ
 from etcd_dr.domain.signatures import KEY_TYPES, Signer
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import FileUnreadable, ToolFailed, ToolMissing
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import EventSink
 from etcd_dr.ports.object_store import MAKE_ONE
 
@@ -52,25 +54,46 @@ _MOST_BYTES = 1 << 16
 _NO_PRIVATE_HALF = "No private key found"
 _NOBODY_HAS_IT = rf"{_NO_PRIVATE_HALF}|Load key .*: (invalid format|error in libcrypto)"
 """OpenSSH 8.1 to 9.0 try a public key as a private one where no agent has it."""
-_USE_AGENT = 'Give it to an ssh agent, which asks once: eval "$(ssh-agent)"; ssh-add'
+_USE_AGENT = "Add the key to ssh-agent, which prompts for the passphrase only once:"
+_START_AGENT = ShellCommand('eval "$(ssh-agent)"')
 _CAUSES = (
-    (r"unknown option|invalid option|illegal option", "is too old to sign", "Install OpenSSH 8.1 or newer."),
-    (r"device not found", "the hardware key is not there", "Plug it in, and run this again."),
-    (r"incorrect passphrase|PIN", "the hardware key's PIN was not given, or is another one", "Run this again."),
-    (r"agent refused|communication with agent", "the ssh agent did not sign", "See what it has: ssh-add -l"),
+    (
+        r"unknown option|invalid option|illegal option",
+        "this version of ssh-keygen does not support signing",
+        "Install OpenSSH 8.1 or later.",
+    ),
+    (r"device not found", "hardware key not found", "Connect the hardware key, then run the command again."),
+    (
+        r"incorrect passphrase|PIN",
+        "the PIN for the hardware key is missing or incorrect",
+        "Run the command again and enter the correct PIN.",
+    ),
+    (
+        r"agent refused|communication with agent",
+        "ssh-agent failed to sign with the key",
+        hint("List the keys in the agent:", ShellCommand("ssh-add -l")),
+    ),
 )
 _PRIVATE = re.compile(rb"-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*-----END \1PRIVATE KEY-----", re.DOTALL)
 _OTHERS = (
-    (r"AGE-SECRET-KEY|AGE-PLUGIN|^age1", "is an age key, which opens snapshots and signs nothing", MAKE_ONE),
-    (r"^ssh-(rsa|dss) ", "is an RSA or DSA key, which does not sign here", MAKE_ONE),
-    (r"-cert-v01@", "is a certificate: name its key instead", MAKE_ONE),
+    (r"AGE-SECRET-KEY|AGE-PLUGIN|^age1", "the file contains an age encryption key, not a signing key", MAKE_ONE),
+    (r"^ssh-(rsa|dss) ", "RSA and DSA keys are not supported for signing", MAKE_ONE),
+    (
+        r"-cert-v01@",
+        "the file contains an SSH certificate instead of a key",
+        hint("Specify the key that the certificate was issued for.", MAKE_ONE),
+    ),
     (
         r"^PuTTY-User-Key",
-        "is a key of PuTTY",
-        "Write it in OpenSSH's form: puttygen FILE -O private-openssh -o signing.key",
+        "PuTTY keys are not supported",
+        hint("Convert the key to OpenSSH format:", ShellCommand("puttygen FILE -O private-openssh -o signing.key")),
     ),
-    (r"PRIVATE KEY-----", "is no whole private key: a part of it is missing", "Copy it again, or " + MAKE_ONE.lower()),
-    (r"^$", "is empty", MAKE_ONE),
+    (
+        r"PRIVATE KEY-----",
+        "the private key is incomplete",
+        hint("Copy the key again from its source.", MAKE_ONE),
+    ),
+    (r"^$", "the signing key file is empty", MAKE_ONE),
 )
 
 
@@ -94,7 +117,10 @@ class SshKeygen:
     def opened(self, key: bytes, *, subject: str) -> bytes:
         """Return a private key without the passphrase, which is asked for on the terminal. Raises
         ToolFailed, ToolMissing."""
-        tell_person(f"The signing key {subject} has a passphrase, which ssh-keygen calls the old one.\n")
+        tell_person(
+            f"The signing key {subject} is protected by a passphrase. Enter it when ssh-keygen prompts for the old "
+            "passphrase.\n"
+        )
         with in_memory(key) as key_file, _terminal() as stdin:
             words = ["-p", "-N", "", "-f", f"/dev/fd/{key_file}"]
             status, _, told = self._run(words, stdin=stdin, shared=(key_file,), subject=subject)
@@ -102,9 +128,9 @@ class SshKeygen:
                 return os.pread(key_file, 1 << 16, 0)
         if "incorrect passphrase" in told:
             raise ToolFailed(
-                "is the key that signs, and its passphrase was not given, or is another one",
+                "the passphrase for the signing key is missing or incorrect",
                 subject=subject,
-                next_step=f"{_USE_AGENT} {subject}",
+                next_step=hint(_USE_AGENT, _START_AGENT, ShellCommand(f"ssh-add {shlex.quote(subject)}")),
             )
         raise _failed(status, told, subject=subject)
 
@@ -115,9 +141,12 @@ class SshKeygen:
         program = shutil.which("ssh-keygen")
         if program is None:
             raise ToolMissing(
-                "is needed to sign with this key, and is not on this machine",
-                subject=f"ssh-keygen, for {subject}",
-                next_step="Install OpenSSH 8.1 or newer, or use a key that needs no program: etcd-dr keygen --signing --to signing.key",
+                "signing with this key requires ssh-keygen, which is not installed",
+                subject=(subject),
+                next_step=hint(
+                    "Install OpenSSH 8.1 or later, or create a key that etcd-dr can use without ssh-keygen:",
+                    ShellCommand("etcd-dr keygen --signing --to signing.key"),
+                ),
             )
         output = bytearray()
 
@@ -135,9 +164,9 @@ class SshKeygen:
             )
         except DeadlinePassed as error:
             raise ToolFailed(
-                "did not sign in time: an agent or a hardware key does not answer",
-                subject=f"ssh-keygen, for {subject}",
-                next_step=f"Try the same by hand, which says more: echo test | ssh-keygen -Y sign -n test -f {subject}",
+                "ssh-keygen timed out: ssh-agent or the hardware key is not responding",
+                subject=(subject),
+                next_step=_manual_signing_hint(subject),
             ) from error
         return status, bytes(output), told
 
@@ -158,12 +187,17 @@ def _terminal() -> Iterator[int]:
 def nobody_signs(subject: str) -> ToolFailed:
     """Return the error for a public key whose private half is nowhere at hand."""
     has_agent = bool(os.environ.get("SSH_AUTH_SOCK"))
-    begin = "" if has_agent else 'eval "$(ssh-agent)"; '
-    without = "the ssh agent does not have its private half" if has_agent else "no ssh agent is at hand to sign with it"
+    without = (
+        "ssh-agent does not have the matching private key" if has_agent else "no ssh-agent is available to sign with it"
+    )
     return ToolFailed(
-        f"is a public key, and {without}",
+        f"the signing key file contains only a public key, and {without}",
         subject=subject,
-        next_step=f"Name the private key instead: --signing-key FILE. Or give it to an agent: {begin}ssh-add FILE",
+        next_step=hint(
+            "Specify the private key with --signing-key FILE, or add it to ssh-agent:",
+            None if has_agent else _START_AGENT,
+            ShellCommand("ssh-add FILE"),
+        ),
     )
 
 
@@ -173,9 +207,15 @@ def _failed(status: int, told: str, *, subject: str) -> ToolFailed:
         if re.search(pattern, told):
             return ToolFailed(what, subject=subject, next_step=next_step)
     lines = [line.strip() for line in told.splitlines() if line.strip()]
-    why = lines[-1].replace("/dev/fd/", "file ")[:300] if lines else f"it ended with status {status}"
-    by_hand = f"Try the same by hand: echo test | ssh-keygen -Y sign -n test -f {subject}"
-    return ToolFailed(f"ssh-keygen did not sign: {why}", subject=subject, next_step=by_hand)
+    why = lines[-1].replace("/dev/fd/", "file ")[:300] if lines else f"exit status {status}"
+    return ToolFailed(f"ssh-keygen failed to sign: {why}", subject=subject, next_step=_manual_signing_hint(subject))
+
+
+def _manual_signing_hint(key_file: str) -> str:
+    return hint(
+        "For more details, run ssh-keygen manually:",
+        ShellCommand(f"echo test | ssh-keygen -Y sign -n test -f {shlex.quote(key_file)}"),
+    )
 
 
 class SigningKey(Protocol):
@@ -221,9 +261,12 @@ class KeyOfProgram:
             return None
         if not SshSignature.parse(blob).is_of(message, namespace=namespace):
             raise ToolFailed(
-                "signed without anybody touching the key, and such signatures do not count",
+                "the hardware key signed without being touched, and etcd-dr does not accept such signatures",
                 subject=self._subject,
-                next_step="Make the key without -O no-touch-required: ssh-keygen -t ed25519-sk -f signing.key",
+                next_step=hint(
+                    "Create a key without the -O no-touch-required option:",
+                    ShellCommand("ssh-keygen -t ed25519-sk -f signing.key"),
+                ),
             )
         return blob
 
@@ -256,7 +299,7 @@ def make_pair() -> tuple[str, str]:
 
 def read_signing_key(path: Path, *, events: EventSink, program: SshKeygen | None = None) -> SigningKey:
     """Return the key of a file. Raises FileUnreadable, with the OSError as its cause where the file is not at hand."""
-    where = "Name it where it is: --signing-key FILE. " + MAKE_ONE
+    where = hint("Specify the path of the signing key with --signing-key FILE.", MAKE_ONE)
     text = as_utf8(read_named(path, "the signing key", limit_bytes=_MOST_BYTES, next_step=where))
     if _PRIVATE.search(text):
         _tell_if_others_read(path, events)
@@ -277,7 +320,9 @@ def parse_signing_key(text: bytes, *, subject: str, program: SshKeygen | None = 
     try:
         public = Signer.parse(line).key
     except ValueError as error:
-        raise FileUnreadable(str(error), subject=subject, next_step="Copy it again from the .pub file.") from error
+        raise FileUnreadable(
+            str(error), subject=subject, next_step="Copy the public key again from the .pub file."
+        ) from error
     return KeyOfProgram(public, public.encode() + b"\n", subject=subject, program=program)
 
 
@@ -309,9 +354,11 @@ def _private_key(text: bytes, *, subject: str, program: SshKeygen) -> SigningKey
             return KeyOfProgram(public, pem, subject=subject, program=program)
     if is_locked:
         raise FileUnreadable(
-            "has a passphrase, in a form that does not tell whose key it is",
+            "passphrase-protected keys are supported only in OpenSSH format",
             subject=subject,
-            next_step=f"Write it anew in OpenSSH's form: ssh-keygen -p -f {subject}",
+            next_step=hint(
+                "Convert the key to OpenSSH format:", ShellCommand(f"ssh-keygen -p -f {shlex.quote(subject)}")
+            ),
         )
     try:
         key = load_pem_private_key(pem, None) if public is None else load_ssh_private_key(pem, None)
@@ -331,16 +378,12 @@ def _public_text(key: PrivateKeyTypes) -> str:
 
 
 def _broken(subject: str) -> FileUnreadable:
-    return FileUnreadable(
-        "is no whole private key: a part of it is missing or was changed", subject=subject, next_step=MAKE_ONE
-    )
+    return FileUnreadable("the private key is incomplete or damaged", subject=subject, next_step=MAKE_ONE)
 
 
 def _refuse_kind(kind: str, subject: str) -> None:
     if kind not in KEY_TYPES:
-        raise FileUnreadable(
-            f"is a key of the kind {kind}, which does not sign here", subject=subject, next_step=MAKE_ONE
-        )
+        raise FileUnreadable(f"keys of type {kind} are not supported for signing", subject=subject, next_step=MAKE_ONE)
 
 
 def _other_kind(line: str, text: bytes, *, subject: str) -> FileUnreadable:
@@ -349,4 +392,4 @@ def _other_kind(line: str, text: bytes, *, subject: str) -> FileUnreadable:
     for pattern, what, next_step in _OTHERS:
         if re.search(pattern, line) or (pattern[0] != "^" and re.search(pattern, whole)):
             return FileUnreadable(what, subject=subject, next_step=next_step)
-    return FileUnreadable("holds no key that signs", subject=subject, next_step=MAKE_ONE)
+    return FileUnreadable("the file does not contain a signing key", subject=subject, next_step=MAKE_ONE)

@@ -37,7 +37,9 @@ from etcd_dr.adapters.codec.age import (
     recipients_text,
 )
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
+from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdDrError, IdentityMissing, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import Write
 
 __all__ = [
@@ -94,7 +96,7 @@ class Unpacker:
 
     def finish(self) -> None:
         if not self._is_between:
-            raise broken_envelope(self._subject, self._name, "the end is missing")
+            raise broken_envelope(self._subject, self._name, "unexpected end of file")
 
     def _drain(self, data: bytes | memoryview) -> Iterator[bytes]:
         """Yield everything that `data` stands for up to the end of the member."""
@@ -120,7 +122,9 @@ class Unpacker:
         return bool(self._current.unconsumed_tail) or len(plain) == _ANSWER_BYTES
 
     def _translated(self, error: Exception) -> EtcdDrError:
-        return broken_envelope(self._subject, self._name, "other bytes follow its end" if self._members else error)
+        return broken_envelope(
+            self._subject, self._name, "unexpected data after the end of the stream" if self._members else error
+        )
 
 
 class ZstdUnpacker(Unpacker):
@@ -157,15 +161,19 @@ class ZstdUnpacker(Unpacker):
             return super()._translated(error)
         if "too much memory" in words:
             return UnsupportedFormat(
-                f"was compressed with a zstd window above {_ZSTD_WINDOW_BYTES >> 20} MiB",
+                f"cannot decompress the file: its zstd window is larger than {_ZSTD_WINDOW_BYTES >> 20} MiB",
                 subject=self._subject,
-                next_step="Unpack it with the stock program first: zstd --decompress --long=31 FILE",
+                next_step=hint(
+                    "Decompress the file with zstd first:", ShellCommand("zstd --decompress --long=31 FILE")
+                ),
             )
         if "Dictionary mismatch" in words:
             return UnsupportedFormat(
-                "was compressed with a zstd dictionary",
+                "cannot decompress the file: it was compressed with a zstd dictionary",
                 subject=self._subject,
-                next_step="Unpack it with the stock program first: zstd --decompress -D DICTIONARY FILE",
+                next_step=hint(
+                    "Decompress the file with zstd first:", ShellCommand("zstd --decompress -D DICTIONARY FILE")
+                ),
             )
         return broken_envelope(self._subject, "zstd", words)
 
@@ -191,7 +199,7 @@ class Part:
         said = stage.parameters
         start, size = said.get("start"), said.get("bytes")
         if not isinstance(start, int) or not isinstance(size, int) or min(start, size) < 0:
-            raise broken_envelope(subject, stage.name, "nothing says where in it the snapshot lies")
+            raise broken_envelope(subject, stage.name, "the offset or size of the snapshot is missing or invalid")
         self._subject, self._name = subject, stage.name
         self._before, self._left = start, size
         self._inflate: Unpacker | None = None
@@ -212,7 +220,9 @@ class Part:
 
     def finish(self) -> None:
         if self._left:
-            raise broken_envelope(self._subject, self._name, f"it ends {self._left} bytes early")
+            raise broken_envelope(
+                self._subject, self._name, f"unexpected end of file ({count(self._left, 'byte')} missing)"
+            )
         if self._inflate is not None:
             self._inflate.finish()
 
@@ -314,10 +324,13 @@ class EnvelopeDecoder:
         if encryption is not None and not self._identities:
             target = recipients_text(encrypted_to)
             raise IdentityMissing(
-                f"is encrypted to {target}, and no identity is configured",
+                f"the file is encrypted to {target}, but no age identity (private key) is configured",
                 subject=subject,
-                next_step="Name the identity file of one of these recipients: --identity FILE, or "
-                "encryption.identity_files. If it is lost: etcd-dr docs lost-key",
+                next_step=hint(
+                    "Specify the identity file of a matching recipient with --identity FILE or "
+                    "encryption.identity_files.",
+                    "If the key is lost, see `etcd-dr docs lost-key`.",
+                ),
                 context={"encrypted_to": target},
             )
         sink = _Sink(write, limit_bytes=limit_bytes, subject=subject, adds_trailer=lacks_trailer)
@@ -361,9 +374,12 @@ class _Sink:
         self._seen_bytes += len(data)
         if self._seen_bytes > self._limit_bytes:
             raise SnapshotDamaged(
-                f"unpacks to more than the {self._limit_bytes} bytes that it may have",
+                f"the decoded data exceeds the size limit of {self._limit_bytes} bytes",
                 subject=self._subject,
-                next_step="If it came from outside, do not trust it. Otherwise use another: etcd-dr snapshot list",
+                next_step=hint(
+                    "If the file came from an external source, do not trust it. Otherwise, choose another snapshot:",
+                    ShellCommand("etcd-dr snapshot list"),
+                ),
                 context={"limit_bytes": self._limit_bytes},
             )
         if self._sha256 is not None:
@@ -395,16 +411,23 @@ def _split(
     for stage in undone:
         if stage.name != "age" and stage.name not in UNPACKED:
             raise UnsupportedFormat(
-                f"went through a stage named {stage.name[:40]!r}, which this version cannot undo",
+                f"the file uses the encoding {stage.name[:40]!r}, which this version of etcd-dr does not support",
                 subject=subject,
-                next_step="A newer etcd-dr wrote it. Use one at least as new; this is: etcd-dr version",
+                next_step=hint(
+                    "The file was written by a newer version of etcd-dr. Upgrade to that version or later. To show "
+                    "the installed version, run:",
+                    ShellCommand("etcd-dr version"),
+                ),
             )
     places = [place for place, stage in enumerate(undone) if stage.name == "age"]
     if len(places) > 1:
         raise UnsupportedFormat(
-            "is encrypted more than once",
+            "the file has multiple layers of encryption, which is not supported",
             subject=subject,
-            next_step="Open the outer envelopes by hand: age --decrypt --identity FILE --output FILE ENCRYPTED-FILE",
+            next_step=hint(
+                "Decrypt the outer layers manually:",
+                ShellCommand("age --decrypt --identity FILE --output FILE ENCRYPTED-FILE"),
+            ),
         )
     if not places:
         return (), None, undone

@@ -24,6 +24,7 @@ import base64
 import binascii
 import os
 import re
+import shlex
 import shutil
 import subprocess
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
@@ -45,6 +46,7 @@ from etcd_dr.errors import (
     ToolMissing,
     UnsupportedFormat,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import Write
 
 _SILENCE_SECONDS = 300.0
@@ -57,13 +59,20 @@ _BROKEN = re.compile(r"failed to read header|payload chunk|unexpected EOF|traili
 _OLD_PROGRAM = re.compile(r"unknown (identity|recipient) type|malformed (secret key|recipient)", re.IGNORECASE)
 _WITHIN_AGE = frozenset({"pq", "tag", "tagpq"})
 """Kinds that were plug-ins first, and that age knows by itself since 1.3."""
-_LOOK = "Try the same by hand, which says more: age --encrypt --recipient RECIPIENT --output /dev/null /dev/null"
+_LOOK = hint(
+    "For more details, run age manually:",
+    ShellCommand("age --encrypt --recipient RECIPIENT --output /dev/null /dev/null"),
+)
 _MAX_KEY_FILE_BYTES = 1 << 20
-_CONFIG_NEXT_STEP = "Write the public key that etcd-dr keygen or age-keygen printed, such as age1…, or an ssh-ed25519 or ssh-rsa public key."
-_IDENTITY_NEXT_STEP = (
-    "Keep this file as it is: it may be the only key to your snapshots. An identity is a line that begins with "
-    "AGE-SECRET-KEY-1, as age-keygen and etcd-dr keygen write it, or an SSH private key. A key that was made anew opens "
-    "nothing that is there already; look for a copy of the old one."
+_CONFIG_NEXT_STEP = (
+    "Specify an age public key (age1…) as printed by `etcd-dr keygen` or `age-keygen`, or an ssh-ed25519 or ssh-rsa "
+    "public key."
+)
+_IDENTITY_NEXT_STEP = hint(
+    "Do not modify or overwrite this file. It may contain the only key to your snapshots.",
+    "An identity file must contain an SSH private key, or a line that starts with AGE-SECRET-KEY-1 as written by "
+    "`etcd-dr keygen` or `age-keygen`.",
+    "A new key cannot decrypt existing snapshots, so look for a backup of the original key.",
 )
 _POST_QUANTUM = re.compile(r"AGE-SECRET-KEY-PQ-1[AC-HJ-NP-Z02-9]{58}", re.IGNORECASE)
 _NAMED = re.compile(r"\b(age1[a-z0-9+._-]+)\s*$")
@@ -161,14 +170,16 @@ class AgeProgram:
                 environ={**os.environ, "PATH": self._search_path},
             )
         except DeadlinePassed as error:
-            raise ToolFailed(f"did nothing for {_SILENCE_SECONDS:.0f} s", subject="age", next_step=_LOOK) from error
+            raise ToolFailed(
+                f"age timed out after {_SILENCE_SECONDS:.0f} s of inactivity", subject="age", next_step=_LOOK
+            ) from error
         except InputLeft as error:
-            raise ToolFailed("ended before it had read everything", subject=program, next_step=_LOOK) from error
+            raise ToolFailed("age exited before it read all of its input", subject=program, next_step=_LOOK) from error
 
 
 def _reason(told: str) -> str:
     lines = [line.strip() for line in told.splitlines() if line.strip() and "age/report" not in line]
-    return lines[-1].removeprefix("age: ").removeprefix("error: ")[:300] if lines else "it did not say why"
+    return lines[-1].removeprefix("age: ").removeprefix("error: ")[:300] if lines else "no error output"
 
 
 def _failed(told: str, status: int, what: str) -> EtcdDrError:
@@ -176,19 +187,24 @@ def _failed(told: str, status: int, what: str) -> EtcdDrError:
         return _missing(f"age-plugin-{found[1] or found[2]}")
     if _OLD_PROGRAM.search(told):
         return _missing("age-plugin-pq")
-    how = f"was ended by signal {-status}" if status < 0 else f"cannot {what}"
+    how = f"age was killed by signal {-status}" if status < 0 else f"failed to {what}"
     return ToolFailed(f"{how}: {_reason(told)}", subject="age", next_step=_LOOK)
 
 
 def _missing(name: str, *beside: str) -> ToolMissing:
     """Return the error for a program that lacks; `beside` are those that it needs."""
     is_within = name.removeprefix("age-plugin-") in _WITHIN_AGE
-    wanted = ["age 1.3 or newer", *([name] if name.startswith("age-plugin-") and not is_within else beside)]
-    or_else = f", or {name} beside the one that is there" if is_within else ""
+    wanted = ["age 1.3 or later", *([name] if name.startswith("age-plugin-") and not is_within else beside)]
+    or_else = f" Alternatively, keep your version of age and install {name}." if is_within else ""
     return ToolMissing(
-        f"is needed for this kind of key, and is {'older than 1.3' if is_within else 'not on this machine'}",
+        (
+            "this key type requires age 1.3 or later, but the installed version is older"
+            if is_within
+            else f"this key type requires {name}, which is not installed"
+        ),
         subject="age" if is_within else name,
-        next_step=f"Install {' and '.join(wanted)}{or_else}, on PATH or in a directory of tools.directories.",
+        next_step=f"Install {' and '.join(wanted)} in a directory that is listed in PATH or "
+        f"tools.directories.{or_else}",
     )
 
 
@@ -228,7 +244,7 @@ def read_recipients_files(paths: Sequence[Path]) -> tuple[AgeRecipient, ...]:
     for path in paths:
         of_file = [_recipient(line, place=f"{path}, line {number}") for number, line in _lines(_text(path))]
         if not of_file:
-            raise _invalid("holds no recipient", place=str(path))
+            raise _invalid("the recipients file contains no recipients (public keys)", place=str(path))
         found |= {recipient.text: recipient for recipient in of_file}
     return tuple(found.values())
 
@@ -246,9 +262,13 @@ def _recipient(text: str, *, place: str) -> AgeRecipient:
 
     if text.upper().startswith(("AGE-SECRET-KEY-", "AGE-PLUGIN-")):
         raise RecipientInvalid(
-            "is an identity, the secret half of a key, where a recipient belongs",
+            "expected a recipient (public key), but found an age identity (private key)",
             subject=place,
-            next_step="Take the secret out of the configuration, and write its recipient: age-keygen -y IDENTITY-FILE",
+            next_step=hint(
+                "Remove the private key from the configuration and specify its public key instead. To print the "
+                "public key, run:",
+                ShellCommand("age-keygen -y IDENTITY-FILE"),
+            ),
         )
     try:
         if text.startswith("ssh-"):
@@ -259,7 +279,7 @@ def _recipient(text: str, *, place: str) -> AgeRecipient:
             return AgeRecipient(checked, KeyOfProgram(checked))
         recipient = pyrage.x25519.Recipient.from_str(text)
     except pyrage.RecipientError as error:
-        raise _invalid("is not a recipient that etcd-dr knows", place=place) from _without_text(error)
+        raise _invalid("invalid or unsupported recipient (public key)", place=place) from _without_text(error)
     return AgeRecipient(str(recipient), recipient)
 
 
@@ -270,16 +290,23 @@ def _identities(path: Path) -> Iterator[AgeIdentity]:
         return
     if text.startswith(("age-encryption.org/", "-----BEGIN AGE ENCRYPTED FILE-----")):
         raise RecipientInvalid(
-            "is an identity file that is itself encrypted",
+            "the identity file is encrypted, which is not supported",
             subject=str(path),
-            next_step=f"Decrypt it to a place that only you can read: age --decrypt --output FILE {path}",
+            next_step=hint(
+                "Decrypt the identity file to a location that only you can read:",
+                ShellCommand(f"age --decrypt --output FILE {shlex.quote(str(path))}"),
+            ),
         )
     found = 0
     for number, line in _lines(text):
         found += 1
         yield _age_identity(line, place=f"{path}, line {number}", public=_public_side(text, number))
     if not found:
-        raise _invalid("holds no identity", place=str(path), next_step=_IDENTITY_NEXT_STEP)
+        raise _invalid(
+            "the identity file contains no age identities (private keys)",
+            place=str(path),
+            next_step=_IDENTITY_NEXT_STEP,
+        )
 
 
 def _public_side(text: str, number: int) -> str:
@@ -304,7 +331,7 @@ def _age_identity(line: str, *, place: str, public: str) -> AgeIdentity:
         identity = pyrage.x25519.Identity.from_str(line)
     except pyrage.IdentityError as error:
         raise _invalid(
-            "is not an identity that etcd-dr knows", place=place, next_step=_IDENTITY_NEXT_STEP
+            "invalid or unsupported age identity (private key)", place=place, next_step=_IDENTITY_NEXT_STEP
         ) from _without_text(error)
     return AgeIdentity(str(identity.to_public()), identity)
 
@@ -316,17 +343,20 @@ def _ssh_identity(text: str, path: Path) -> AgeIdentity:
         return AgeIdentity(f"the SSH key {path}", pyrage.ssh.Identity.from_buffer(text.encode()))
     except pyrage.IdentityError as error:
         raise _invalid(
-            "is not an SSH private key that can be used: only ed25519 and RSA keys without a passphrase can",
+            "cannot use the SSH private key: only ed25519 and RSA keys without a passphrase are supported",
             place=str(path),
-            next_step="Make a copy without a passphrase where only you can read it: ssh-keygen -p -N '' -f COPY",
+            next_step=hint(
+                "Copy the key to a location that only you can read, then remove the passphrase from the copy:",
+                ShellCommand("ssh-keygen -p -N '' -f COPY"),
+            ),
         ) from _without_text(error)
 
 
 def _text(path: Path) -> str:
-    check = f"Check the path and who may read it: ls -l {path}"
+    check = hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}"))
     body = read_named(path, limit_bytes=_MAX_KEY_FILE_BYTES + 1, next_step=check)
     if len(body) > _MAX_KEY_FILE_BYTES:
-        raise _invalid("is far too large for a key file", place=str(path))
+        raise _invalid("the file is too large to be a key file", place=str(path))
     return as_utf8(body).decode("utf-8", errors="replace")
 
 
@@ -342,7 +372,7 @@ def _invalid(what: str, *, place: str, next_step: str = _CONFIG_NEXT_STEP) -> Re
 
 def _without_text(error: Exception) -> Exception:
     """Return the cause for the chain without its words: a library may quote what it could not parse."""
-    return type(error)("the library's words are withheld, they may quote a secret")
+    return type(error)("the original error message is redacted because it may contain a secret")
 
 
 def encrypt(chunks: Iterator[bytes], write: Write, *, recipients: Sequence[AgeRecipient], program: AgeProgram) -> None:
@@ -355,7 +385,7 @@ def encrypt(chunks: Iterator[bytes], write: Write, *, recipients: Sequence[AgeRe
         return
     failure = _Calls(chunks, write).run("encrypt_io", recipients)
     if failure is not None:
-        raise EtcdDrError(f"age cannot encrypt: {failure}") from failure
+        raise EtcdDrError(f"age encryption failed: {failure}") from failure
 
 
 def needs_program(keys: Iterable[AgeRecipient | AgeIdentity]) -> bool:
@@ -401,18 +431,22 @@ def decrypt(
     target = recipients_text(encrypted_to)
     at_hand = ", ".join(dict.fromkeys(identity.recipient for identity in identities))
     raise DecryptionFailed(
-        f"is encrypted to {target}; the identities at hand are those of {at_hand}",
+        f"no age identity matches: the file is encrypted to {target}, but the available identities are for {at_hand}",
         subject=subject,
-        next_step="Name the identity file of one of these recipients: --identity FILE, or encryption.identity_files. If "
-        "you have it there already, the header may be damaged: compare the stored digest with: etcd-dr snapshot verify "
-        "SNAPSHOT. If the key is lost: etcd-dr docs lost-key",
+        next_step=hint(
+            "Specify the identity file of a matching recipient with --identity FILE or encryption.identity_files.",
+            "If you already specified that file, the age header may be damaged. Verify the checksum of the stored "
+            "snapshot:",
+            ShellCommand("etcd-dr snapshot verify SNAPSHOT"),
+            "If the key is lost, see `etcd-dr docs lost-key`.",
+        ),
         context={"encrypted_to": target, "identities_of": at_hand},
     ) from failure
 
 
 def recipients_text(recipients: Sequence[str]) -> str:
     """Return whom an object is encrypted to, for errors."""
-    return ", ".join(recipients) or "recipients that are not recorded"
+    return ", ".join(recipients) or "unknown recipients"
 
 
 class _Calls:
@@ -494,9 +528,9 @@ class _Calls:
 
 def _needs_passphrase(subject: str) -> UnsupportedFormat:
     return UnsupportedFormat(
-        "is encrypted with a passphrase, which etcd-dr does not read",
+        "the file is encrypted with a passphrase, which etcd-dr does not support",
         subject=subject,
-        next_step="Decrypt it with age first: age --decrypt --output FILE ENCRYPTED-FILE",
+        next_step=hint("Decrypt the file with age first:", ShellCommand("age --decrypt --output FILE ENCRYPTED-FILE")),
     )
 
 
@@ -512,7 +546,7 @@ def _is_for_a_passphrase(head: bytes) -> bool:
 
 def broken_envelope(subject: str, name: str, detail: object) -> SnapshotDamaged:
     return SnapshotDamaged(
-        f"the {name} envelope is broken: {detail}",
+        f"the {name} data is damaged: {detail}",
         subject=subject,
-        next_step="This copy cannot be opened. Look for another one: etcd-dr snapshot list",
+        next_step=hint("This copy cannot be read. Look for another copy:", ShellCommand("etcd-dr snapshot list")),
     )

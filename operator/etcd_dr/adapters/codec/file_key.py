@@ -58,7 +58,8 @@ def unwrap(head: bytes, identities: Sequence[AgeIdentity], *, subject: str) -> b
     """Return the key of the file that starts with `head`. Raises UnsupportedFormat, SnapshotDamaged."""
     if not head.startswith(_VERSION_LINE):
         raise UnsupportedFormat(
-            "the snapshot is armored or wrapped, so its file key cannot be extracted", subject=subject
+            "cannot extract the age file key: the snapshot is ASCII-armored or wrapped in another format",
+            subject=subject,
         )
     header = _parse_header(head, subject=subject)
     for private_key in _private_keys(identities):
@@ -68,7 +69,7 @@ def unwrap(head: bytes, identities: Sequence[AgeIdentity], *, subject: str) -> b
                 _verify_mac(header, key, subject=subject)
                 return key
     raise UnsupportedFormat(
-        "the snapshot needs an SSH, post-quantum or plug-in key, so its file key cannot be extracted", subject=subject
+        "cannot extract the age file key: the snapshot requires an SSH, post-quantum or plugin key", subject=subject
     )
 
 
@@ -86,7 +87,7 @@ def decrypted(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[
     _verify_mac(header, key, subject=subject)
     del buffer[: header.size_bytes]
     if not fill(_NONCE_BYTES):
-        raise broken_envelope(subject, "age", "the file ends after the header")
+        raise broken_envelope(subject, "age", "unexpected end of file after the header")
     cipher = ChaCha20Poly1305(_derive(key, bytes(buffer[:_NONCE_BYTES]), b"payload"))
     del buffer[:_NONCE_BYTES]
     for number in count():
@@ -94,7 +95,7 @@ def decrypted(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[
         try:
             plaintext = cipher.decrypt(number.to_bytes(11) + bytes([is_last]), buffer[:_CHUNK_BYTES], None)
         except InvalidTag as error:
-            raise broken_envelope(subject, "age", f"chunk {number} is modified or truncated") from error
+            raise broken_envelope(subject, "age", f"chunk {number} was modified or truncated") from error
         if number > 0 and not plaintext:
             raise broken_envelope(subject, "age", "the last chunk is empty")
         yield plaintext
@@ -107,7 +108,7 @@ def _parse_header(head: bytes, *, subject: str) -> _Header:
     try:
         return _read_header(head)
     except ValueError as error:
-        raise broken_envelope(subject, "age", f"the header is not valid: {error}") from error
+        raise broken_envelope(subject, "age", f"invalid header: {error}") from error
 
 
 def _read_header(head: bytes) -> _Header:
@@ -164,7 +165,7 @@ def _unwrap_stanza(stanza: _X25519Stanza, private_key: X25519PrivateKey, *, subj
 def _verify_mac(header: _Header, key: bytes, *, subject: str) -> None:
     expected = hmac.digest(_derive(key, b"", b"header"), header.authenticated, "sha256")
     if not hmac.compare_digest(expected, header.mac):
-        raise broken_envelope(subject, "age", "the header's MAC does not match")
+        raise broken_envelope(subject, "age", "header MAC mismatch")
 
 
 def _private_keys(identities: Sequence[AgeIdentity]) -> Iterator[X25519PrivateKey]:

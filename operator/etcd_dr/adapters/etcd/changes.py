@@ -37,6 +37,7 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.objects.keys import ANY_PREFIX
 from etcd_dr.domain.protobuf import Malformed, signed, varint
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdDrError, EtcdError, MemberUnreachable, RevisionUnavailable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import ClusterPosition, ReceivedChanges
 
 MAX_HISTORY_BYTES = 2**31 - 1
@@ -107,9 +108,12 @@ class MemberHistory:
             if compacted == current:
                 return compacted, current, []
         raise EtcdError(
-            f"Watch: the member was compacted {_MOST_WATCHES} times while it was read",
+            f"Watch request failed: the member was compacted {_MOST_WATCHES} times while its history was being read",
             subject=self._connection.endpoint,
-            next_step="See what compacts it so often, or read a snapshot: etcd-dr snapshot list",
+            next_step=hint(
+                "Find out why etcd is compacted so often, or read from a snapshot instead. To list the snapshots, run:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
             context={"call": "Watch"},
         )
 
@@ -157,9 +161,12 @@ def _read(answers: Iterator[rpc_pb2.WatchResponse], since: int, *, endpoint: str
         if answer.events and answer.events[-1].kv.mod_revision >= current:
             return 0, answer.events[-1].kv.mod_revision, changes
     raise EtcdError(
-        f"Watch: the member ended it before all changes had come{why}",
+        f"the member closed the watch before it sent all changes{why}",
         subject=endpoint,
-        next_step="Ask another member, or read a snapshot: etcd-dr snapshot list",
+        next_step=hint(
+            "Query another member, or read from a snapshot instead. To list the snapshots, run:",
+            ShellCommand("etcd-dr snapshot list"),
+        ),
         context={"call": "Watch"},
     )
 
@@ -183,9 +190,9 @@ class GrpcChangeFeed:
         self.opened = self.position(deadline=deadline)
         if since is not None and since > self.opened.revision:
             raise RevisionUnavailable(
-                f"the cluster is at revision {self.opened.revision} and had come to {since} before: it was restored",
+                f"the cluster was restored: its revision went back from {since} to {self.opened.revision}",
                 subject=self.endpoint,
-                next_step="A new snapshot begins the log of changes anew.",
+                next_step="Take a new snapshot to restart the change log.",
                 context={"reason": "future", "revision": self.opened.revision},
             )
         self._next = since if since is not None else self.opened.revision + 1
@@ -236,12 +243,15 @@ class GrpcChangeFeed:
             raise self._explained(error) from error
         except (Malformed, IndexError) as error:
             raise EtcdError(
-                f"Watch: an answer is none of etcd's: {error}",
+                f"Watch request failed: invalid etcd response: {error}",
                 subject=self.endpoint,
-                next_step="See what answers at this address, a proxy perhaps: etcd-dr members",
+                next_step=hint(
+                    "Check whether this endpoint is an etcd member or another service, such as a proxy:",
+                    ShellCommand("etcd-dr members"),
+                ),
                 context={"call": "Watch"},
             ) from error
-        raise self._cancelled() if self._is_cancelled else self._ended("the member ended it")
+        raise self._cancelled() if self._is_cancelled else self._ended("the member closed the stream")
 
     def _revisions(self) -> Iterator[ReceivedChanges]:
         """Yield what one watch after another brings; they take turns where an answer is too large."""
@@ -255,7 +265,7 @@ class GrpcChangeFeed:
                 if not is_too_large(error):
                     raise
                 if in_parts:
-                    raise self._missing(f"it has more than {MAX_ANSWER_BYTES >> 20} MiB") from error
+                    raise self._missing(f"the response exceeds {MAX_ANSWER_BYTES >> 20} MiB") from error
             in_parts = not in_parts
             self._call = self._begin(in_parts=in_parts)
             if self._is_cancelled:
@@ -275,7 +285,7 @@ class GrpcChangeFeed:
                 else:
                     if revision != self._next + len(revisions):
                         if not (self._may_lack_next and not revisions and revision == self._next + 1):
-                            raise self._missing(f"{revision} came in its place", after=len(revisions))
+                            raise self._missing(f"received revision {revision} instead", after=len(revisions))
                         self._next = revision  # the one that was asked for is compacted itself
                     revisions.append([event])
                     last = revision
@@ -304,21 +314,26 @@ class GrpcChangeFeed:
         """Raise what an answer tells that ends the watch."""
         if answer.compact_revision:
             raise RevisionUnavailable(
-                f"revision {self._next} was compacted: the member keeps changes since {answer.compact_revision}",
+                f"revision {self._next} has been compacted (the member's history starts at revision "
+                f"{answer.compact_revision})",
                 subject=self.endpoint,
-                next_step="What came before is in no watch any more: the operator takes a snapshot, and the log begins anew behind it.",
+                next_step="Compacted changes can no longer be recorded. The operator takes a new snapshot and "
+                "restarts the change log from it.",
                 context={"reason": "compacted", "revision": answer.compact_revision},
             )
         if answer.canceled:
             if "permission denied" in answer.cancel_reason or "auth" in answer.cancel_reason:
                 raise AccessDenied(
-                    f"Watch: {answer.cancel_reason}",
+                    f"Watch request failed: {answer.cancel_reason}",
                     subject=self.endpoint,
-                    next_step="The user needs to read all keys: "
-                    "etcdctl role grant-permission ROLE read '' --from-key, and: etcdctl user grant-role USER ROLE",
+                    next_step=hint(
+                        "Grant the etcd user read permission on all keys:",
+                        ShellCommand("etcdctl role grant-permission ROLE read '' --from-key"),
+                        ShellCommand("etcdctl user grant-role USER ROLE"),
+                    ),
                     context={"call": "Watch"},
                 )
-            raise self._ended(answer.cancel_reason or "the member ended it")
+            raise self._ended(answer.cancel_reason or "the member closed the stream")
 
     def _begin(self, *, in_parts: bool) -> Any:
         deadline = Deadline(self._seconds, monotonic=self._connection.monotonic)
@@ -339,9 +354,11 @@ class GrpcChangeFeed:
             return self._cancelled()
         if is_connection_failure(error) or error.code() is grpc.StatusCode.CANCELLED:  # the latter when a member stops
             return MemberUnreachable(
-                "Watch: the connection broke off",
+                "Watch request failed: connection lost",
                 subject=self.endpoint,
-                next_step="Look for a restart in the member's log: etcd-dr health",
+                next_step=hint(
+                    "Check the member's log for a restart, and check the cluster:", ShellCommand("etcd-dr health")
+                ),
                 context={"call": "Watch", "detail": (error.details() or "")[:300]},
             )
         seconds = Deadline(0, monotonic=self._connection.monotonic)
@@ -350,19 +367,26 @@ class GrpcChangeFeed:
     def _missing(self, why: str, *, after: int = 0) -> RevisionUnavailable:
         revision = self._next + after
         return RevisionUnavailable(
-            f"revision {revision} did not come: {why}",
+            f"the watch did not deliver revision {revision}: {why}",
             subject=self.endpoint,
-            next_step="Old members (before 3.4.36 and 3.5.18) lose events when they are compacted. See the versions: etcd-dr members",
+            next_step=hint(
+                "etcd versions before 3.4.36 and 3.5.18 can drop watch events during compaction. Check the member "
+                "versions:",
+                ShellCommand("etcd-dr members"),
+            ),
             context={"reason": "missing", "revision": revision},
         )
 
     def _ended(self, why: str) -> EtcdError:
         return EtcdError(
-            f"Watch: {why}", subject=self.endpoint, next_step="See its log: etcd-dr health", context={"call": "Watch"}
+            f"Watch request failed: {why}",
+            subject=self.endpoint,
+            next_step=hint("Check the member's log, and check the cluster:", ShellCommand("etcd-dr health")),
+            context={"call": "Watch"},
         )
 
     def _cancelled(self) -> Cancelled:
-        return Cancelled("the watch was cancelled", subject=self.endpoint)
+        return Cancelled("the watch was canceled", subject=self.endpoint)
 
 
 def cut_answer(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]]:
@@ -384,7 +408,7 @@ def cut_answer(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]
             others.append(tag >> 3)
             continue
         if tag & 7 != 2 or tag >= 0x80:
-            raise Malformed(f"tag {tag}")
+            raise Malformed(f"unexpected protobuf tag {tag}")
         if size >= 0x80:
             size, at = varint(raw, at - 1)
         begin, at = at, at + size
@@ -393,7 +417,7 @@ def cut_answer(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]
         elif tag != _HEADER:
             others.append(tag >> 3)
     if at != end:
-        raise Malformed(f"it is cut off at byte {end}")
+        raise Malformed(f"the message is truncated at byte {end}")
     return events, frozenset(others)
 
 

@@ -67,6 +67,7 @@ from etcd_dr.errors import (
     MemberUnreachable,
     RevisionUnavailable,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import SnapshotChunk
 
@@ -189,10 +190,10 @@ class GrpcEtcdAdmin(_Client):
                 raise
             # etcd has one sentence for an unknown id and for a removed one (v3rpc/util.go); a new member's id is its own.
             raise EtcdError(
-                "MemberAdd: etcd gave the new member an id that was removed: one with these peer URLs was added and "
-                "removed within this second",
+                "MemberAdd request failed: etcd assigned the ID of a removed member, because a member with the same "
+                "peer URLs was added and removed within the same second",
                 subject=self.endpoint,
-                next_step="Add it again: the next second has another id.",
+                next_step="Wait one second, then add the member again. etcd will assign a different ID.",
                 context={**error.context, "reason": "id-removed"},
             ) from error
         return _member(answer.member)
@@ -209,9 +210,12 @@ class GrpcEtcdAdmin(_Client):
     def disarm(self, alarm: Alarm, *, deadline: float) -> None:
         if alarm.kind not in ("NOSPACE", "CORRUPT"):
             raise EtcdError(
-                f"this version cannot disarm the alarm {alarm.kind}",
+                f"this version of etcd-dr cannot disarm the {alarm.kind} alarm",
                 subject=self.endpoint,
-                next_step="Disarm it with the etcdctl of the server's version: etcdctl alarm disarm",
+                next_step=hint(
+                    "Disarm the alarm with an etcdctl version that matches the server:",
+                    ShellCommand("etcdctl alarm disarm"),
+                ),
                 context={"reason": "unknown-alarm"},
             )
         request = rpc_pb2.AlarmRequest(
@@ -425,8 +429,11 @@ class GrpcSnapshotStream:
             return MemberTimeout(
                 f"the snapshot stream stalled for {self._stall_deadline:g} s after {received_bytes} bytes",
                 subject=endpoint,
-                next_step="The member may be stopped, or be defragmenting. Take the snapshot from another one: "
-                "etcd-dr members",
+                next_step=hint(
+                    "The member may be stopped, or a defragmentation may be in progress. Take the snapshot from "
+                    "another member. To list the members, run:",
+                    ShellCommand("etcd-dr members"),
+                ),
                 context={"call": "Snapshot", "reason": "stalled", "received_bytes": received_bytes},
             )
         if received_bytes and not self._connection.is_closed:
@@ -437,7 +444,7 @@ class GrpcSnapshotStream:
 
     def _cancellation(self) -> Cancelled:
         return Cancelled(
-            "the snapshot stream was cancelled",
+            "the snapshot stream was canceled",
             subject=self._connection.endpoint,
             context={"received_bytes": self._received_bytes},
         )
@@ -503,17 +510,21 @@ def discover_endpoints(discovery: Discovery) -> tuple[str, ...]:
             continue
         except DNSException as error:
             raise MemberUnreachable(
-                f"the members cannot be looked up: {error}",
+                f"DNS SRV lookup of the etcd members failed: {error}",
                 subject=name,
-                next_step="Look into /etc/resolv.conf, or name the members: --endpoints https://HOST:2379",
+                next_step="Check /etc/resolv.conf, or specify the members with --endpoints https://HOST:2379.",
             ) from error
         records.sort(key=lambda record: (record.priority, -record.weight, str(record.target)))
         found += [f"{scheme}://{host_and_port(str(each.target).rstrip('.'), each.port)}" for each in records]
     if not found:
         raise ConfigError(
-            "DNS knows no members",
+            "no DNS SRV records found for the etcd members",
             subject=discovery.domain,
-            next_step=f"See what it says: {'; '.join(f'dig +short SRV {name}' for name in asked)}. Or name the members: --endpoints https://HOST:2379",
+            next_step=hint(
+                "Check the SRV records:",
+                *(ShellCommand(f"dig +short SRV {name}") for name in asked),
+                "Alternatively, specify the members with --endpoints https://HOST:2379.",
+            ),
         )
     return tuple(dict.fromkeys(found))
 

@@ -85,6 +85,7 @@ from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.text import host_and_port
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 
 _CONNECTIONS = 3
@@ -189,7 +190,7 @@ class Dialler:
                     break
             else:
                 return channel
-        raise first_failure or AssertionError("no connection was tried")
+        raise first_failure or AssertionError("no connection was attempted")
 
     def drop(self, channel: MemberChannel) -> None:
         """Close a channel that is of no use any more. Safe to call twice."""
@@ -608,9 +609,14 @@ class MemberConnection:
                     self._metadata = self._log_in_elsewhere(deadline)
                     if self._metadata is None:
                         raise AccessDenied(
-                            "a learner takes no login, and no voter answers that would give one",
+                            "authentication failed: this member is a learner, which cannot authenticate users, and "
+                            "no voting member is reachable",
                             subject=self.endpoint,
-                            next_step="Name a voter in etcd.endpoints, too. Where none is up: etcd-dr recover assess",
+                            next_step=hint(
+                                "Add a voting member to etcd.endpoints. If no voting member is running, assess the "
+                                "cluster:",
+                                ShellCommand("etcd-dr recover assess"),
+                            ),
                             context={"call": "Authenticate", "reason": "learner"},
                         ) from error
             return self._metadata
@@ -655,7 +661,9 @@ class MemberConnection:
     def closed(self, call: str) -> EtcdError:
         """Return the error for a call over a connection that this side has closed."""
         return EtcdError(
-            f"{call}: the connection was closed", subject=self.endpoint, context={"call": call, "reason": "closed"}
+            f"{call} request failed: the connection was closed",
+            subject=self.endpoint,
+            context={"call": call, "reason": "closed"},
         )
 
     def close(self) -> None:

@@ -28,11 +28,12 @@ from etcd_dr.adapters.connections import (
     TlsMaterial,
     accepting_context,
     extensions_of,
-    openssl_on,
+    openssl_hint,
     trusting_context,
     why_not,
 )
 from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.text import count, for_count
 from etcd_dr.errors import (
     AccessDenied,
     ConfigError,
@@ -43,14 +44,17 @@ from etcd_dr.errors import (
     StreamBroken,
     TlsRefused,
 )
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from cryptography import x509
 
 _Code = grpc.StatusCode
 _DETAIL_LIMIT = 300
-_SPECIFY_MEMBERS = "Specify the client URL of each member instead of a proxy or load balancer: --endpoints URL,URL,URL"
-_AT_A_GLANCE = "all members at a glance: etcd-dr health"
+_SPECIFY_MEMBERS = (
+    "Use --endpoints URL,URL,URL to specify the client URL of each member instead of a proxy or load balancer."
+)
+_AT_A_GLANCE = hint("To check all members, run:", ShellCommand("etcd-dr health"))
 
 _ANSWERS: tuple[tuple[str, type[EtcdError], str], ...] = (
     ("compacted", RevisionUnavailable, "compacted"),
@@ -75,12 +79,17 @@ _ANSWERS: tuple[tuple[str, type[EtcdError], str], ...] = (
 """What etcd says, behind the name of gRPC's code: the first that is found counts. The last is what
 tells causes apart."""
 _NEXT_STEPS = {
-    RevisionUnavailable: "Ask for a revision between the compact revision and the current one.",
-    AccessDenied: "A snapshot and HashKV need a user with the role root: set username and password_file, or use a client "
-    "certificate whose common name is such a user. See its roles with: etcdctl --endpoints {} --user root user get USER",
-    MemberTimeout: "See which members are up: etcd-dr health",
-    MemberUnreachable: "Try again when it is up: etcd-dr health",
-    EtcdError: "Look at the member's log, and at its alarms: etcdctl --endpoints {} alarm list",
+    RevisionUnavailable: "Specify a revision between the compact revision and the current revision.",
+    AccessDenied: hint(
+        "Snapshot and HashKV requests require an etcd user with the root role. Set username and password_file, or "
+        "use a client certificate whose common name is such a user. To show a user's roles, run:",
+        ShellCommand("etcdctl --endpoints {} --user root user get USER"),
+    ),
+    MemberTimeout: hint("Check which members are running:", ShellCommand("etcd-dr health")),
+    MemberUnreachable: hint(
+        "Try again when the member is available. To check its status, run:", ShellCommand("etcd-dr health")
+    ),
+    EtcdError: hint("Check the member's log and its alarms:", ShellCommand("etcdctl --endpoints {} alarm list")),
 }
 _TLS_WORDS = ("CERTIFICATE_VERIFY_FAILED", "Hostname Verification", "handshake failed", "TSI_", "security handshaker")
 
@@ -143,7 +152,7 @@ def is_from_grpc_proxy(health_check_error: grpc.RpcError) -> bool:
 def behind_proxy(endpoint: str, *, call: str) -> EtcdError:
     """Return the error for a request that requires a specific member, or the real member list."""
     return EtcdError(
-        f"{call}: the endpoint is a gRPC proxy, which hides the individual members",
+        f"cannot send the {call} request: the endpoint is a gRPC proxy, which hides the individual members",
         subject=endpoint,
         next_step=_SPECIFY_MEMBERS,
         context={"call": call, "reason": "proxy"},
@@ -154,7 +163,8 @@ def wrong_member(endpoint: str, *, call: str, member_id: int, other_ids: Collect
     """Return the error for a request that was not sent because only other members responded."""
     others = ", ".join(sorted(map(id_text, other_ids)))
     return MemberUnreachable(
-        f"{call}: the request for member {id_text(member_id)} was not sent, because the endpoint leads to {others}",
+        f"the {call} request for member {id_text(member_id)} was not sent, because the endpoint routes to "
+        f"{for_count(len(other_ids), 'member', 'members')} {others}",
         subject=endpoint,
         next_step=_SPECIFY_MEMBERS,
         context={"call": call, "reason": "wrong-member"},
@@ -166,10 +176,12 @@ def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float)
     code, detail = error.code(), detail_of(error)
     if is_out_of_time(error):
         return MemberTimeout(
-            f"no answer to {call} within {seconds:g} s",
+            f"{call} request timed out after {seconds:g} s",
             subject=endpoint,
-            next_step="The member may be stopped, overloaded, or behind a firewall. See whether it answers at all: "
-            f"etcdctl --endpoints {endpoint} endpoint status",
+            next_step=hint(
+                "The member may be stopped, overloaded, or blocked by a firewall. Check whether it responds:",
+                ShellCommand(f"etcdctl --endpoints {endpoint} endpoint status"),
+            ),
             context={"call": call, "deadline_seconds": seconds, "reason": "deadline"},
         )
     if is_from_etcd(error) or code in (_Code.UNAUTHENTICATED, _Code.PERMISSION_DENIED):
@@ -178,12 +190,12 @@ def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float)
         kind, message, next_step, reason = _from_connection(detail, endpoint)
     else:
         kind, message, reason = EtcdError, f"{code.name.lower()}: {detail}", "unexpected"
-        next_step = (
-            "Check that this address is an etcd member's client URL and not a proxy or its metrics port: "
-            f"etcdctl --endpoints {endpoint} endpoint status"
+        next_step = hint(
+            "Check that the endpoint is the client URL of an etcd member, not a proxy or a metrics port:",
+            ShellCommand(f"etcdctl --endpoints {endpoint} endpoint status"),
         )
     context = {"call": call, "grpc_status": code.name, "detail": detail} | ({"reason": reason} if reason else {})
-    return kind(f"{call}: {message}", subject=endpoint, next_step=next_step, context=context)
+    return kind(f"{call} request failed: {message}", subject=endpoint, next_step=next_step, context=context)
 
 
 def broken_stream(error: grpc.RpcError, *, endpoint: str, received_bytes: int, seconds: float) -> EtcdError:
@@ -191,22 +203,28 @@ def broken_stream(error: grpc.RpcError, *, endpoint: str, received_bytes: int, s
     context = {"grpc_status": error.code().name, "detail": detail_of(error), "received_bytes": received_bytes}
     if is_out_of_time(error):
         return MemberTimeout(
-            f"the snapshot was not finished within {seconds:g} s, after {received_bytes} bytes",
+            f"the snapshot transfer timed out after {seconds:g} s ({count(received_bytes, 'byte')} received)",
             subject=endpoint,
-            next_step="Allow more time for a database of this size, or take it from a member with a better connection.",
+            next_step="Increase the timeout for a database of this size, or take the snapshot from a member with a "
+            "faster connection.",
             context={**context, "reason": "deadline"},
         )
     if is_connection_failure(error):
         return MemberUnreachable(
-            f"the connection broke off after {received_bytes} bytes of the snapshot",
+            f"the connection was lost during the snapshot transfer ({count(received_bytes, 'byte')} received)",
             subject=endpoint,
-            next_step="Look for a restart in the member's log; then begin again.",
+            next_step="Check the member's log for a restart, then try again.",
             context=context,
         )
     return StreamBroken(
-        f"the member gave up the snapshot after {received_bytes} bytes: {detail_of(error) or error.code().name.lower()}",
+        f"the member aborted the snapshot transfer after {count(received_bytes, 'byte')}: "
+        f"{detail_of(error) or error.code().name.lower()}",
         subject=endpoint,
-        next_step="Look for the reason in the member's log, and take the snapshot from another one: etcd-dr members",
+        next_step=hint(
+            "Check the member's log for the cause, and take the snapshot from another member. To list the members, "
+            "run:",
+            ShellCommand("etcd-dr members"),
+        ),
         context=context,
     )
 
@@ -214,13 +232,18 @@ def broken_stream(error: grpc.RpcError, *, endpoint: str, received_bytes: int, s
 def _from_etcd(answer: str, endpoint: str) -> tuple[type[EtcdError], str, str, str]:
     """Return the kind of error, what happened, what to do next, and the reason that tells causes of one kind apart."""
     kind, reason = next((kind, reason) for words, kind, reason in _ANSWERS if re.search(words, answer))
-    said = answer.partition(" ")[2].removeprefix("etcdserver: ").removeprefix("auth: ")
-    if "user name is empty" in said:  # what a call without a token is told where one is needed
-        said = "authentication is on and no user was given"
+    said = answer.partition(" ")[2]
+    if "user name is empty" in said:  # etcd's response to a request without a token
+        said += " (authentication is enabled, but no user was specified)"
     if reason == "learner":
-        return kind, "a learner does not serve this", "Ask a voting member instead: etcd-dr members", reason
+        return (
+            kind,
+            said,
+            hint("Query a voting member instead. To list the members, run:", ShellCommand("etcd-dr members")),
+            reason,
+        )
     if kind is MemberTimeout:
-        said += ": the member does not reach a quorum, or is electing a leader"
+        said += " (the member cannot reach a quorum, or a leader election is in progress)"
     return kind, said, _NEXT_STEPS[kind].format(endpoint), reason
 
 
@@ -230,19 +253,28 @@ def _from_connection(detail: str, endpoint: str) -> tuple[type[EtcdError], str, 
         # BoringSSL offers neither Ed25519 nor P-521 for a server's signature; the standard library's OpenSSL does, so
         # the diagnosis finds nothing wrong.
         message = (
-            "the TLS handshake finds no common algorithm: the member's key may be Ed25519 or P-521, which gRPC cannot "
-            "verify, or its --cipher-suites may leave none"
+            "TLS handshake failed: no common algorithm (the member may use an Ed25519 or P-521 key, which gRPC "
+            "cannot verify, or its --cipher-suites may be too restrictive)"
         )
-        next_step = "Issue the member a certificate with an RSA or P-256 key. See which it has: "
-        return TlsRefused, message, f"{next_step}{look} </dev/null | openssl x509 -noout -text", "algorithms"
+        next_step = "Issue a certificate with an RSA or P-256 key for the member. To show its current key type, run:"
+        return (
+            TlsRefused,
+            message,
+            hint(next_step, ShellCommand(f"{look} </dev/null | openssl x509 -noout -text")),
+            "algorithms",
+        )
     if any(word in detail for word in _TLS_WORDS):
-        next_step = f"See what the member presents with: {look} -showcerts </dev/null"
-        return TlsRefused, f"the TLS handshake failed: {detail}", next_step, "handshake"
+        next_step = hint(
+            "Inspect the certificates that the member presents:", ShellCommand(f"{look} -showcerts </dev/null")
+        )
+        return TlsRefused, f"TLS handshake error: {detail}", next_step, "handshake"
     if "ping timeout" in detail or "keepalive" in detail.lower():
-        next_step = "The member or the network stands still: etcd-dr health"
-        return MemberTimeout, "the connection went silent", next_step, "silent"
-    next_step = "If the host is up, check that etcd runs and listens there; all members at a glance: etcd-dr health"
-    return MemberUnreachable, f"no connection: {detail}", next_step, ""
+        next_step = hint(
+            "The member or the network is not responding. Check the cluster:", ShellCommand("etcd-dr health")
+        )
+        return MemberTimeout, f"the connection stopped responding ({detail})", next_step, "silent"
+    next_step = hint("If the host is up, check that etcd is running and listening on this address.", _AT_A_GLANCE)
+    return MemberUnreachable, f"connection error: {detail}", next_step, ""
 
 
 def explain_connection(
@@ -267,30 +299,44 @@ def explain_connection(
     match reason.name:
         case "connect":
             kind, message = MemberUnreachable, reason.said
-            next_step = "If the host is up, check that etcd runs and listens on this address; " + _AT_A_GLANCE
+            next_step = hint(
+                "If the host is up, check that etcd is running and listening on this address.", _AT_A_GLANCE
+            )
         case "silent":
-            kind, message = MemberTimeout, "accepts connections and does not answer: the process is stopped, or hangs"
-            next_step = (
-                "Look at the process on its host: ps -o pid,stat,wchan:20,cmd -C etcd (T is stopped, D waits for a disk); "
-                + _AT_A_GLANCE
+            kind, message = (
+                MemberTimeout,
+                "the member accepts connections but does not respond (the process is stopped or hung)",
+            )
+            next_step = hint(
+                "Check the process state on the member's host (T means stopped, D means waiting for disk I/O):",
+                ShellCommand("ps -o pid,stat,wchan:20,cmd -C etcd"),
+                _AT_A_GLANCE,
             )
             evidence["waited_seconds"] = seconds
         case "not-etcd":
-            kind, message = EtcdError, f"what answers there is no etcd client port: it {reason.said}"
-            next_step = (
-                "Give the member's client URL (--listen-client-urls), not its metrics port and no web proxy. What "
-                f"answers: curl -skv {endpoint.url} -o /dev/null"
+            kind, message = EtcdError, f"the endpoint is not an etcd client port: the server {reason.said}"
+            next_step = hint(
+                "Specify the member's client URL (--listen-client-urls), not its metrics port or an HTTP proxy. To "
+                "identify the server, run:",
+                ShellCommand(f"curl -skv {endpoint.url} -o /dev/null"),
             )
         case "plain-against-tls":
-            message = "the member serves TLS and the endpoint says http://"
-            next_step = f"Write the endpoint as https://{endpoint.address} and give --cacert, --cert and --key."
+            message = "the member requires TLS, but the endpoint uses http://"
+            next_step = f"Change the endpoint to https://{endpoint.address}, and specify --cacert, --cert and --key."
         case "tls-against-plain":
-            message = "the member serves without TLS and the endpoint says https://"
-            next_step = f"Write the endpoint as http://{endpoint.address}, or give etcd its --cert-file and --key-file."
+            message = "the member does not use TLS, but the endpoint uses https://"
+            next_step = (
+                f"Change the endpoint to http://{endpoint.address}, or enable TLS in etcd with --cert-file and "
+                "--key-file."
+            )
         case _ if isinstance(reason.error, ssl.SSLCertVerificationError) and material is not None:
             shown = _presented_certificate(endpoint, material, seconds=seconds)
             message, next_step = _about_its(reason, shown, expected=expected, trusted=material.ca_file)
-            next_step += f" See what the member presents: openssl s_client -connect {endpoint.address} </dev/null"
+            next_step = hint(
+                next_step,
+                "To inspect the certificate, run:",
+                ShellCommand(f"openssl s_client -connect {endpoint.address} </dev/null"),
+            )
         case _:
             evidence["reason"], message, next_step = _about_ours(
                 reason, material.identity if material is not None else None, now=now
@@ -305,45 +351,72 @@ def _about_its(
     match reason.name:
         case "name":
             names = ", ".join(extensions_of(shown)[2]) if shown else ""
-            what = f"is not for {expected} but for {names or 'no name at all'}"
-            next_step = "Use one of these names in the endpoint, or set server_name to one of them."
+            what = (
+                f"is valid for {names}, not {expected}"
+                if names
+                else f"is not valid for {expected} (no subject alternative names found)"
+            )
+            next_step = "Use a name from the certificate in the endpoint URL, or set server_name to that name."
         case "expired":
             # The leaf is what we can see; its authority may have expired instead.
-            until = f" (the member's own at {_moment(shown.not_valid_after_utc)})" if shown else ""
-            what, next_step = f"or one in its chain has expired{until}", "Renew it on the member's host."
+            until = f" (the member's certificate is valid until {_moment(shown.not_valid_after_utc)})" if shown else ""
+            what, next_step = (
+                f"or a certificate in its chain has expired{until}",
+                "Renew the expired certificate on the member's host.",
+            )
         case "not-yet-valid":
             since = f" before {_moment(shown.not_valid_before_utc)}" if shown else " yet"
-            what, next_step = f"is not valid{since}", "Compare the clocks of both machines: date -u"
+            what, next_step = (
+                f"is not valid{since}",
+                hint("Check for clock skew. Run this command on both machines:", ShellCommand("date -u")),
+            )
         case "authority":
-            issuer = shown.issuer.rfc4514_string() if shown else "an authority that could not be read"
-            trusts = trusted or "this machine's own authorities (no --cacert is given)"
-            what = f"was signed by {issuer}, which is not trusted by {trusts}"
-            next_step = "Give the authority that signed it with --cacert."
+            issuer = shown.issuer.rfc4514_string() if shown else "unknown"
+            trusts = trusted or "the system CA bundle, because --cacert is not set"
+            what = f"is signed by an unknown authority (issuer: {issuer}; checked against {trusts})"
+            next_step = "Use --cacert to specify the CA that signed the certificate."
         case "purpose":
-            what, next_step = "is not good for servers", "Issue it anew with the extended key usage serverAuth."
+            what, next_step = (
+                "is not valid for server authentication",
+                "Reissue the certificate with the extended key usage serverAuth.",
+            )
         case _:
-            what, next_step = f"is refused: {reason.said}", "Issue a sound one for it."
+            what, next_step = f"failed verification: {reason.said}", "Issue a valid certificate for the member."
     return f"the member's certificate {what}", next_step
 
 
 def _about_ours(reason: Reason, identity: ClientIdentity | None, *, now: datetime) -> tuple[str, str, str]:
     """Return why the member refuses our certificate, what happened, and what to do. An alert does not always tell."""
     if identity is None:
-        message = f"the member demands a client certificate ({reason.said})"
-        return "client-missing", message, "Give one that its --trusted-ca-file signed: --cert and --key."
+        message = f"the member requires a client certificate ({reason.said})"
+        return (
+            "client-missing",
+            message,
+            "Use --cert and --key to specify a client certificate signed by a CA in the member's --trusted-ca-file.",
+        )
     shown = f"the client certificate {identity.cert_file}"
-    look = f"See its dates and signer: {openssl_on(identity.cert_file, 'x509 -noout -issuer -subject -dates')}"
+    look = openssl_hint(
+        "Check the certificate's issuer and validity period", identity.cert_file, "x509 -noout -issuer -subject -dates"
+    )
     since, until = identity.certificate.not_valid_before_utc, identity.certificate.not_valid_after_utc
     if now > until:
-        return "client-expired", f"{shown} expired at {_moment(until)}", f"Renew it. {look}"
+        return "client-expired", f"{shown} expired at {_moment(until)}", hint("Renew the client certificate.", look)
     if now < since:
         message = f"{shown} is not valid before {_moment(since)}"
-        return "client-not-yet-valid", message, f"Compare the clocks of both machines. {look}"
-    message = f"the member refuses {shown} ({reason.said})"
+        return (
+            "client-not-yet-valid",
+            message,
+            hint("Check for clock skew between this machine and the member's host.", look),
+        )
+    message = f"the member rejected {shown} ({reason.said})"
     return (
         "client-refused",
         message,
-        f"It must be signed by the member's --trusted-ca-file and be good for clients. {look}",
+        hint(
+            "Use a certificate that is valid for client authentication and signed by a CA in the member's "
+            "--trusted-ca-file.",
+            look,
+        ),
     )
 
 

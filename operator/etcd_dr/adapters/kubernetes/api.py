@@ -47,6 +47,7 @@ from etcd_dr.errors import (
     ResourceInvalid,
     ResourceMissing,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
 
 if TYPE_CHECKING:
@@ -55,24 +56,53 @@ if TYPE_CHECKING:
 
 
 _DETAIL_LIMIT = 400
-_RIGHTS = (
-    "See what this account may do with: kubectl auth can-i --list -n NAMESPACE (the chart's Role has what the operator "
-    "needs: etcd-dr docs kubernetes)"
+_RIGHTS = hint(
+    "Check the permissions of this account:",
+    ShellCommand("kubectl auth can-i --list -n NAMESPACE"),
+    "The Role in the Helm chart grants the permissions that the operator needs. See `etcd-dr docs kubernetes`.",
 )
-_AGAIN = "See whether it answers: kubectl get --raw /readyz. Snapshots do not need it: etcd-dr snapshot save"
-_SLOW = (
-    "See which webhooks it asks: kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations. Look at the "
-    "object before you write it again: it may have been written."
+_AGAIN = hint(
+    "Check whether the API server is ready:",
+    ShellCommand("kubectl get --raw /readyz"),
+    "You can take a snapshot without the API server:",
+    ShellCommand("etcd-dr snapshot save"),
+)
+_SLOW = hint(
+    "Check for slow admission webhooks:",
+    ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations"),
+    "The write may have succeeded, so check the object before you retry.",
+)
+_FIX_REQUEST = hint(
+    "Fix the problem that the API server reported, then retry. For the EtcdSnapshot schema, run:",
+    ShellCommand("kubectl explain etcdsnapshot.spec"),
 )
 _BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
-    400: (ResourceInvalid, "Correct what the API server names and send it again; see: kubectl explain etcdsnapshot.spec"),
-    401: (ApiDenied, "The token or certificate is not (or no longer) valid; check with: kubectl auth whoami"),
+    400: (ResourceInvalid, (_FIX_REQUEST)),
+    401: (
+        ApiDenied,
+        hint(
+            "The token or client certificate is invalid or has expired. Check your credentials:",
+            ShellCommand("kubectl auth whoami"),
+        ),
+    ),
     403: (ApiDenied, _RIGHTS),
-    404: (ResourceMissing, "See whether the kind and the namespace exist: kubectl api-resources --api-group=etcd-dr.io"),
-    409: (ResourceConflict, "Read it again and repeat the change; see who wrote last with: kubectl get -o yaml --show-managed-fields"),
-    410: (HistoryExpired, "List again and watch from there."),
-    422: (ResourceInvalid, "Correct what the API server names and send it again; see: kubectl explain etcdsnapshot.spec"),
-}  # fmt: skip
+    404: (
+        ResourceMissing,
+        hint(
+            "Check that the namespace and the resource type exist. To list the etcd-dr resource types, run:",
+            ShellCommand("kubectl api-resources --api-group=etcd-dr.io"),
+        ),
+    ),
+    409: (
+        ResourceConflict,
+        hint(
+            "Get the latest version of the object and retry the change. To see which client last modified it, run:",
+            ShellCommand("kubectl get KIND NAME -o yaml --show-managed-fields"),
+        ),
+    ),
+    410: (HistoryExpired, "List the resources again, and restart the watch from the new resourceVersion."),
+    422: (ResourceInvalid, (_FIX_REQUEST)),
+}
 _TITLE = re.compile(r"<title>\s*([^<]*?)\s*</title>", re.IGNORECASE)
 _CERTIFICATE_ALERT = re.compile(r"ALERT_(CERTIFICATE_EXPIRED|BAD_CERTIFICATE)")  # OpenSSL's names
 JSON = "application/json"
@@ -272,7 +302,7 @@ class KubernetesApi:
         except ValueError as error:
             raise _not_the_api(error, call=f"{method} {path}", subject=self.host) from error
         if not isinstance(answer, dict):
-            raise _not_the_api("no object", call=f"{method} {path}", subject=self.host)
+            raise _not_the_api("expected a JSON object", call=f"{method} {path}", subject=self.host)
         return answer
 
     def _request(
@@ -419,9 +449,9 @@ def _wait_for_another(method: str, cause: Exception, *, tries: int, is_patient: 
 
 def _with_tries(error: KubernetesError, *, tries: int, seconds: float, asked_seconds: float | None) -> KubernetesError:
     """Return the error with how often and how long it was tried, and the wait that the server asked for beyond the limit."""
-    told = [f"sent {tries} times in {seconds:.0f} s"] if tries > 1 else []
+    told = [f"{tries} attempts in {seconds:.0f} s"] if tries > 1 else []
     if asked_seconds is not None:
-        told += [f"the server asks to wait {asked_seconds:.0f} s"]
+        told += [f"Retry-After: {asked_seconds:.0f} s"]
     if told:
         error.message += f" ({', '.join(told)})"
         error.context = {**error.context, "attempts": tries, "duration_seconds": round(seconds, 1)}
@@ -515,16 +545,23 @@ def _as_slow(error: KubernetesError, *, seconds: float) -> ApiSlow:
     """Return the same error, said of a server that answers others. `seconds`: how long this request was waited for."""
     told = error.message
     if "status" not in error.context:
-        told = f"{error.context['call']}: no answer within {seconds:.0f} s, while the server answers others"
+        told = (
+            f"{error.context['call']}: timed out after {seconds:.0f} s, although the API server responds to other "
+            "requests"
+        )
     return ApiSlow(told, subject=error.subject, next_step=_SLOW, context=error.context)
 
 
 def _not_the_api(why: object, *, call: str, subject: str) -> KubernetesError:
     """Return our error for an answer that is not JSON: something other than the API answers there."""
     return KubernetesError(
-        f"{call}: the answer is not the Kubernetes API's: {str(why)[:_DETAIL_LIMIT]}",
+        f"{call}: the response is not from a Kubernetes API server: {str(why)[:_DETAIL_LIMIT]}",
         subject=subject,
-        next_step="Check the address in the kubeconfig, and what a proxy before it does: kubectl version",
+        next_step=hint(
+            "Check the server address in the kubeconfig and any proxy in front of the API server. To test the "
+            "connection, run:",
+            ShellCommand("kubectl version"),
+        ),
     )
 
 

@@ -25,7 +25,7 @@ _LONGEST = 300
 _WEBHOOKS = "/apis/admissionregistration.k8s.io/v1"
 _LEASES = "/apis/coordination.k8s.io/v1/namespaces/{}/leases"
 _POD = "trial"
-_NOT_SHOWN = "the kubelets have not shown their kube-apiservers yet"
+_NOT_SHOWN = "the kubelets have not registered their kube-apiserver pods yet"
 _RAN = ("Running", "Succeeded")
 
 
@@ -71,7 +71,7 @@ class KubeApiServer:
             if node in silent or not self._is_ready(node, deadline):
                 found.append(f"node {node} is not ready")
             elif address not in led_to:
-                found.append(f"the Service kubernetes does not lead to {node}")
+                found.append(f"node {node} is not an endpoint of the kubernetes Service")
         return tuple(found)
 
     def silent_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
@@ -118,7 +118,9 @@ class KubeApiServer:
                 self._api.get(f"/api/v1/namespaces/{name}/serviceaccounts/default", seconds=deadline)
             except ResourceMissing:
                 self._ensure("/api/v1/namespaces", {"metadata": {"name": name}}, deadline)
-                return PodTrial("a new namespace has no account yet: kube-controller-manager makes it")
+                return PodTrial(
+                    "waiting for kube-controller-manager to create the default service account in the test namespace"
+                )
             servers = self._servers(deadline)
             if not servers:
                 return PodTrial(_NOT_SHOWN)
@@ -127,9 +129,9 @@ class KubeApiServer:
                 self._ensure(pods, _pod(beside or servers), deadline)
             except (ApiDenied, ResourceInvalid) as error:
                 if "is being terminated" in error.message:
-                    return PodTrial("the namespace of an earlier trial is still being deleted")
+                    return PodTrial("the namespace of a previous test pod is still terminating")
                 return PodTrial("", refused=error.message)
-            return PodTrial("a new pod has no node yet: kube-scheduler finds one")
+            return PodTrial("waiting for kube-scheduler to schedule the test pod")
         return self._how_far(pod, name, deadline)
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
@@ -158,10 +160,10 @@ class KubeApiServer:
         if not node:
             conditions = [each for each in status.get("conditions") or () if each["type"] == "PodScheduled"]
             told = [str(each.get("message") or "") for each in conditions]
-            return PodTrial(_with("a new pod has no node yet: kube-scheduler finds one", told))
+            return PodTrial(_with("waiting for kube-scheduler to schedule the test pod", told))
         events = self._api.get(f"/api/v1/namespaces/{namespace}/events", seconds=deadline).get("items") or ()
         warnings = [str(event.get("message") or "") for event in events if event.get("type") == "Warning"]
-        return PodTrial(_with(f"a new pod does not run yet: the kubelet of {node} starts it", warnings), node=node)
+        return PodTrial(_with(f"waiting for the kubelet on {node} to start the test pod", warnings), node=node)
 
     def _servers(self, deadline: float) -> list[Document]:
         selector = "component=kube-apiserver,tier=control-plane"
@@ -195,7 +197,9 @@ def _with(told: str, more: list[str]) -> str:
 def _readiness(node: Document) -> NodeReadiness:
     conditions = (node.get("status") or {}).get("conditions") or ()
     ready: Document = next((each for each in conditions if each["type"] == "Ready"), {})
-    reason = one_line(str(ready.get("message") or ready.get("reason") or "its kubelet has said nothing yet"))
+    reason = one_line(
+        str(ready.get("message") or ready.get("reason") or "the kubelet has not posted the node status yet")
+    )
     since = parse_time(ready.get("lastTransitionTime"))
     return NodeReadiness(str(node["metadata"]["name"]), ready.get("status") == "True", reason[:_LONGEST], since)
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
@@ -30,6 +31,7 @@ from etcd_dr.adapters.local_files import read_named
 from etcd_dr.domain.objects.stored import StoredObject, read_object
 from etcd_dr.domain.snapshots.companions import PROVIDERS, SEALED
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
+from etcd_dr.hints import ShellCommand, hint
 
 _VALUES = (b"k8s\0", b"{", b"\xd9\xd9\xf7")
 """How a value in clear begins: protobuf, JSON, CBOR."""
@@ -81,13 +83,18 @@ class SealedValues:
         return any(value.startswith(prefix) for prefix, _ in self._keys)
 
     def _why_closed(self, found: StoredObject, value: bytes) -> EtcdDrError:
-        what = f"{found.identity} in {found.namespace}" if found.namespace else str(found.identity)
-        next_step = "Name the file that the API server had when the object was written."
+        what = f"{found.identity} in namespace {found.namespace}" if found.namespace else str(found.identity)
+        next_step = "Specify the EncryptionConfiguration file that kube-apiserver used when the object was written."
         if self.has_name_of(value):
-            why = f"does not open {what}: it has another key {found.encrypted}, or the value is damaged"
+            why = (
+                f"cannot decrypt {what}: key {found.encrypted} in the EncryptionConfiguration has a different "
+                "secret, or the stored value is damaged"
+            )
             return DecryptionFailed(why, subject=self._subject, next_step=next_step)
         return ConfigError(
-            f"does not open {what}: it has no key {found.encrypted}", subject=self._subject, next_step=next_step
+            f"cannot decrypt {what}: the EncryptionConfiguration does not contain key {found.encrypted}",
+            subject=self._subject,
+            next_step=next_step,
         )
 
 
@@ -97,7 +104,7 @@ def _aescbc(secret: bytes, sealed: bytes, _key: bytes) -> bytes:
     unpadder = PKCS7(128).unpadder()
     value = unpadder.update(padded) + unpadder.finalize()
     if not value.startswith(_VALUES):  # one wrong key of 256 leaves a padding that looks right
-        raise ValueError("not a value")
+        raise ValueError("the decrypted data is not a Kubernetes object")
     return value
 
 
@@ -131,10 +138,12 @@ _AsWritten.yaml_implicit_resolvers = {"<": [("tag:yaml.org,2002:merge", re.compi
 
 def read_encryption_config(path: Path, *, on_closed: OnClosed | None = None) -> SealedValues:
     """Return what opens values. Raises FileUnreadable, and ConfigError for what is no EncryptionConfiguration or has no key."""
-    body = read_named(path, next_step=f"Check it: ls -l '{path}'")
+    body = read_named(
+        path, next_step=hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}"))
+    )
     keys = parse_encryption_config(body, subject=str(path))
     if not keys:
-        raise _no_config(str(path), "has no key of aescbc, aesgcm or secretbox")
+        raise _no_config(str(path), "the EncryptionConfiguration contains no aescbc, aesgcm or secretbox keys")
     return SealedValues(keys, subject=str(path), on_closed=on_closed)
 
 
@@ -150,7 +159,7 @@ def parse_encryption_config(body: bytes, *, subject: str) -> tuple[Key, ...]:
     """
     said = _document(body, subject)
     if not isinstance(said, dict) or not isinstance(said.get("resources"), list):
-        raise _no_config(subject, "has no list of resources")
+        raise _no_config(subject, "invalid EncryptionConfiguration: the resources list is missing")
     return tuple(
         Key(provider, str(key.get("name") or ""), _secret(subject, provider, key))
         for provider, key in _said_keys(said["resources"])
@@ -171,7 +180,7 @@ def _document(body: bytes, subject: str) -> Any:
             return next(yaml.load_all(body.replace(b"\t", b" "), _AsWritten), None)  # Go takes one after a colon
     except (ValueError, TypeError, AttributeError, LookupError, RecursionError, yaml.YAMLError) as error:
         # The parser has errors of its own for some, and trips over others, such as `!!timestamp now`.
-        raise _no_config(subject, "is no YAML") from error
+        raise _no_config(subject, "invalid EncryptionConfiguration: the file is not valid YAML") from error
 
 
 def _said_keys(resources: list[Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
@@ -190,9 +199,13 @@ def _secret(subject: str, provider: str, key: Mapping[str, Any]) -> bytes:
     try:
         secret = b64decode("".join(str(key.get("secret") or "").split()), validate=True)
     except ValueError as error:
-        raise _no_config(subject, f"has a secret that is no base64, of key {key.get('name')}") from error
+        raise _no_config(
+            subject, f"invalid EncryptionConfiguration: the secret of key {key.get('name')} is not valid base64"
+        ) from error
     if len(secret) not in _SIZES[provider]:
-        raise _no_config(subject, f"has a secret of {len(secret)} bytes, which {provider} does not take")
+        raise _no_config(
+            subject, f"invalid EncryptionConfiguration: {provider} does not accept a {len(secret)}-byte secret"
+        )
     return secret
 
 
@@ -200,6 +213,6 @@ def _no_config(subject: str, why: str) -> ConfigError:
     return ConfigError(
         why,
         subject=subject,
-        next_step="Name the file that kube-apiserver has as --encryption-provider-config, such as "
+        next_step="Specify the file that kube-apiserver uses for --encryption-provider-config, such as "
         "/etc/kubernetes/enc/enc.yaml.",
     )

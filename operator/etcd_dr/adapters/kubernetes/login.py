@@ -30,11 +30,13 @@ from etcd_dr.errors import (
     ApiDenied,
     ConfigError,
 )
+from etcd_dr.hints import ShellCommand, hint
 
-_NAME_ANOTHER = (
-    "Name a kubeconfig that kubectl can use too: --kubeconfig of a request, kubernetes.kubeconfig of the "
-    "operator. In a pod, let it have its service account's token (automountServiceAccountToken: true). Without "
-    "the API, leave the key `kubernetes` out."
+_NAME_ANOTHER = hint(
+    "Specify a kubeconfig that works with kubectl. Use --kubeconfig on the command line, or kubernetes.kubeconfig "
+    "for the operator.",
+    "In a pod, mount the service account token (automountServiceAccountToken: true).",
+    "To run without the Kubernetes API, remove the `kubernetes` section from the configuration.",
 )
 
 _NAMESPACE_OF_POD = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
@@ -188,9 +190,11 @@ def _check_login(configuration: Configuration, said: _Said, complaints: _Complai
         told = [each for each in complaints.told if "NoneType" not in each]
         why = f": {'; '.join(told)}" if told else ""
         raise ApiDenied(
-            f"the login plug-in {said.plugin} gave no credentials{why}"[:_PLUGIN_TEXT_LIMIT],
+            f"the credential plugin {said.plugin} returned no credentials{why}"[:_PLUGIN_TEXT_LIMIT],
             subject=subject,
-            next_step="Log in as for kubectl, and see who you are there: kubectl auth whoami",
+            next_step=hint(
+                "Log in as you would for kubectl, then check your credentials:", ShellCommand("kubectl auth whoami")
+            ),
         )
 
 
@@ -200,7 +204,10 @@ def open_server(url: str, kubeconfig: bytes) -> KubernetesApi:
     Nothing is sent yet. Raises ConfigError for what is no kubeconfig.
     """
     configuration = Configuration()
-    with _understood(f"the kubeconfig for {url}", "Compare it with another node's: /etc/kubernetes/admin.conf"):
+    with _understood(
+        f"the kubeconfig for {url}",
+        "Compare /etc/kubernetes/admin.conf with the same file on another control-plane node.",
+    ):
         load_kube_config_from_dict(  # type: ignore[no-untyped-call]  # has no types
             yaml.safe_load(kubeconfig), client_configuration=configuration, persist_config=False
         )
@@ -214,7 +221,7 @@ def _understood(subject: str, next_step: str) -> Iterator[None]:
         yield
     except (ConfigException, OSError, ValueError, TypeError, AttributeError, LookupError, yaml.YAMLError) as error:
         # The library takes a file for a kubeconfig until it trips over it; only its own texts are fit for people.
-        why = str(error) if isinstance(error, ConfigException | OSError) else "it is no kubeconfig"
+        why = str(error) if isinstance(error, ConfigException | OSError) else "invalid kubeconfig"
         raise ConfigError(
-            f"says nothing of use about where the Kubernetes API is: {why}", subject=subject, next_step=next_step
+            f"cannot load the Kubernetes client configuration: {why}", subject=subject, next_step=next_step
         ) from error

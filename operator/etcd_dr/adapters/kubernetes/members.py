@@ -30,6 +30,7 @@ from etcd_dr.domain.health.cluster_view import is_loopback, place_of
 from etcd_dr.domain.nodes.clients import PodEtcd
 from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.errors import ApiDenied, ConfigError, KubernetesError, MemberNotAsked
+from etcd_dr.hints import ShellCommand, hint
 
 _FRESH_SECONDS = 15.0
 _NEAR_SECONDS = 1.0
@@ -124,7 +125,10 @@ class SetMembers:
         try:
             return open_statefulset(self._said.pods)
         except ConfigError as error:
-            error.next_step = "Name a kubeconfig that kubectl can use, by KUBECONFIG or --pods-kubeconfig FILE. Its context: --pods-context NAME"
+            error.next_step = (
+                "Use KUBECONFIG or --pods-kubeconfig FILE to specify a kubeconfig that works with kubectl. To "
+                "select a context, use --pods-context NAME."
+            )
             raise
 
     def _known(self) -> _Known:
@@ -158,8 +162,9 @@ class SetMembers:
             added, fault = added | self._credentials(etcds[0], files, uses_tls=_uses_tls(urls)), None
         except ApiDenied as error:
             fault = ConfigError(
-                f"clients of {api} need a Secret that may not be read: {error.message}",
-                next_step="Get the right to read it, or name files of your own: --cacert, --cert, --key, --user.",
+                f"cannot read the Secret with the etcd client credentials of StatefulSet {api}: {error.message}",
+                next_step="Obtain permission to read the Secret, or specify your own credentials with --cacert, "
+                "--cert, --key and --user.",
             )
         return _Known(said.model_copy(update=added), fault, etcds[0], dict(_hosts(etcds, report)))
 
@@ -184,13 +189,21 @@ class SetMembers:
     def _told(self, error: KubernetesError | ConfigError) -> ConfigError | MemberNotAsked:
         if isinstance(error, ConfigError):
             return error
-        next_step = "See whether the API answers: kubectl get --raw /readyz"
+        next_step = hint("Check whether the API server is ready:", ShellCommand("kubectl get --raw /readyz"))
         if isinstance(error, ApiDenied):
-            next_step = "See who you are there: kubectl auth whoami. The rights that it takes: etcd-dr docs pods"
+            next_step = hint(
+                "Check which user you are logged in as:",
+                ShellCommand("kubectl auth whoami"),
+                "For the required permissions, see `etcd-dr docs pods`.",
+            )
         return MemberNotAsked(
-            f"StatefulSet {self._said.pods.statefulset} cannot be read, so its members are not known: {error.message}",
+            f"cannot read StatefulSet {self._said.pods.statefulset} to discover its members: {error.message}",
             subject=error.subject,
-            next_step=f"{next_step}. Members that can be dialled need no API: --endpoints, --cacert, --cert, --key",
+            next_step=hint(
+                next_step,
+                "If the members are directly reachable, you can connect without the Kubernetes API by specifying "
+                "--endpoints, --cacert, --cert and --key.",
+            ),
         )
 
 
@@ -210,20 +223,24 @@ def _left_of(api: StatefulSetApi, report: StatefulSetReport) -> StatefulSet:
 
 def no_such_set(api: StatefulSetApi) -> ConfigError:
     """Return the error for a set of which nothing is there, with those that are: first the ones that run etcd."""
-    there = "See which there are: kubectl get statefulsets -A"
+    there = hint("List the StatefulSets:", ShellCommand("kubectl get statefulsets -A"))
     for path, where in (
-        ("/apis/apps/v1/statefulsets", "that cluster"),
-        (api.path.rpartition("/")[0], "that namespace"),
+        ("/apis/apps/v1/statefulsets", "this cluster"),
+        (api.path.rpartition("/")[0], "this namespace"),
     ):
         with suppress(KubernetesError):
             sets = [StatefulSet(each) for page in api.api.pages(path) for each in page["items"]]
             sets.sort(key=lambda each: "etcd" not in f"{each.container['name']} {each.container.get('image')}")
             names = [f"{each.namespace}/{each.name}" for each in sets[:_MOST_NAMED]] + ["…"] * (len(sets) > _MOST_NAMED)
-            there = f"In {where} there are: {', '.join(names)}" if sets else f"In {where} there is none"
+            there = f"StatefulSets in {where}: {', '.join(names)}" if sets else f"There are no StatefulSets in {where}."
             break
     return ConfigError(
-        f"there is no StatefulSet {api} in the cluster {api.api.cluster}, and no claim or volume of it is seen",
-        next_step=f"{there}. Another cluster: --pods-context NAME. A set that was deleted: apply its manifests again.",
+        f"StatefulSet {api} not found in cluster {api.api.cluster}, and none of its PVCs or volumes were found",
+        next_step=hint(
+            there,
+            "To use another cluster, specify --pods-context NAME. If the StatefulSet was deleted, apply its "
+            "manifests again.",
+        ),
     )
 
 

@@ -29,7 +29,7 @@ _STATEMENT_LASTS = timedelta(hours=24)
 _LEAST_PAUSE = timedelta(hours=1)
 """A pause that ends sooner may end in the middle of the recovery."""
 _METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
-_PUTS_BACK = "puts the set's template back, and pods then start before their data is there"
+_PUTS_BACK = "reverts changes to the StatefulSet's pod template, which lets pods start before their data is restored"
 _HYPERSHIFT, _DRUID, _ETCD_OPERATOR = "hypershift.openshift.io", "druid.gardener.cloud", "operator.etcd.io"
 
 
@@ -90,9 +90,9 @@ class _Look:
             parts = (f"/apis/{version}" if group else "/api/v1", namespace and f"namespaces/{namespace}", plural, name)
             return _Read(self.api.get("/".join(filter(None, parts)), **query))
         except ResourceMissing:
-            return _Read({}, f"no {what} in this cluster", is_missing=True)
+            return _Read({}, f"{what} not found in this cluster", is_missing=True)
         except ApiDenied:
-            return _Read({}, f"no right to {'get' if name else 'list'} {what}")
+            return _Read({}, f"no permission to {'get' if name else 'list'} {what}")
         except KubernetesError as error:
             return _Read({}, f"{what}: {error.message}")
 
@@ -162,7 +162,7 @@ def _argo_cd(look: _Look) -> Iterator[Owner]:
             [f"{scale} --replicas=0", *pause],
             [*wake, f"{scale} --replicas=1"],
         )  # it would remove the annotation
-    title = f"Argo CD's Application {namespace}/{name}"
+    title = f"Argo CD Application {namespace}/{name}"
     yield Owner("argo-cd", title, _PUTS_BACK, pause=(*pause,), wake=(*wake,), **found.state(is_paused=is_skipped))
 
 
@@ -177,7 +177,7 @@ def _flux_kustomization(look: _Look) -> Iterator[Owner]:
             is_paused, wake = True, _patch(namespace, f"kustomizations.{group}", name, suspend=None)
         state = OwnerState.PAUSED if is_paused else OwnerState.ACTIVE
         yield Owner(
-            "flux-kustomization", f"Flux's Kustomization {namespace}/{name}", _PUTS_BACK, state, (pause,), (wake,)
+            "flux-kustomization", f"Flux Kustomization {namespace}/{name}", _PUTS_BACK, state, (pause,), (wake,)
         )
 
 
@@ -189,7 +189,7 @@ def _flux_helm_release(look: _Look) -> Iterator[Owner]:
         found, manager = look.read(resource, namespace, name), "--field-manager=flux-client-side-apply"
         yield Owner(
             "flux-helmrelease",
-            f"Flux's HelmRelease {namespace}/{name}",
+            f"Flux HelmRelease {namespace}/{name}",
             _PUTS_BACK,
             pause=(_patch(namespace, resource, name, manager, suspend=True),),
             wake=(_patch(namespace, resource, name, manager, suspend=None),),
@@ -209,10 +209,12 @@ def _helm(look: _Look) -> Iterator[Owner]:
         history = shlex.join(["helm", "-n", namespace, "history", name])
         yield Owner(
             "helm",
-            f"Helm's release {namespace}/{name}",
-            f"{_PUTS_BACK}, if it is upgraded or rolled back. Let a helm that runs end, and start none ({history})",
+            f"Helm release {namespace}/{name}",
+            "reverts changes to the StatefulSet's pod template during an upgrade or rollback, which lets pods start "
+            f"before their data is restored. Wait for any running Helm operation to finish (see `{history}`). Do not "
+            "start a new Helm operation",
             OwnerState.UNKNOWN,
-            why_unknown=found.why_not or f"it is {status}: helm runs, or was killed",
+            why_unknown=found.why_not or f"the release status is {status}, so Helm is still running or was killed",
         )
 
 
@@ -227,8 +229,8 @@ def _hypershift(look: _Look) -> Iterator[Owner]:
         namespace, _, cluster_name = cluster.partition("/")
         yield Owner(
             "hypershift",
-            f"HyperShift's HostedCluster {cluster}",
-            "puts the set's template back, and deletes the claim of a member that fails",
+            f"HyperShift HostedCluster {cluster}",
+            "reverts changes to the StatefulSet's pod template and deletes the PVC of a failing member",
             pause=(_patch(namespace, resource, cluster_name, pausedUntil="true"),),
             wake=(_patch(namespace, resource, cluster_name, pausedUntil=None),),
             **found.state(is_paused=look.lasts(found.at("spec", "pausedUntil"))),
@@ -238,8 +240,8 @@ def _hypershift(look: _Look) -> Iterator[Owner]:
         if not job.is_missing and not {"Complete", "Failed"} & set(ended):
             yield Owner(
                 "hypershift-job",
-                f"HyperShift's Job {here}/etcd-recovery",
-                "deletes pod and claim of a member that fails, also while the HostedCluster is paused",
+                f"HyperShift Job {here}/etcd-recovery",
+                "deletes the pod and PVC of a failing member, even while the HostedCluster is paused",
                 pause=(_kubectl(here, "delete", "job", "etcd-recovery", "--cascade=foreground", "--ignore-not-found"),),
                 **job.state(is_paused=False),
             )
@@ -253,8 +255,8 @@ def _etcd_druid(look: _Look) -> Iterator[Owner]:
         found, (pause, wake) = look.read(resource, namespace, name), _annotated(namespace, resource, name, wanted)
         yield Owner(
             "etcd-druid",
-            f"etcd-druid's Etcd {namespace}/{name}",
-            "refuses every change of the set, and puts its template back",
+            f"etcd-druid Etcd resource {namespace}/{name}",
+            "rejects all changes to the StatefulSet and reverts its pod template",
             pause=(pause,),
             wake=(wake,),
             **found.state(is_paused=wanted.keys() <= set(found.at("metadata", "annotations") or ())),
@@ -269,8 +271,8 @@ def _etcd_operator(look: _Look) -> Iterator[Owner]:
         scale = _kubectl(namespace, "scale", "deployment", deployment)
         yield Owner(
             "etcd-operator",
-            f"the etcd-operator of EtcdCluster {look.report.namespace}/{name}",
-            "writes the whole set anew at each pass, and adds and removes members",
+            f"etcd-operator (EtcdCluster {look.report.namespace}/{name})",
+            "overwrites the StatefulSet on every reconciliation, and can add and remove members",
             pause=(f"{scale} --replicas=0",),
             wake=(f"{scale} --replicas=1",),
             **found.state(is_paused=found.at("spec", "replicas") == 0 and not found.at("status", "replicas")),
@@ -288,9 +290,10 @@ def _other_controllers(look: _Look) -> Iterator[Owner]:
         yield Owner(
             "controller",
             f"the controller of {', '.join(others)}",
-            "owns the set, and may put its template back. Pause it as its manual says, or scale its Deployment to 0",
+            "owns the StatefulSet and may revert changes to its pod template. Pause the controller as described in "
+            "its documentation, or scale its Deployment to 0",
             OwnerState.UNKNOWN,
-            why_unknown="etcd-dr does not know this controller",
+            why_unknown="etcd-dr does not recognize this controller",
         )
 
 
@@ -302,7 +305,11 @@ def _script(look: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], l
         return
     state = OwnerState.ACTIVE if is_set else OwnerState.UNKNOWN if pods else OwnerState.PAUSED
     pause = [setting.turn_off(report)] * is_set + (disarm(pods) if pods else [])
-    why_unknown = f"pods keep what they were made with: {', '.join(pods) or 'none runs now'}"
+    why_unknown = (
+        f"existing pods keep the settings that they were created with: {', '.join(pods)}"
+        if pods
+        else "no pod is currently running with this setting"
+    )
     yield Owner(setting.name, setting.title, setting.harm, state, (*pause,), (roll_pods(report),), why_unknown)
 
 

@@ -21,6 +21,7 @@ from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, Stream
 from etcd_dr.domain.nodes.statefulset import Document, container_status
 from etcd_dr.errors import ApiDenied, EtcdError, KubernetesError, MemberNotAsked, MemberUnreachable, ResourceMissing
+from etcd_dr.hints import ShellCommand, hint
 
 _PROTOCOL = "v4.channel.k8s.io"
 _DATA = b"\0"
@@ -55,16 +56,17 @@ class PortForward:
         if self._opened_at - max(self._asked_at, time.monotonic() - seconds) <= seconds / 2:
             return None
         return MemberNotAsked(
-            f"the way through the Kubernetes API took {self._opened_at - self._asked_at:.1f} of {seconds:.3g} s",
+            f"opening the port-forward through the Kubernetes API took {self._opened_at - self._asked_at:.1f} s of "
+            f"the {seconds:.3g} s timeout",
             subject=self._url,
-            next_step="Give it more time: --command-timeout 30s",
+            next_step="Increase the timeout, for example with --command-timeout 30s.",
         )
 
     def open(self, seconds: float) -> socket.socket:
         ours, theirs = socket.socketpair()
         theirs.settimeout(seconds)
         self._asked_at = self._asked_at or time.monotonic()
-        self._awaited = self._awaited or self._not_asked("it does not answer in time")
+        self._awaited = self._awaited or self._not_asked("the request timed out")
         threading.Thread(target=self._serve, args=(ours, seconds), name=f"forward {self._url}", daemon=True).start()
         return theirs
 
@@ -76,7 +78,7 @@ class PortForward:
             except EtcdError as error:
                 self._ended = error
             except STREAM_ERRORS as error:
-                self._ended = self._not_asked(f"the connection to it broke off ({error})")
+                self._ended = self._not_asked(f"connection lost ({error})")
 
     def _connect(self, seconds: float) -> Stream:
         """Raises EtcdError."""
@@ -84,15 +86,13 @@ class PortForward:
         try:
             pod = self._api.api.get(path, seconds=seconds)
         except ResourceMissing as error:
-            raise self._down(f"there is no pod {self._pod}", f"describe statefulset {self._api.name}") from error
+            raise self._down(f"pod {self._pod} not found", f"describe statefulset {self._api.name}") from error
         except KubernetesError as error:
             raise self._not_asked(error.message, error) from error
         if why := _why_not_running(pod, self._container):
             raise self._down(f"pod {self._pod} {why}", f"describe pod {self._pod}")
-        node = f"node {pod['spec'].get('nodeName')} of pod {self._pod} does not answer"
-        self._awaited = silent = (
-            self._not_asked(node) if _is_ready(pod) else self._down(f"the {node}", "get pods -o wide")
-        )
+        node = f"node {pod['spec'].get('nodeName')}, which runs pod {self._pod}, is not responding"
+        self._awaited = silent = self._not_asked(node) if _is_ready(pod) else self._down((node), "get pods -o wide")
         try:
             far = self._api.api.websocket(
                 f"{path}/portforward", [("ports", str(self._port))], protocol=_PROTOCOL, seconds=seconds
@@ -136,24 +136,34 @@ class PortForward:
                 raise self._not_asked(said[:300])
         elif self._is_deaf:
             raise MemberNotAsked(
-                f"a port-forward arrives at localhost of pod {self._pod}, and etcd listens on {self._port} at the pod's address alone",
+                f"cannot port-forward to pod {self._pod}: etcd listens on port {self._port} only at the pod IP, but "
+                "a port-forward connects to localhost",
                 subject=self._url,
-                next_step="Run etcd-dr in a pod of that cluster, or let etcd listen at 0.0.0.0 (--listen-client-urls).",
+                next_step="Run etcd-dr in a pod in the same cluster, or configure etcd to listen on 0.0.0.0 "
+                "(--listen-client-urls).",
             )
         else:
             raise self._down(f"connection refused in pod {self._pod}", f"logs {self._pod} -c {self._container}")
 
     def _down(self, what: str, look: str) -> MemberUnreachable:
-        next_step = f"See why: {self._kubectl} {look}"
+        next_step = hint("To find the cause, run:", ShellCommand(f"{self._kubectl} {look}"))
         return MemberUnreachable(what, subject=self._url, next_step=next_step, context={"reason": "connect"})
 
     def _not_asked(self, why: str, error: KubernetesError | None = None) -> MemberNotAsked:
-        next_step = f"Try it by hand: {self._kubectl} port-forward {self._pod} :{self._port}"
+        next_step = hint(
+            "Test the port-forward manually:", ShellCommand(f"{self._kubectl} port-forward {self._pod} :{self._port}")
+        )
         if isinstance(error, ApiDenied) and error.context.get("status") != 403:
             next_step = error.next_step  # the login failed, so more permissions would not help
         elif isinstance(error, ApiDenied):
-            next_step = f"It takes get on pods, and get and create on pods/portforward. See yours: {self._kubectl} auth can-i --list"
-        return MemberNotAsked(f"no way through the Kubernetes API: {why}", subject=self._url, next_step=next_step)
+            next_step = hint(
+                "A port-forward requires the get permission on pods, and the get and create permissions on "
+                "pods/portforward. Check your permissions:",
+                ShellCommand(f"{self._kubectl} auth can-i --list"),
+            )
+        return MemberNotAsked(
+            f"port-forward through the Kubernetes API failed: {why}", subject=self._url, next_step=next_step
+        )
 
 
 def raise_if_forward_is_denied(api: StatefulSetApi, pod: str, *, seconds: float) -> None:
@@ -172,12 +182,12 @@ def raise_if_forward_is_denied(api: StatefulSetApi, pod: str, *, seconds: float)
 
 def _why_not_running(pod: Document, container: str) -> str:
     if gates := pod["spec"].get("schedulingGates"):
-        return f"waits behind the scheduling gate {gates[0]['name']}"
+        return f"is blocked by the scheduling gate {gates[0]['name']}"
     state = container_status(pod, container).get("state") or {}
     reason = next((each.get("reason") for each in state.values()), None) or pod.get("status", {}).get(
         "phase", "Pending"
     )
-    return "" if "running" in state else f"does not run etcd: {reason}"
+    return "" if "running" in state else f"is not running etcd: {reason}"
 
 
 def _is_ready(pod: Document) -> bool:

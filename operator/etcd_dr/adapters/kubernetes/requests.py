@@ -39,6 +39,7 @@ from etcd_dr.domain.requests import (
     SnapshotAnswer,
 )
 from etcd_dr.errors import ApiDenied, Failure
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList
 
 if TYPE_CHECKING:
@@ -213,10 +214,12 @@ def need_recovery_rights(pods: StatefulSetApi) -> None:
     """Raise ApiDenied where the Role of a recovery is not bound: a look would take every claim for one that cannot be seen."""
     if permission := pods.missing_recovery_permission():
         raise ApiDenied(
-            f"the operator may not {permission} in namespace {pods.namespace}",
+            f"the operator does not have permission to {permission} in namespace {pods.namespace}",
             subject=str(pods),
-            next_step="Bind the Roles of a recovery, and take them back after it: "
-            "helm upgrade RELEASE CHART --reuse-values --set recovery.bind=true",
+            next_step=hint(
+                "Bind the recovery Roles with this command, and unbind them after the recovery:",
+                ShellCommand("helm upgrade RELEASE CHART --reuse-values --set recovery.bind=true"),
+            ),
         )
 
 
@@ -362,13 +365,13 @@ def time_text(moment: datetime | None) -> str | None:
 def _faults(spec: Mapping[str, Any]) -> str:
     """Say what in a spec is not what the schema asks for; a server without the schema, or an older one, lets it in."""
     if not isinstance(spec.get("cluster"), str) or not spec["cluster"]:
-        return "spec.cluster must name a cluster"
+        return "spec.cluster must be the name of a cluster"
     for key, kind in (("note", str), ("snapshot", str), ("pin", bool)):
         if key in spec and not isinstance(spec[key], kind):
-            return f"spec.{key} is not a {'text' if kind is str else 'yes or no'}"
+            return f"spec.{key} must be a {'string' if kind is str else 'boolean'}"
     ttl = spec.get("ttlSecondsAfterFinished", 0)
     if not isinstance(ttl, int) or isinstance(ttl, bool) or not 0 <= ttl <= 31_536_000:
-        return "spec.ttlSecondsAfterFinished is not a number of seconds of at most a year"
+        return "spec.ttlSecondsAfterFinished must be an integer between 0 and 31536000 (one year)"
     return ""
 
 
@@ -385,7 +388,7 @@ def _answer(kind: RequestKind, status: Mapping[str, Any]) -> SnapshotAnswer | Dr
 def _snapshot_answer(status: Mapping[str, Any]) -> SnapshotAnswer:
     taken_at = parse_time(status["takenAt"])
     if taken_at is None:
-        raise ValueError("takenAt is no time")
+        raise ValueError("takenAt is not a valid timestamp")
     return SnapshotAnswer(
         snapshot_id=str(status["snapshotID"]),
         taken_at=taken_at,

@@ -15,6 +15,7 @@ from etcd_dr.config.connections import PodsSection
 from etcd_dr.domain.health.observation import NOT_ASKED, Answer
 from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetReport
 from etcd_dr.errors import ApiDenied, Failure, KubernetesError, ResourceMissing
+from etcd_dr.hints import ShellCommand, hint
 
 VOLUMES = "/api/v1/persistentvolumes"
 _LEAST_MINOR = 30
@@ -87,9 +88,9 @@ class StatefulSetApi:
         self.api.get(self.path)
         if permission := self.missing_recovery_permission():
             raise ApiDenied(
-                f"this login may not {permission} in namespace {self.namespace}",
+                f"the current user does not have permission to {permission} in namespace {self.namespace}",
                 subject=str(self),
-                next_step="Use a kubeconfig that has the Role for a recovery: etcd-dr docs pods",
+                next_step="Use a kubeconfig whose user is bound to the recovery Role. See `etcd-dr docs pods`.",
             )
 
     def need_gates(self) -> None:
@@ -97,9 +98,14 @@ class StatefulSetApi:
         told = self.api.get("/version").get("gitVersion", "")
         if (found := re.match(r"v1\.(\d+)", told)) and int(found[1]) < _LEAST_MINOR:
             raise KubernetesError(
-                f"is Kubernetes {told}, and claims are looked at and recovered from 1.{_LEAST_MINOR} on",
+                f"inspecting and recovering PVCs requires Kubernetes 1.{_LEAST_MINOR} or later, but the cluster runs "
+                f"{told}",
                 subject=self.api.host,
-                next_step="Snapshots and health work with it. For a restore by hand: etcd-dr snapshot fetch",
+                next_step=hint(
+                    "Snapshots and health checks work with this version. To download a snapshot for a manual "
+                    "restore, run:",
+                    ShellCommand("etcd-dr snapshot fetch --to FILE"),
+                ),
             )
 
     def report(self, *, with_volumes: bool = True) -> StatefulSetReport:

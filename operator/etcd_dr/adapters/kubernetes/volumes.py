@@ -15,7 +15,9 @@ from contextlib import suppress
 from etcd_dr.adapters.kubernetes.statefulset import VOLUMES, StatefulSetApi
 from etcd_dr.adapters.platforms.keeper import KEEPER_OF
 from etcd_dr.domain.nodes.statefulset import Document
+from etcd_dr.domain.text import for_count
 from etcd_dr.errors import NodeFault, ResourceMissing
+from etcd_dr.hints import ShellCommand, hint
 
 _CLAIMS = "persistentvolumeclaims"
 _NO_CLAIM = "00000000-0000-0000-0000-000000000000"
@@ -52,7 +54,7 @@ class SetVolumes:
             return self._delete(present)
         elif present["status"].get("phase") == "Bound":
             return ""
-        return f"claim {claim} is not bound yet"
+        return f"PVC {claim} is not bound yet"
 
     def release(self, volume: str, claim: str) -> str:
         try:
@@ -75,11 +77,15 @@ class SetVolumes:
         try:
             volume: Document = self._api.get(f"{VOLUMES}/{name}")
         except ResourceMissing as error:
-            raise _not_free(name, "is gone") from error
+            raise _not_free(name, "the PersistentVolume no longer exists") from error
         named = volume["spec"].get("claimRef") or {}
         if (named.get("namespace"), named.get("name")) != (self._set.namespace, claim):
-            other = f"claim {named['namespace']}/{named['name']}" if named else "any claim"
-            raise _not_free(name, f"is for {other} by now, and may have been written to")
+            other = (
+                f"is now assigned to PVC {named['namespace']}/{named['name']}"
+                if named
+                else "is now available to any PVC"
+            )
+            raise _not_free(name, f"the PersistentVolume {other}, so its data may have been modified")
         present = self._set.find(_CLAIMS, claim)
         if named.get("uid") and (present is None or not _belongs_to(volume, present)):
             volume = self._change(volume, {"claimRef": {"uid": None, "resourceVersion": None}, **_RETAIN})
@@ -103,13 +109,19 @@ class SetVolumes:
                 if KEEPER_OF in metadata.get("labels", {}) and not metadata.get("deletionTimestamp"):
                     with suppress(ResourceMissing):
                         self._api.delete(self._set.path_of("pods", metadata["name"]), uid=metadata["uid"])
-        return f"claim {name} is not deleted yet" + (f": pod {', '.join(users)} uses it" if users else "")
+        return f"PVC {name} has not been deleted yet" + (
+            f" (in use by {for_count(len(users), 'pod', 'pods')} {', '.join(users)})" if users else ""
+        )
 
     def _make_claim(self, name: str, volume: Document) -> None:
         """Make it as the set would, with the class and the size of the volume: the template's may have changed since."""
         found, has = self._set.statefulset(), volume["spec"]
         if found is None:
-            raise NodeFault("is gone", subject=f"StatefulSet {self._set}", next_step="Make it again, and resume.")
+            raise NodeFault(
+                "the StatefulSet no longer exists",
+                subject=f"StatefulSet {self._set}",
+                next_step="Recreate the StatefulSet, then resume the recovery.",
+            )
         templates = found.spec.get("volumeClaimTemplates") or ()
         own = (each["metadata"] for each in templates if name.startswith(f"{each['metadata']['name']}-{found.name}-"))
         template: Document = next(own, {})
@@ -135,6 +147,10 @@ def _belongs_to(volume: Document, claim: Document) -> bool:
 def _not_free(name: str, why: str) -> NodeFault:
     return NodeFault(
         why,
-        subject=f"volume {name}",
-        next_step=f"See what became of it: kubectl describe persistentvolume {name}. Then abort, and make a new plan.",
+        subject=f"PersistentVolume {name}",
+        next_step=hint(
+            "Check the state of the volume:",
+            ShellCommand(f"kubectl describe persistentvolume {name}"),
+            "Then abort the recovery and create a new plan.",
+        ),
     )

@@ -67,10 +67,10 @@ def checked_folder(prefix: str, *, store: str) -> str:
 
 def _refusal(key: str, *, store: str) -> StoreError:
     return StoreError(
-        f"{key[:120]!r} cannot be the name of an object",
+        f"invalid object key {key[:120]!r}",
         subject=store,
         next_step=(
-            "Names are segments of printable characters separated by '/', and none is empty or begins with a dot; "
-            "if this came from the configured prefix, correct it there."
+            "An object key consists of printable segments separated by '/'. A segment must not be empty or start "
+            "with a dot. If the key comes from the configured prefix, correct the prefix."
         ),
     )

@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from etcd_dr.adapters.stores import checked_folder, checked_key, checked_prefix, is_key, is_segment
 from etcd_dr.domain.layout import parse_time_text, time_text
+from etcd_dr.domain.text import count
 from etcd_dr.errors import (
     ObjectExists,
     ObjectMissing,
@@ -42,6 +43,7 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     StoreUnreachable,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock, TokenSource
 from etcd_dr.ports.object_store import (
     NO_SIGNATURES,
@@ -60,41 +62,60 @@ _FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
     (
         {errno.ENOSPC, errno.EDQUOT, errno.EFBIG},
         StoreFull,
-        "no room is left",
-        "See what fills the disk: df -h {root}; df -i {root}",
+        "not enough disk space",
+        hint("Check the free space and free inodes:", ShellCommand("df -h {root}"), ShellCommand("df -i {root}")),
     ),
     (
         {errno.EROFS},
         StoreMisconfigured,
         "the file system is mounted read-only",
-        "Look at the mount and the kernel's log: findmnt -T {root}; dmesg | tail",
+        hint(
+            "Check the mount options and the kernel log:",
+            ShellCommand("findmnt -T {root}"),
+            ShellCommand("dmesg | tail"),
+        ),
     ),
     (
         {errno.EACCES, errno.EPERM},
         StoreDenied,
-        "the file system refuses",
-        "The user that runs etcd-dr needs the rights to it; look with: id; ls -ldn {place}",
+        "cannot access the store directory",
+        hint(
+            "Give the user that runs etcd-dr access to this path. To check the user and the permissions, run:",
+            ShellCommand("id"),
+            ShellCommand("ls -ldn {place}"),
+        ),
     ),
     # A network file system whose server is gone (ESTALE: exported anew; ENOTCONN: the FUSE process has died).
     (
         {errno.ESTALE, errno.ENOTCONN, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, errno.ECONNREFUSED},
         StoreUnreachable,
-        "the file system does not answer",
-        "Check the mount and its server with: findmnt -T {root}",
+        "the file system is not responding",
+        hint("Check the mount and its file server:", ShellCommand("findmnt -T {root}")),
     ),
     (
         {errno.EXDEV},
         StoreMisconfigured,
-        "the store spans several file systems, and objects can appear whole only within one",
-        "Name the mounted directory itself as the store; look with: findmnt -R -T {root}",
+        "cannot write objects atomically because the store spans multiple file systems",
+        hint(
+            "Use the mounted directory itself as the store. To list the mounts, run:",
+            ShellCommand("findmnt -R -T {root}"),
+        ),
     ),
     (
         {errno.ENOTDIR, errno.ELOOP, errno.EISDIR, errno.EEXIST, errno.ENOTEMPTY},
         StoreMisconfigured,
-        "something else stands where the store keeps its folders",
-        "Move away the file or symbolic link in that path; look with: ls -lR {root}",
+        "an unexpected file or symbolic link conflicts with the store's directory layout",
+        hint(
+            "Move the conflicting file or symbolic link out of the store. To find it, run:",
+            ShellCommand("ls -lR {root}"),
+        ),
     ),
-    (set(), StoreError, "the file system failed", "Look into the kernel's log for the device: dmesg | tail"),
+    (
+        set(),
+        StoreError,
+        "file system error",
+        hint("Check the kernel log for device errors:", ShellCommand("dmesg | tail")),
+    ),
 )
 """By the number of the error; the last row is for all others."""
 
@@ -132,7 +153,7 @@ class FileTree:
         number = error.errno or 0
         _, kind, message, next_step = next((row for row in _FAILURES if number in row[0]), _FAILURES[-1])
         return kind(
-            f"{message} ({error.strerror or error})",
+            f"{message}: {error.strerror or error}",
             subject=self.url(key),
             next_step=next_step.format(root=quote(str(self.root)), place=quote(str(self.root / key))),
             context={"errno": errno.errorcode.get(number, str(number))},
@@ -205,16 +226,21 @@ class FileTree:
             return os.open(self.root, _FOLDER)
         except FileNotFoundError as error:  # never made by us: it may be a mount that did not come up
             raise StoreMisconfigured(
-                "the directory does not exist",
+                "the store directory does not exist",
                 subject=f"file://{self.root}",
-                next_step="Mount it if it is a mount; else create it once with: "
-                f"mkdir -p -m 0700 {quote(str(self.root))}",
+                next_step=hint(
+                    "If the directory is on a separate file system, mount it. Otherwise, create the directory:",
+                    ShellCommand(f"mkdir -p -m 0700 {quote(str(self.root))}"),
+                ),
             ) from error
         except NotADirectoryError as error:
             raise StoreMisconfigured(
-                "is a file, and a store is a directory",
+                "the store path is a file, not a directory",
                 subject=f"file://{self.root}",
-                next_step="Name the directory that the store lies in. To look into a file: etcd-dr snapshot status FILE",
+                next_step=hint(
+                    "Specify the directory that contains the store. To inspect a single snapshot file, run:",
+                    ShellCommand("etcd-dr snapshot status FILE"),
+                ),
             ) from error
 
     def _raise_unless_gone(self, error: OSError, folder: str) -> None:
@@ -333,9 +359,12 @@ class DirectoryObjectStore(FileTree):
         with self._opened(key) as (descriptor, stored):
             if stored.size_bytes > limit_bytes:
                 raise StoreError(
-                    f"holds {stored.size_bytes} bytes where at most {limit_bytes} are expected",
+                    f"the object is too large ({stored.size_bytes} bytes, expected at most {limit_bytes})",
                     subject=self.url(key),
-                    next_step=f"etcd-dr did not write this; look at it with: head -c 200 {quote(str(self.root / key))}",
+                    next_step=hint(
+                        "This file was not written by etcd-dr. Inspect its contents:",
+                        ShellCommand(f"head -c 200 {quote(str(self.root / key))}"),
+                    ),
                 )
             return b"".join(self._chunks(descriptor, stored))
 
@@ -380,15 +409,15 @@ class DirectoryObjectStore(FileTree):
         ours = _parse_hidden_path("/".join(path))
         if ours is None or (ours.key, ours.token) != (upload.key, upload.token):
             raise StoreError(
-                f"{upload.token[:80]!r} is not an upload of this store",
+                f"invalid upload ID {upload.token[:80]!r} for this store",
                 subject=self.url(upload.key),
-                next_step="List the interrupted uploads again, and abort those.",
+                next_step="List the incomplete uploads again, and abort only uploads from that list.",
             )
         with self.translating(upload.key), contextlib.suppress(FileNotFoundError):
             self.remove(path)
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:  # noqa: ARG002 - as the contract has it
-        raise StoreError("a directory store has no presigned URLs", subject=self.url(key))
+        raise StoreError("a directory store does not support presigned URLs", subject=self.url(key))
 
     def close(self) -> None:
         """Nothing is held."""
@@ -417,7 +446,9 @@ class DirectoryObjectStore(FileTree):
 
     def _missing(self, key: str) -> ObjectMissing:
         return ObjectMissing(
-            "does not exist", subject=self.url(key), next_step="List what there is with: etcd-dr snapshot list"
+            "the object does not exist",
+            subject=self.url(key),
+            next_step=hint("List the available snapshots:", ShellCommand("etcd-dr snapshot list")),
         )
 
     def _chunks(self, descriptor: int, stored: StoreEntry) -> Iterator[bytes]:
@@ -429,9 +460,9 @@ class DirectoryObjectStore(FileTree):
                 chunk = os.read(descriptor, min(left, CHUNK_BYTES))
             if not chunk:
                 raise StoreError(
-                    f"ended {left} bytes early: the file was cut while it was read",
+                    f"the file was truncated while it was being read ({count(left, 'byte')} missing)",
                     subject=self.url(stored.key),
-                    next_step="Find out what else writes into the store's directory, then read again.",
+                    next_step="Check whether another process is writing to the store directory, then try again.",
                 )
             left -= len(chunk)
             yield chunk
@@ -452,15 +483,16 @@ class DirectoryObjectStore(FileTree):
             return StoreGuarantees(
                 put_if_absent=False,
                 object_lock=False,
-                detail=f"this file system has no hard links ({error.strerror}): whether a name is taken is looked up "
-                "before writing, which a racing writer can slip through",
+                detail=f"the file system does not support hard links ({error.strerror}), so etcd-dr checks for an "
+                "existing file before each write, which does not protect against concurrent writers",
             )
         finally:
             upload.abort()
         return StoreGuarantees(
             put_if_absent=True,
             object_lock=False,
-            detail="of several writers of one name link(2) lets one win; a directory cannot forbid deletion",
+            detail="writes are atomic and exclusive (hard links are supported); a directory cannot protect files "
+            "from deletion",
         )
 
 
@@ -509,7 +541,9 @@ class DirectoryUpload:
     def _need_open(self) -> None:
         if self._descriptor < 0:
             raise StoreError(
-                "this upload was ended before", subject=self._tree.url(self._key), next_step="Begin another upload."
+                "the upload was already completed or aborted",
+                subject=self._tree.url(self._key),
+                next_step="Start a new upload.",
             )
 
     def _close(self) -> None:
@@ -543,9 +577,12 @@ class DirectoryUpload:
 
     def _taken(self) -> ObjectExists:
         return ObjectExists(
-            "exists already, and nothing was replaced",
+            "the object already exists and was not overwritten",
             subject=self._tree.url(self._key),
-            next_step=f"Find out who wrote it: ls -l --full-time {quote(str(self._tree.root / self._key))}",
+            next_step=hint(
+                "Check the owner and modification time of the file:",
+                ShellCommand(f"ls -l --full-time {quote(str(self._tree.root / self._key))}"),
+            ),
         )
 
 

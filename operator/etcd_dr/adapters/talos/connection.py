@@ -35,6 +35,7 @@ from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext, own_ce
 from etcd_dr.domain.nodes.talos import missing_role
 from etcd_dr.domain.text import one_line
 from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout, MemberUnreachable, TlsRefused
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 
 _DETAIL_LIMIT = 300
@@ -51,32 +52,41 @@ _STATUSES = {
     Status.FAILED_PRECONDITION: "not-ready",
     Status.UNIMPLEMENTED: "unimplemented",
 }
-_NOT_OURS = (
-    "The talosconfig belongs to another cluster, or to an earlier generation of this one; or the node is in "
-    "maintenance mode and has no configuration yet. Compare with: talosctl --talosconfig FILE config info"
+_NOT_OURS = hint(
+    "The talosconfig may belong to another cluster or to an earlier installation of this cluster. Alternatively, "
+    "the node may be in maintenance mode, with no machine configuration yet. Check the talosconfig:",
+    ShellCommand("talosctl --talosconfig FILE config info"),
 )
 
-COMPARE_CLOCKS = "Compare this machine's clock with the node's: date -u; curl -skI https://NODE:10250 | grep -i ^date"
+COMPARE_CLOCKS = hint(
+    "Check for clock skew between this machine and the node:",
+    ShellCommand("date -u"),
+    ShellCommand("curl -skI https://NODE:10250 | grep -i ^date"),
+)
 """What Talos refuses a connection for, talosctl does not get past either. Every node's kubelet dates its refusal."""
 
 _TLS = {
     "name": (
-        "the node's certificate is not for this address",
-        "Use an address that the certificate has, or add this one to machine.certSANs of the node.",
+        "the node's certificate is not valid for this address",
+        "Use an address that is listed in the certificate, or add this address to the node's machine.certSANs.",
     ),
     "client-expired": (
-        "our certificate has expired, says the node",
-        f"If it has not, the node's clock is wrong. {COMPARE_CLOCKS}. Else make a new one: etcd-dr docs talos",
+        "the node rejected the client certificate as expired",
+        hint(
+            "If the certificate has expired, create a new talosconfig (see `etcd-dr docs talos`). Otherwise, the "
+            "node's clock is wrong.",
+            COMPARE_CLOCKS,
+        ),
     ),
     "expired": ("the node's certificate has expired", COMPARE_CLOCKS),
-    "client-authority": ("the node does not know the authority of our certificate", _NOT_OURS),
-    "client-certificate": ("the node refuses our certificate", _NOT_OURS),
+    "client-authority": ("the node does not trust the CA that signed the client certificate", _NOT_OURS),
+    "client-certificate": ("the node rejected the client certificate", _NOT_OURS),
     "not-tls": (
-        "this port does not speak TLS",
-        "Talos' API listens on port 50000. Check the address, and whether a proxy stands in between.",
+        "the port does not use TLS",
+        "The Talos API listens on port 50000. Check the address, and check whether a proxy is in front of the node.",
     ),
-    "authority": ("the node's certificate is not signed by the talosconfig's authority", _NOT_OURS),
-    "handshake": ("the TLS handshake failed", _NOT_OURS),
+    "authority": ("the node's certificate is not signed by the CA in the talosconfig", _NOT_OURS),
+    "handshake": ("TLS handshake failed", _NOT_OURS),
 }
 """What happened and what to do, by the word of `adapters.connections.fault_of`; `authority` is for the others, too."""
 T = TypeVar("T")
@@ -99,11 +109,16 @@ def translate(
     """Return our error for a call that was not answered in time, answered with a failure, or lost its connection."""
     if isinstance(error, TimeoutError) or (isinstance(error, GRPCError) and error.status is Status.DEADLINE_EXCEEDED):
         return MemberTimeout(
-            f"no answer to {call} within {round(seconds, 1):g} s",
+            f"{call} request timed out after {round(seconds, 1):g} s",
             subject=address,
-            next_step="Talos waits for etcd when etcd is down. See its state: etcd-dr doctor"
+            next_step=hint(
+                "Talos blocks this request while etcd is down. Check the state of etcd:", ShellCommand("etcd-dr doctor")
+            )
             if call.startswith("Etcd")
-            else "The node may be down, restarting, or behind a firewall: etcd-dr doctor",
+            else hint(
+                "The node may be down, rebooting, or blocked by a firewall. Check the nodes:",
+                ShellCommand("etcd-dr doctor"),
+            ),
             context={"call": call, "deadline_seconds": seconds, "reason": "deadline"},
         )
     if isinstance(error, GRPCError):
@@ -114,10 +129,10 @@ def translate(
     if isinstance(error, OSError) and error.strerror:
         said = error.strerror
     return MemberUnreachable(
-        f"{call}: no connection: {said[:_DETAIL_LIMIT]}",
+        f"{call} request failed: connection error: {said[:_DETAIL_LIMIT]}",
         subject=address,
-        next_step="If the node is up, check that port 50000 is reachable from here and that this is its own address, "
-        "not that of a load balancer or the VIP (the VIP goes with etcd's quorum).",
+        next_step="If the node is up, check that port 50000 is reachable from this machine. Use the node's own "
+        "address, not a load balancer or the VIP. The VIP is unavailable when etcd loses quorum.",
         context={"call": call, "detail": said[:_DETAIL_LIMIT]},
     )
 
@@ -128,26 +143,37 @@ def _from_answer(error: GRPCError, call: str, address: str, roles: Sequence[str]
     if status is Status.PERMISSION_DENIED and "not authorized" in detail:
         needed, own = missing_role(call, roles, is_sensitive=is_sensitive), ", ".join(roles) or "none"
         return AccessDenied(
-            f"{call} needs the role {needed}, and this certificate has: {own}",
+            f"{call} request is not authorized: it requires the role {needed} (client certificate roles: {own})",
             subject=address,
-            next_step=f"In a pod: add {needed} to spec.roles of the talos.dev ServiceAccount, and to allowedRoles of the "
-            "control planes' Kubernetes access to the Talos API (deploy/talos/). Outside, with an os:admin talosconfig: "
-            f"talosctl config new --roles {needed} talosconfig",
+            next_step=hint(
+                f"In a pod, add {needed} to spec.roles of the talos.dev ServiceAccount, and to "
+                "kubernetesTalosAPIAccess.allowedRoles on the control-plane nodes (see deploy/talos/).",
+                "Outside the cluster, use an os:admin talosconfig to create a talosconfig with this role:",
+                ShellCommand(f"talosctl config new --roles {needed} talosconfig"),
+            ),
             context={**context, "needed_role": str(needed), "own_roles": own, "reason": "role"},
         )
-    kind, said, next_step = EtcdError, detail or status.name.lower(), "See how the nodes are: etcd-dr doctor"
+    kind, said, next_step = (
+        EtcdError,
+        detail or status.name.lower(),
+        hint("Check the nodes:", ShellCommand("etcd-dr doctor")),
+    )
     if status in (Status.PERMISSION_DENIED, Status.UNAUTHENTICATED):
         kind, said = AccessDenied, detail
-        next_step = (
-            "See which role the call needs (etcd-dr docs talos), and which your certificate has: talosctl config info"
+        next_step = hint(
+            "See `etcd-dr docs talos` for the role that this request requires. To show the roles of your "
+            "certificate, run:",
+            ShellCommand("talosctl config info"),
         )
     elif status is Status.UNAVAILABLE:
-        kind, said = MemberUnreachable, detail or "the node is not available"
-        next_step = "Try again when it is up: etcd-dr doctor"
+        kind, said = MemberUnreachable, detail or "the node is unavailable"
+        next_step = hint(
+            "Try again when the node is available. To check its status, run:", ShellCommand("etcd-dr doctor")
+        )
     else:
         known = next((reason for words, reason in _SENTENCES.items() if words in detail), None)
         context["reason"] = known or _STATUSES.get(status, "refused")
-    return kind(f"{call}: {said}", subject=address, next_step=next_step, context=context)
+    return kind(f"{call} request failed: {said}", subject=address, next_step=next_step, context=context)
 
 
 def _from_tls(error: ssl.SSLError, call: str, address: str) -> TlsRefused:
@@ -155,7 +181,7 @@ def _from_tls(error: ssl.SSLError, call: str, address: str) -> TlsRefused:
     reason = fault if (fault := fault_of(error)) in _TLS else "authority"
     what, next_step = _TLS[reason]
     return TlsRefused(
-        f"{call}: {what} ({said})",
+        f"{call} request failed: {what} ({said})",
         subject=address,
         next_step=next_step,
         context={"call": call, "reason": reason, "detail": said[:_DETAIL_LIMIT]},
@@ -246,17 +272,21 @@ class NodeConnection:
             # A call that waits hears of its channel's end before the loop has stopped.
             if isinstance(error, LoopClosed) or self._is_closing or self.loop.is_stopped:
                 closed = {"call": call, "reason": "closed"}
-                return EtcdError(f"{call}: the connection was closed", subject=str(self), context=closed)
+                return EtcdError(f"{call} request failed: the connection was closed", subject=str(self), context=closed)
             if not isinstance(error, ssl.SSLError):
                 reason = why_not(self.address.host, self.address.port, self._tls, seconds=_DIAGNOSIS_SECONDS)
                 error = (reason and reason.error) or error
             expires_at = self.own.certificate.not_after
             if self.clock.now() > expires_at and isinstance(error, ssl.SSLError | StreamTerminatedError):
                 return TlsRefused(
-                    f"{call}: our certificate has expired at {expires_at:%Y-%m-%d %H:%M} UTC",
+                    f"{call} request failed: the client certificate expired at {expires_at:%Y-%m-%d %H:%M} UTC",
                     subject=str(self),
-                    next_step="Make another with one that still works: talosctl --talosconfig OTHER config new talosconfig. "
-                    "Without any: etcd-dr docs talos. In a pod it is renewed while the cluster works.",
+                    next_step=hint(
+                        "Use a talosconfig that is still valid to create a new talosconfig:",
+                        ShellCommand("talosctl --talosconfig OTHER config new talosconfig"),
+                        "If you have no valid talosconfig, see `etcd-dr docs talos`. In a pod, the certificate is "
+                        "renewed automatically as long as the cluster is working.",
+                    ),
                     context={"call": call, "reason": "client-expired"},
                 )
         return translate(

@@ -69,6 +69,7 @@ from etcd_dr.domain.snapshots.stream import StreamCheck
 from etcd_dr.domain.upgrades.member_records import V2_MARKS
 from etcd_dr.domain.write_ahead_log import written_part
 from etcd_dr.errors import AccessDenied, ConfigError, EtcdError, Failure
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Clock, raise_if_cancelled
 from etcd_dr.ports.control_plane import TalosFleet, TalosNode
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, SnapshotStream
@@ -94,7 +95,7 @@ class TalosMemberFiles:
         self.logs: Sequence[str] = [name for name in self._sizes["wal"] if name.endswith(".wal")]
 
     def database(self) -> DatabasePeek:
-        raise PeekFailed("Talos gives it through etcd alone, which does not answer")
+        raise PeekFailed("Talos provides the database only through etcd, which is not responding")
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
         with closing(self._pieces(name)) as pieces:
@@ -131,9 +132,9 @@ class TalosMemberFiles:
         size = self._sizes[directory].get(name, 0)
         if count < size:
             raise EtcdError(
-                f"{name} was cut off after {count} of {size} bytes",
+                f"the download of {name} was truncated after {count} of {size} bytes",
                 subject=self._node.address,
-                next_step="Try again. How its node is: etcd-dr doctor",
+                next_step=hint("Try again. To check the node, run:", ShellCommand("etcd-dr doctor")),
             )
 
     def _listed(self, directory: str) -> Mapping[str, int]:
@@ -141,9 +142,9 @@ class TalosMemberFiles:
         rows = self._node.list_directory(path, deadline=self._left())
         if rows is None:
             raise EtcdError(
-                f"there is no {path}",
+                f"{path} does not exist",
                 subject=self._node.address,
-                next_step="See how etcd is on that node: etcd-dr doctor",
+                next_step=hint("Check the state of etcd on this node:", ShellCommand("etcd-dr doctor")),
             )
         return {row.name.rpartition("/")[2]: row.size_bytes for row in rows}
 
@@ -207,7 +208,7 @@ class TalosNodes:
             raise AccessDenied(
                 f"the talosconfig does not have the role {TalosRole.ADMIN}, which a recovery requires",
                 subject=context.origin,
-                next_step="Specify a talosconfig with that role: --talosconfig FILE",
+                next_step="Use --talosconfig FILE to specify a talosconfig with that role.",
             )
 
     def nodes(self) -> Sequence[str]:
@@ -215,9 +216,10 @@ class TalosNodes:
         named = self._section.nodes or context.nodes or self._discovered(context) or context.endpoints
         if not named:
             raise ConfigError(
-                f"context {context.name!r} names neither nodes nor endpoints",
+                f"talosconfig context {context.name!r} has no nodes or endpoints",
                 subject=context.origin,
-                next_step="Name the control plane nodes with --nodes IP,IP,IP or in talos.nodes of the configuration.",
+                next_step="Specify the control-plane nodes with --nodes IP,IP,IP, or set talos.nodes in the "
+                "configuration.",
             )
         return tuple(dict.fromkeys(self.shown(text) for text in named))
 
@@ -354,8 +356,10 @@ class TalosMember:
         if self.etcd is not None:
             return self.etcd.hash_kv(revision=revision, deadline=deadline)
         if self.scratch is None:
-            next_step = "Configure etcd's certificates beside talos, or talos.compare_copies."
-            raise self._not_served("HashKV is not passed on by Talos", next_step, call="HashKV")
+            next_step = (
+                "Configure etcd client certificates in addition to the talos section, or enable talos.compare_copies."
+            )
+            raise self._not_served("HashKV is not available through the Talos API", next_step, call="HashKV")
         check = StreamCheck(subject=self.endpoint)
         with (
             self.scratch.create(expected_bytes=0) as file,
@@ -382,7 +386,7 @@ class TalosMember:
         except AccessDenied as error:
             if not self.is_lenient or not _may_not_ask(error):
                 raise
-            message = "this role may not ask whether there is a quorum"
+            message = "the client certificate's Talos role does not have permission to check quorum"
             raise self._not_served(message, error.next_step, call="EtcdMemberList", reason="role") from error
         return 0
 
@@ -394,8 +398,11 @@ class TalosMember:
 
     def _reader(self) -> EtcdMember:
         if self.etcd is None:
-            next_step = "Configure etcd's certificates beside talos, to have keys counted between snapshots as well."
-            raise self._not_served("keys cannot be counted through Talos", next_step, call="Range")
+            next_step = (
+                "To also count keys between snapshots, configure etcd client certificates in addition to the talos "
+                "section."
+            )
+            raise self._not_served("cannot count keys through the Talos API", next_step, call="Range")
         return self.etcd
 
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream:
@@ -465,13 +472,13 @@ class MachineConfigs:
             return GatheredFiles(missing=(MissingCompanion(name=f"talos{_CONFIG_PATH}", reason=error.message),))
         for address in addresses:
             raise_if_cancelled(cancellation)
-            body, reason = b"", "the node has no configuration"
+            body, reason = b"", "the node has no machine configuration"
             try:
                 body = _machine_config(self.fleet, address)
             except (EtcdError, ConfigError) as error:
                 reason = error.message
             if body and (len(body) > left or len(files) >= limits.files):
-                body, reason = b"", "does not fit into the limits of companions"
+                body, reason = b"", "the file exceeds the size or count limit for companion files"
             host = _host_of(address)
             if body:
                 files.append(CompanionFile(companion_name(host, _CONFIG_PATH), 0o600, body))

@@ -46,6 +46,7 @@ from etcd_dr.domain.nodes.talos import (
 )
 from etcd_dr.domain.text import one_line
 from etcd_dr.errors import AccessDenied, EtcdError
+from etcd_dr.hints import ShellCommand, hint
 
 MARK = "etcd-dr-call"
 """The name under which a call carries its word."""
@@ -188,9 +189,12 @@ class GrpclibTalosNode:
             return kubeconfig_in(packed)
         except ValueError as error:
             raise EtcdError(
-                f"Kubeconfig: {error}",
+                f"Kubeconfig request failed: {error}",
                 subject=self.address,
-                next_step=f"See whether Talos' own client gets one: {talosctl(self._host, 'kubeconfig', './kubeconfig')}",
+                next_step=hint(
+                    "Check whether talosctl can download the kubeconfig:",
+                    ShellCommand(talosctl(self._host, "kubeconfig", "./kubeconfig")),
+                ),
             ) from error
 
     def clock_reading(self, *, deadline: float) -> ClockReading:
@@ -208,7 +212,7 @@ class GrpclibTalosNode:
                 return reading
         host = f"[{self._host}]" if ":" in self._host else self._host
         raise EtcdError(
-            "clock: this node's logs do not say when it answered",
+            "cannot read the node's clock: its logs contain no timestamp for the request",
             subject=self.address,
             next_step=COMPARE_CLOCKS.replace("NODE", host),
         )
@@ -248,7 +252,7 @@ class GrpclibTalosNode:
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
         if not labels or not all(labels):
-            raise AssertionError("a reset without labels would wipe the whole disk")
+            raise AssertionError("a reset without partition labels would wipe the entire disk")
         request = machine_pb2.ResetRequest(
             graceful=False,
             reboot=True,
@@ -292,14 +296,16 @@ class GrpclibTalosNode:
 
     def _only(self, call: str, answer: Any) -> Any:
         if answer is None or not answer.messages:
-            raise EtcdError(f"{call}: the answer is empty", subject=self.address, context={"call": call})
+            raise EtcdError(
+                f"{call} request failed: the response is empty", subject=self.address, context={"call": call}
+            )
         item = answer.messages[0]
         if item.metadata.error:
             detail = _in_short(item.metadata.error)
             raise EtcdError(
-                f"{call}: {detail}",
+                f"{call} request failed: {detail}",
                 subject=self.address,
-                next_step="See how the nodes are: etcd-dr doctor",
+                next_step=hint("Check the nodes:", ShellCommand("etcd-dr doctor")),
                 context={"call": call, "detail": detail},
             )
         return item
@@ -335,14 +341,14 @@ def kubeconfig_in(packed: bytes) -> bytes:
                     content = tar[entry.offset_data : entry.offset_data + entry.size]
                     if len(content) == entry.size and unzipping.eof:
                         return content
-                    raise ValueError(f"the answer was cut off after {len(content)} of {entry.size} bytes of kubeconfig")
+                    raise ValueError(f"the kubeconfig is truncated after {len(content)} of {entry.size} bytes")
     except zlib.error as error:
-        raise ValueError("the answer is no gzip archive, or a damaged one") from error
+        raise ValueError("the response is not a valid gzip archive") from error
     except tarfile.TarError as error:
         if not has_begun:
-            reason = "is no tar archive, or one that was cut off" if tar else "is empty"
-            raise ValueError(f"the answer {reason}") from error
-    raise ValueError("there is no kubeconfig in the answer")
+            reason = "is not a tar archive, or is truncated" if tar else "is empty"
+            raise ValueError(f"the response {reason}") from error
+    raise ValueError("the response does not contain a kubeconfig")
 
 
 def _is_unknown_type(error: EtcdError) -> bool:

@@ -36,6 +36,7 @@ from grpclib.exceptions import GRPCError, ProtocolError
 from etcd_dr.adapters.loop_thread import LoopClosed
 from etcd_dr.adapters.talos.connection import FAILURES, ForwardedError, NodeConnection, RawChunk, chunk_of, detail_of
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, MemberTimeout, StreamBroken
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import SnapshotChunk
 
 _HEADER_BYTES = 5  # a flag for compression, then the length (gRPC over HTTP/2: Length-Prefixed-Message)
@@ -77,7 +78,7 @@ class MessageCutter:
     def finish(self) -> None:
         """Raise BrokenFraming where a message was begun and not ended."""
         if self._rest:
-            raise BrokenFraming("the stream ended within a message")
+            raise BrokenFraming("the stream ended in the middle of a message")
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,29 +244,34 @@ class TalosStream:
             return self._failed(
                 MemberTimeout,
                 f"stalled for {self._stall_deadline:g} s after {received} bytes",
-                "Talos has no limit of its own for it (siderolabs/talos#14212). Begin again, or take it from another "
-                "node: etcd-dr doctor",
+                hint(
+                    "Talos does not time out stalled streams (siderolabs/talos#14212). Try again, or use another "
+                    "node. To check the nodes, run:",
+                    ShellCommand("etcd-dr doctor"),
+                ),
                 reason="stalled",
             )
         if isinstance(error, TimeoutError):
             return self._failed(
                 MemberTimeout,
-                f"was not finished within {round(self._total_deadline, 1):g} s, after {received} bytes",
-                "Allow more time for a database of this size (snapshot.total_timeout), or take it from another node.",
+                f"timed out after {round(self._total_deadline, 1):g} s ({received} bytes received)",
+                "Increase snapshot.total_timeout for a database of this size, or use another node.",
                 reason="deadline",
             )
         if isinstance(error, GRPCError) and received:
             said, status = detail_of(error), error.status.name
             return self._failed(
                 StreamBroken,
-                f"was given up by the node after {received} bytes: {said or status.lower()}",
-                "Take it from another node: etcd-dr doctor",
+                f"was aborted by the node after {received} bytes: {said or status.lower()}",
+                hint("Use another node. To check the nodes, run:", ShellCommand("etcd-dr doctor")),
                 grpc_status=status,
                 detail=said,
             )
         if isinstance(error, ForwardedError | BrokenFraming | DecodeError | AssertionError):
             # The library asserts that a message is as long as it said: a connection that ended within one.
-            return self._failed(StreamBroken, f"broke: {str(error) or 'the connection ended within a message'}")
+            return self._failed(
+                StreamBroken, f"failed: {str(error) or 'the connection was closed in the middle of a message'}"
+            )
         if isinstance(error, asyncio.CancelledError):
             error = LoopClosed()
         if isinstance(error, FAILURES):
@@ -278,11 +284,13 @@ class TalosStream:
             "received_bytes": self._received_bytes,
             **evidence,
         }
-        return kind(f"{self._call} {what}", subject=str(self._connection), next_step=next_step, context=context)
+        return kind(
+            f"the {self._call} stream {what}", subject=str(self._connection), next_step=next_step, context=context
+        )
 
     def _cancellation(self) -> Cancelled:
         return Cancelled(
-            f"{self._call} was cancelled",
+            f"the {self._call} stream was canceled",
             subject=str(self._connection),
             context={"received_bytes": self._received_bytes},
         )

@@ -33,6 +33,7 @@ from etcd_dr.domain.health.observation import Certificate, CertificateRole
 from etcd_dr.domain.nodes.talos import API_PORT
 from etcd_dr.domain.text import as_utf8, host_and_port
 from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint
 
 IN_CLUSTER_FILE = Path("/var/run/secrets/talos.dev/config")
 _MAX_BYTES = 4 << 20
@@ -58,10 +59,10 @@ def find_talosconfig(environment: Mapping[str, str], *, named: Path | None = Non
     found = next((place for place in places if place.is_file()), None)
     if found is None:
         raise ConfigError(
-            f"there is no talosconfig: looked for {', '.join(map(str, places))}",
+            f"talosconfig not found (searched: {', '.join(map(str, places))})",
             subject="talos",
-            next_step="Name it with --talosconfig FILE, in the configuration (talos.config_file), or in TALOSCONFIG. "
-            "In a pod it is mounted from the Secret that a talos.dev ServiceAccount makes: deploy/talos/.",
+            next_step="Specify the file with --talosconfig FILE, talos.config_file or TALOSCONFIG. In a pod, mount "
+            "the Secret that a talos.dev ServiceAccount creates (see deploy/talos/).",
         )
     return found
 
@@ -81,8 +82,8 @@ def _places(environment: Mapping[str, str], home: Path | None) -> list[Path]:
 
 def read_talosconfig(path: Path, *, context: str | None = None) -> TalosContext:
     """Return one context of a file: the one named, else the one it names itself. Raises ConfigError."""
-    readable = "Make it readable for the user that etcd-dr runs as."
-    body = read_named(path, kind=ConfigError, limit_bytes=_MAX_BYTES + 1, next_step=readable)
+    readable = "Make the file readable by the user that runs etcd-dr."
+    body = read_named(path, "the talosconfig", kind=ConfigError, limit_bytes=_MAX_BYTES + 1, next_step=readable)
     return parse_talosconfig(as_utf8(body).decode("utf-8", "replace"), origin=str(path), context=context)
 
 
@@ -91,15 +92,19 @@ def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> 
     try:
         document = yaml.safe_load(text)
     except (yaml.YAMLError, RecursionError) as error:
-        raise _unusable(origin, "is not YAML") from error
+        raise _unusable(origin, "the talosconfig is not valid YAML") from error
     contexts = document.get("contexts") if isinstance(document, dict) else None
     if not isinstance(contexts, dict) or not contexts:
-        raise _unusable(origin, "has no contexts")
+        raise _unusable(origin, "the talosconfig has no contexts")
     name = context or str(document.get("context") or "") or (str(next(iter(contexts))) if len(contexts) == 1 else "")
     chosen = contexts.get(name)
     if not isinstance(chosen, dict):
         known = ", ".join(sorted(map(str, contexts)))[:200]
-        raise _unusable(origin, f"has no context {name!r}" if name else "names no current context", f"It has: {known}.")
+        raise _unusable(
+            origin,
+            f"the talosconfig has no context {name!r}" if name else "the talosconfig has no current context",
+            f"Select one of the available contexts: {known}.",
+        )
     _refuse_other_logins(chosen, name, origin)
     return TalosContext(
         name=name,
@@ -117,17 +122,21 @@ def _refuse_other_logins(chosen: Mapping[str, Any], name: str, origin: str) -> N
     if isinstance(auth, dict) and "siderov1" in auth:
         raise _unusable(
             origin,
-            f"context {name!r} belongs to Omni, which signs every request and gives out no certificate",
-            "Use a talosconfig of the cluster itself: omnictl talosconfig --break-glass, or the Secret of a talos.dev "
-            "ServiceAccount in the cluster.",
+            f"context {name!r} uses Omni authentication (signed requests without a client certificate), which is not "
+            "supported",
+            hint(
+                "Use the Secret of a talos.dev ServiceAccount in the cluster, or download a talosconfig with direct "
+                "access to the nodes:",
+                ShellCommand("omnictl talosconfig --break-glass"),
+            ),
         )
     if isinstance(auth, dict) and auth.get("basic"):
-        raise _unusable(origin, f"context {name!r} logs in with a password, which Talos nodes do not take")
+        raise _unusable(origin, f"context {name!r} uses password authentication, which Talos nodes do not support")
     if chosen.get("proxy-url"):
         raise _unusable(
             origin,
-            f"context {name!r} goes through proxy-url, which etcd-dr does not",
-            "Remove proxy-url from a copy of the file where the nodes can be reached directly.",
+            f"context {name!r} uses proxy-url, which etcd-dr does not support",
+            "If the nodes are directly reachable, use a copy of the talosconfig without proxy-url.",
         )
 
 
@@ -140,13 +149,13 @@ def _texts(value: object) -> tuple[str, ...]:
 def _pem(chosen: Mapping[str, Any], key: str, name: str, origin: str) -> str:
     encoded = chosen.get(key)
     if not isinstance(encoded, str) or not encoded:
-        raise _unusable(origin, f"context {name!r} has no {key}")
+        raise _unusable(origin, f"context {name!r} has no {key} field")
     try:
         pem = base64.b64decode(encoded, validate=False).decode("ascii")
     except (binascii.Error, UnicodeDecodeError) as error:
-        raise _unusable(origin, f"{key} of context {name!r} is not base64 of PEM") from error
+        raise _unusable(origin, f"the {key} field of context {name!r} is not base64-encoded PEM") from error
     if "-----BEGIN " not in pem:
-        raise _unusable(origin, f"{key} of context {name!r} is not base64 of PEM")
+        raise _unusable(origin, f"the {key} field of context {name!r} is not base64-encoded PEM")
     return pem
 
 
@@ -159,7 +168,10 @@ def _unusable(origin: str, what: str, next_step: str = "") -> ConfigError:
         what,
         subject=origin,
         next_step=next_step
-        or "Make a new one, with the role that is needed: talosctl config new --roles os:etcd:backup talosconfig",
+        or hint(
+            "Create a new talosconfig with the required role:",
+            ShellCommand("talosctl config new --roles os:etcd:backup talosconfig"),
+        ),
     )
 
 
@@ -191,9 +203,9 @@ def parse_address(text: str) -> NodeAddress:
             default = 443 if parts.scheme == "https" else API_PORT
             return NodeAddress(host, API_PORT if port == 2379 else port or default)
     raise ConfigError(
-        "is not the address of a node",
+        "invalid Talos node address",
         subject=text[:100],
-        next_step="Write it as 10.0.0.2, [2001:db8::2]:50000 or cp-1.example.org.",
+        next_step="Specify an address such as 10.0.0.2, [2001:db8::2]:50000 or cp-1.example.org.",
     )
 
 
@@ -211,7 +223,7 @@ def own_certificate(context: TalosContext) -> OwnCertificate:
         loaded = x509.load_pem_x509_certificate(context.cert_pem.encode())
         found = described(loaded, CertificateRole.CLIENT, context.origin)
     except ValueError as error:
-        raise _pem_unusable(context, "crt is not a certificate") from error
+        raise _pem_unusable(context, "the crt field is not a valid certificate") from error
     roles = tuple(str(item.value) for item in loaded.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME))
     return OwnCertificate(roles, replace(found, subject=", ".join(roles)))
 
@@ -224,13 +236,13 @@ def tls_context(context: TalosContext) -> ssl.SSLContext:
     try:
         tls.load_verify_locations(cadata=context.ca_pem)
     except (ssl.SSLError, ValueError) as error:
-        raise _pem_unusable(context, "ca is not a certificate") from error
+        raise _pem_unusable(context, "the ca field is not a valid certificate") from error
     # OpenSSL takes a certificate from a file only: one in memory will do.
     try:
         with in_memory(f"{context.cert_pem.rstrip()}\n{context.key_pem}".encode()) as file:
             tls.load_cert_chain(f"/proc/self/fd/{file}")
     except (ssl.SSLError, ValueError, OSError) as error:
-        raise _pem_unusable(context, "crt and key do not fit together, or are of an unknown kind") from error
+        raise _pem_unusable(context, "the crt and key fields do not match, or the key type is not supported") from error
     return tls
 
 
@@ -242,6 +254,6 @@ def authority_id(context: TalosContext) -> int:
     try:
         authority = x509.load_pem_x509_certificate(context.ca_pem.encode())
     except ValueError as error:
-        raise _pem_unusable(context, "ca is not a certificate") from error
+        raise _pem_unusable(context, "the ca field is not a valid certificate") from error
     key = authority.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return int.from_bytes(hashlib.sha256(key).digest()[:8], "big")

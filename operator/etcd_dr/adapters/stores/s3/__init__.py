@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import shlex
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -59,6 +60,7 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     StoreUnreachable,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import TokenSource
 from etcd_dr.ports.object_store import (
     NO_SIGNATURES,
@@ -113,22 +115,22 @@ def _folder_names(pages: Iterator[BucketAnswer], prefix: str) -> Iterator[str]:
 class ConditionalWrites(Enum):
     """What the probe showed. The value is a sentence for people."""
 
-    HONOURED = "a second put of one key was refused with 412, so of several writers one wins"
+    HONOURED = "conditional writes are supported (a second write to the same key was rejected with HTTP 412)"
     IGNORED = (
-        "a second put of one key was accepted although If-None-Match forbade it: whether a key is taken is looked up "
-        "before writing, which a racing writer can slip through"
+        "the store ignores If-None-Match, so etcd-dr checks for an existing object before each write, which does "
+        "not protect against concurrent writers"
     )
     REFUSED = (
-        "the store does not take If-None-Match: whether a key is taken is looked up before writing, which a racing "
-        "writer can slip through"
+        "the store rejects If-None-Match, so etcd-dr checks for an existing object before each write, which does "
+        "not protect against concurrent writers"
     )
     LOCKED = (
-        "the bucket's lock refused a second put of one key before If-None-Match was looked at: the header is sent, and "
-        "whether a key is taken is also looked up before writing"
+        "a bucket lock rejected the test write before If-None-Match was evaluated, so etcd-dr sends the header and "
+        "also checks for an existing object before each write"
     )
     UNKNOWN = (
-        "these credentials may not write the probe object, so nothing is known of If-None-Match: it is sent, and "
-        "whether a key is taken is also looked up before writing"
+        "these credentials are not allowed to write the test object, so If-None-Match support is unknown (etcd-dr "
+        "sends the header and also checks for an existing object before each write)"
     )
 
 
@@ -153,7 +155,7 @@ class S3ObjectStore(S3Bucket):
 
     def guarantees(self) -> StoreGuarantees:
         seen, has_lock = self.conditional_writes(), self._has_object_lock()
-        lock = "the bucket has Object Lock" if has_lock else "no Object Lock is to be seen on the bucket"
+        lock = "Object Lock is enabled on the bucket" if has_lock else "Object Lock was not detected on the bucket"
         return StoreGuarantees(
             put_if_absent=seen is ConditionalWrites.HONOURED,
             object_lock=has_lock,
@@ -181,8 +183,9 @@ class S3ObjectStore(S3Bucket):
             "NoncurrentVersionExpiration": {"NoncurrentDays": 7},
         }
         return (
-            "the bucket keeps every version, and no lifecycle rule ends those that were deleted: what retention removes goes on "
-            f"costing. Add this rule to those that the bucket has: {json.dumps(rule)}"
+            "versioning is enabled, but no lifecycle rule expires noncurrent versions, so snapshots that retention "
+            "deletes still incur storage costs. Add this rule to the bucket's existing lifecycle rules: "
+            f"{json.dumps(rule)}"
         )
 
     def _lifecycle(self) -> Sequence[Mapping[str, Any]]:
@@ -206,7 +209,7 @@ class S3ObjectStore(S3Bucket):
             raise
         if any("Status" not in rule for rule in rules):  # Google Cloud Storage has its own schema
             raise StoreError(
-                "the rules are not in the S3 format",
+                "the bucket's lifecycle rules are not in the S3 format",
                 subject=self.url(),
                 next_step="Compare the rules with the retention policy in the console of your storage provider.",
             )
@@ -273,9 +276,9 @@ class S3ObjectStore(S3Bucket):
         try:
             if reader.size_bytes > limit_bytes:
                 raise StoreError(
-                    f"holds {reader.size_bytes} bytes where at most {limit_bytes} are expected",
+                    f"the object is too large ({reader.size_bytes} bytes, expected at most {limit_bytes})",
                     subject=self.url(key),
-                    next_step="etcd-dr did not write this; look at it with the store's own tools.",
+                    next_step="This object was not written by etcd-dr. Inspect it with your storage provider's tools.",
                 )
             return b"".join(reader.chunks())
         finally:
@@ -319,9 +322,10 @@ class S3ObjectStore(S3Bucket):
                 return
             self._delete_version(key, version, has_retention="ObjectLockMode" in facts)
         raise StoreError(
-            f"has more than {_MOST_VERSIONS} versions",
+            f"cannot delete the object: it has more than {_MOST_VERSIONS} versions",
             subject=self.url(key),
-            next_step="Something else writes this object over and over: find out what, with the store's access log.",
+            next_step="Another client is repeatedly writing this object. Check the store's access log to identify "
+            "the client.",
         )
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
@@ -370,10 +374,12 @@ class S3ObjectStore(S3Bucket):
             before, place = place, {name: page[field] for name, field in following.items() if page.get(field)}
             if place == before or not place:
                 raise StoreError(
-                    "the store says that its list goes on, and does not say where",
+                    "the object listing is truncated, but the store returned no new continuation token",
                     subject=self.url(prefix),
-                    next_step="This is a defect of the store; compare with: aws s3api list-objects-v2 --bucket "
-                    f"{self.section.bucket} --max-items 2000",
+                    next_step=hint(
+                        "This is a bug in the object store. Compare the result with the AWS CLI:",
+                        ShellCommand(f"aws s3api list-objects-v2 --bucket {self.section.bucket} --max-items 2000"),
+                    ),
                 )
 
     def _say_that_uploads_are_unseen(self, error: StoreError) -> None:
@@ -385,8 +391,8 @@ class S3ObjectStore(S3Bucket):
                 level="warning",
                 store=self.url(),
                 reason=error.message,
-                next_step="interrupted uploads are not removed: allow s3:ListBucketMultipartUploads and "
-                "s3:AbortMultipartUpload, or add the lifecycle rule AbortIncompleteMultipartUpload",
+                next_step="Incomplete multipart uploads will not be removed. Grant s3:ListBucketMultipartUploads "
+                "and s3:AbortMultipartUpload, or add an AbortIncompleteMultipartUpload lifecycle rule.",
             )
 
     def _has_object_lock(self) -> bool:
@@ -409,17 +415,23 @@ class S3ObjectStore(S3Bucket):
         until = facts.get("ObjectLockRetainUntilDate")
         if facts.get("ObjectLockLegalHoldStatus") == "ON":
             raise ObjectLocked(
-                "is under a legal hold",
+                "the object is under a legal hold",
                 subject=self.url(key),
-                next_step="Lift the hold first, if it may be lifted: aws s3api put-object-legal-hold --bucket "
-                f"{self.section.bucket} --key … --legal-hold Status=OFF",
+                next_step=hint(
+                    "If you are authorized to do so, remove the legal hold first:",
+                    ShellCommand(
+                        f"aws s3api put-object-legal-hold --bucket {self.section.bucket} --key {shlex.quote(key)} "
+                        "--legal-hold Status=OFF"
+                    ),
+                ),
                 context={"legal_hold": True},
             )
         if until is not None and until > self.now():
             raise ObjectLocked(
-                f"is locked until {until:%Y-%m-%d %H:%M} UTC ({facts.get('ObjectLockMode')})",
+                f"the object is locked until {until:%Y-%m-%d %H:%M} UTC ({facts.get('ObjectLockMode')} mode)",
                 subject=self.url(key),
-                next_step="Nothing needs to be done: the first retention run after that time removes it.",
+                next_step="No action is required. The first retention run after the lock expires will delete the "
+                "object.",
                 context={"locked_until": exact_time_document(until), "mode": str(facts.get("ObjectLockMode"))},
             )
 
@@ -431,10 +443,10 @@ class S3ObjectStore(S3Bucket):
             if not has_retention:
                 raise
             raise ObjectLocked(
-                f"the store forbids it ({refusal.message})",
+                f"cannot delete the locked object: {refusal.message}",
                 subject=refusal.subject,
-                next_step="Wait for the retention to end; to see it, allow s3:GetObjectRetention and "
-                "s3:GetObjectLegalHold for these credentials.",
+                next_step="Wait for the retention period to expire. To let etcd-dr read the lock status, grant "
+                "s3:GetObjectRetention and s3:GetObjectLegalHold to these credentials.",
                 context=refusal.context,
             ) from refusal
 
@@ -469,9 +481,10 @@ class S3ObjectStore(S3Bucket):
 
     def exists(self, key: str) -> ObjectExists:
         return ObjectExists(
-            "exists already, and nothing was replaced",
+            "the object already exists and was not overwritten",
             subject=self.url(key),
-            next_step="Find out who wrote it before anything else: the names that etcd-dr chooses are unique.",
+            next_step="etcd-dr generates unique object keys, so find out which client wrote this object before you "
+            "continue.",
         )
 
     def new_object(self) -> tuple[str, Parameters]:

@@ -32,6 +32,7 @@ import binascii
 import contextlib
 import hashlib
 import os
+import shlex
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -59,6 +60,7 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     StoreUnreachable,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Pause
 from etcd_dr.ports.object_store import PresignedUrl, StoreEntry
 
@@ -147,9 +149,10 @@ class Checksums:
     def __init__(self, section: S3Section, *, events: EventSink) -> None:
         if section.locks_objects and section.checksums == "none":
             raise ConfigError(
-                "objects with Object Lock need a checksum, and checksums are switched off",
+                "Object Lock requires a checksum, but checksums are disabled",
                 subject=f"s3://{section.bucket}/",
-                next_step="Set checksums to crc32c, or to md5 for stores that do not know CRC32C; in a URL: checksums=md5",
+                next_step="Set checksums to crc32c. If the store does not support CRC32C, set it to md5 "
+                "(checksums=md5 in a store URL).",
             )
         self._section, self._events = section, events
         self._kinds: tuple[str, ...] = (section.checksums,)
@@ -177,7 +180,7 @@ class Checksums:
                     "store.checksums_refused", store=f"s3://{self._section.bucket}/", reason=refusal.message, sent=kind
                 )
             return answer
-        raise refusal or AssertionError("there is always a kind to try")
+        raise refusal or AssertionError("no checksum algorithm was tried")
 
 
 def checksum(body: bytes | bytearray, kind: str) -> Parameters:
@@ -236,7 +239,7 @@ class S3Bucket:
                 "store.keys_from_environment",
                 level="warning",
                 store=self.url(),
-                reason=f"{named}: not there, so AWS_ACCESS_KEY_ID of the environment is used",
+                reason=f"credential files not found ({named}), using AWS_ACCESS_KEY_ID from the environment",
             )
         self._client.meta.events.register_first("before-call.s3", self._bound_silence)
 
@@ -303,7 +306,7 @@ class S3Bucket:
                 self._pause(pause)
                 if is_over():
                     raise
-        raise AssertionError("count never ends")
+        raise AssertionError("unreachable code")
 
     def _call_once(self, operation: str, key: str, parameters: Parameters) -> BucketAnswer:
         where = {"Key": key} if key else {}
@@ -359,12 +362,25 @@ class S3Bucket:
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
         """Sign here, and ask the store nothing. The URL ends earlier where the credentials do."""
         if self.access:
-            raise StoreError("SSE-C needs the key of all snapshots beside a presigned URL", subject=self.url(key))
+            raise StoreError(
+                "cannot use a presigned URL with SSE-C, because the download would require the key that protects "
+                "all snapshots",
+                subject=self.url(key),
+            )
         bundle = self.section.ca_file or os.environ.get("AWS_CA_BUNDLE")
         with self.translating("get_object", key=key):
             where = {"Bucket": self.section.bucket, "Key": key}
             url = self._client.generate_presigned_url("get_object", Params=where, ExpiresIn=seconds)
-        body = read_named(Path(bundle), next_step=f"See who may read it: ls -lL {bundle}") if bundle else b""
+        body = (
+            read_named(
+                Path(bundle),
+                next_step=hint(
+                    "Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(bundle))}")
+                ),
+            )
+            if bundle
+            else b""
+        )
         return PresignedUrl(url, body.decode("ascii", errors="ignore"))  # comments may have names in UTF-8
 
     def close(self) -> None:
@@ -398,9 +414,11 @@ def _read_key(path: Path) -> bytes:
         raw = path.read_bytes()
     except OSError as error:
         raise ConfigError(
-            f"the SSE-C key cannot be read ({error.strerror})",
+            f"cannot read the SSE-C key: {error.strerror}",
             subject=str(path),
-            next_step=f"Check that the Secret is mounted and readable: ls -lL {path}",
+            next_step=hint(
+                "Check that the Secret is mounted and readable:", ShellCommand(f"ls -lL {shlex.quote(str(path))}")
+            ),
         ) from error
     if len(raw) == 32:
         return raw
@@ -410,9 +428,13 @@ def _read_key(path: Path) -> bytes:
         key = b""
     if len(key) != 32:
         raise ConfigError(
-            "does not hold 32 bytes, raw or as base64",
+            "invalid SSE-C key: expected 32 bytes, either raw or base64-encoded",
             subject=str(path),
-            next_step=f"Make a new key, and keep a copy outside the cluster: openssl rand -base64 32 > {path}",
+            next_step=hint(
+                "If the bucket already contains snapshots encrypted with SSE-C, specify the original key. "
+                "Otherwise, generate a new key and keep a copy outside the cluster:",
+                ShellCommand("openssl rand -base64 32 > NEW-FILE"),
+            ),
         )
     return key
 
@@ -467,9 +489,10 @@ class ObjectReader:
             chunk: bytes = self._answer["Body"].read(min(CHUNK_BYTES, self.size_bytes - self._position))
         if not chunk:
             raise StoreUnreachable(
-                f"the store ended {self.size_bytes - self._position} bytes early",
+                f"the download ended unexpectedly ({self.size_bytes - self._position} of {self.size_bytes} bytes "
+                "missing)",
                 subject=self._bucket.url(self._key),
-                next_step="It was tried several times; look into the store's log.",
+                next_step="The download was already retried several times. Check the store's logs.",
             )
         return chunk
 
@@ -480,14 +503,14 @@ class ObjectReader:
             answer = self._get(Range=wanted, IfMatch=self._etag)
         except ObjectExists as error:  # what 412 means to a put; here the object is no longer the one we began with
             raise StoreError(
-                "the object was replaced while it was read",
+                "the object was replaced during the download",
                 subject=self._bucket.url(self._key),
-                next_step="Read it again, and find out what else writes to this bucket.",
+                next_step="Try again, and check whether another client is writing to this bucket.",
             ) from error
         self._answer = answer
         if answer.get("ContentRange") != f"bytes {self._position}-{self.size_bytes - 1}/{self.size_bytes}":
             raise StoreUnreachable(
-                "the connection broke off, and the store cannot resume in the middle of an object",
+                "the connection was lost, and the store does not support resuming a download",
                 subject=self._bucket.url(self._key),
-                next_step="Read it again from the beginning.",
+                next_step="Restart the download.",
             )

@@ -28,6 +28,7 @@ import fcntl
 import http.client
 import os
 import re
+import shlex
 import socket
 import ssl
 import sys
@@ -61,6 +62,7 @@ from etcd_dr.adapters.connections import proxy_for
 from etcd_dr.config.stores import S3Section
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint
 
 _ACCESS_NAMES = ("aws_access_key_id", "access_key_id", "accesskey", "access_key")
 _SECRET_NAMES = ("aws_secret_access_key", "secret_access_key", "secretkey", "secret_key")
@@ -194,13 +196,16 @@ def _read_when_quiet(section: S3Section) -> tuple[_Stamp, _Keys]:
             if _stamp(section) == before:
                 break
     except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "not text"
+        reason = error.strerror if isinstance(error, OSError) else "the file is not UTF-8 text"
         paths = [str(path) for path in section.credential_paths]
         raise ConfigError(
-            f"credentials cannot be read ({reason})",
+            f"cannot read the S3 credentials: {reason}",
             subject=", ".join(paths),
-            next_step=f"Check that the Secret is mounted and readable: ls -lL {' '.join(paths)}. Outside the pod, where "
-            "these files are not, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead.",
+            next_step=hint(
+                "Check that the Secret is mounted and readable:",
+                ShellCommand(f"ls -lL {shlex.join(paths)}"),
+                "If you are running outside the pod, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead.",
+            ),
         ) from error
     return before, keys
 
@@ -218,10 +223,10 @@ def _read(section: S3Section) -> _Keys:
     ]
     if not found[0] or not found[1]:
         raise ConfigError(
-            f"holds no access key and secret key for the profile {profile!r}",
+            f"the credentials file has no access key or no secret key for profile {profile!r}",
             subject=str(path),
-            next_step="Write two lines: aws_access_key_id = … and aws_secret_access_key = …, "
-            f"below [{profile}] or without any section.",
+            next_step="Add the lines `aws_access_key_id = …` and `aws_secret_access_key = …`, either under "
+            f"[{profile}] or outside any section.",
         )
     if re.search(r"[\s#;]", found[0]):
         raise ConfigError(
@@ -236,9 +241,14 @@ def _one_value(path: Path) -> str:
     value = as_utf8(path.read_bytes()).decode().strip().strip("\"'")
     if not value or any(character.isspace() for character in value):
         raise ConfigError(
-            "holds no single value" if value else "is empty",
+            "the credential file must contain a single value without whitespace"
+            if value
+            else "the credential file is empty",
             subject=str(path),
-            next_step=f"Write exactly one value into it; see how many bytes it has with: wc -c {path}",
+            next_step=hint(
+                "Write exactly one value to the file. To check its size without printing the secret, run:",
+                ShellCommand(f"wc -c {shlex.quote(str(path))}"),
+            ),
         )
     return value
 
@@ -252,9 +262,9 @@ def _values(path: Path, profile: str) -> dict[str, str]:
         parser.read_string("\n".join(["[\1]", *lines]))
     except configparser.Error as error:
         raise ConfigError(
-            "is neither in the format of ~/.aws/credentials nor KEY=value lines",
+            "invalid credentials file: expected the format of ~/.aws/credentials, or KEY=value lines",
             subject=str(path),
-            next_step="Write two lines: aws_access_key_id = … and aws_secret_access_key = …",
+            next_step="Write the lines `aws_access_key_id = …` and `aws_secret_access_key = …` to the file.",
         ) from error
     chosen = profile if parser.has_section(profile) else "\1"
     return {name: _unquote(value) for name, value in parser.items(chosen)}
@@ -405,8 +415,11 @@ def _checked_bundle(path: Path) -> str:
         ssl.create_default_context(cafile=str(path))
     except (OSError, ssl.SSLError) as error:
         raise ConfigError(
-            f"is no bundle of CA certificates ({error.strerror or error})",
+            f"cannot load the CA bundle: {error.strerror or error}",
             subject=str(path),
-            next_step=f"It must be PEM; look with: openssl x509 -in {path} -noout -subject -dates",
+            next_step=hint(
+                "The CA bundle must be in PEM format. Inspect the file:",
+                ShellCommand(f"openssl x509 -in {shlex.quote(str(path))} -noout -subject -dates"),
+            ),
         ) from error
     return str(path)

@@ -43,6 +43,7 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     StoreUnreachable,
 )
+from etcd_dr.hints import ShellCommand, hint
 
 LIBRARY_ERRORS = (ClientError, BotoCoreError, ResponseParserError, HTTPError, HTTPException, OSError, ValueError)
 """What a call of the client may raise. ValueError: what botocore raises for an endpoint that is no URL."""
@@ -62,20 +63,31 @@ NOTHING_MET = frozenset({EndpointConnectionError.__name__, ProxyConnectionError.
 """What `error` is in the context where a port refused, or a name was not known (botocore/httpsession.py, send)."""
 Facts = dict[str, str | int]
 _CREATES = {"put_object", "create_multipart_upload"}
-_ENCRYPTION_DEMANDED = " Where the right is there, the bucket may demand an encryption header: set sse: AES256, or sse: aws:kms; in a URL: sse=AES256"
-_SSE_C_BLOCKED = (
-    " Where the right is there, the bucket blocks encryption with keys of its users, as AWS does by default since April 2026: set "
-    "sse: AES256 instead (in a URL: sse=AES256), or allow it with the bucket's BlockedEncryptionTypes (etcd-dr docs stores/encryption-at-rest)."
+_ENCRYPTION_DEMANDED = (
+    "If the permission is already granted, the bucket may require an encryption header. Set `sse: AES256` or `sse: "
+    "aws:kms` (sse=AES256 in a store URL)."
 )
-_NAME_IN_ENDPOINT = ". If the endpoint was copied with the bucket in it, write that of the server alone: endpoint: {server}; in a URL: endpoint={server}"
-_NAME_IN_HOST = " The bucket's name is put before the host because of path_style: false; leave that out if the store has no such name."
+_SSE_C_BLOCKED = (
+    "If the permission is already granted, the bucket blocks customer-provided keys (SSE-C), which has been the AWS "
+    "default since April 2026. Set `sse: AES256` instead (sse=AES256 in a store URL), or allow SSE-C in the "
+    "bucket's BlockedEncryptionTypes setting. See `etcd-dr docs stores/encryption-at-rest`."
+)
+_NAME_IN_ENDPOINT = (
+    "If the endpoint includes the bucket name, remove it by setting `endpoint: {server}` (endpoint={server} in a "
+    "store URL)."
+)
+_NAME_IN_HOST = (
+    "With `path_style: false`, the bucket name is prepended to the hostname. Remove that setting if the store does "
+    "not support virtual-hosted-style URLs."
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Meaning:
     """`answers` are error codes and statuses of a store, `raised` names of classes.
 
-    Placeholders: {reason} what the other side said, {action} the IAM action, {bucket}, {key}, {endpoint},
+    Placeholders: {reason} what the other side said, {action} the IAM action, {request} the S3 request,
+    {bucket}, {key}, {endpoint},
     {for_endpoint} as options of the aws command, {restore_request} how the tier is asked, {region} ours and
     {right_region} the bucket's, {clock} how far clocks differ.
     """
@@ -90,19 +102,26 @@ class Meaning:
 MEANINGS = (
     Meaning(
         StoreDenied,
-        "refused: {reason}",
-        "Allow {action} on s3://{bucket}/{key} for these credentials (the least policy: etcd-dr docs security/rights-in-the-bucket). Where "
-        "s3:ListBucket is missing, S3 also answers so for objects that do not exist.",
+        "access denied for {action} ({reason})",
+        hint(
+            "Allow {action} on s3://{bucket}/{key} for these credentials. For a minimal policy, see `etcd-dr docs "
+            "security/rights-in-the-bucket`.",
+            "Without s3:ListBucket, S3 also returns this error for objects that do not exist.",
+        ),
         """AccessDenied AllAccessDisabled AccountProblem AccessForbidden Forbidden UnauthorizedAccess InvalidPayer
         NotSignedUp MissingSecurityHeader CrossLocationLoggingProhibited InvalidSecurity 401 403""",
     ),
     Meaning(
         StoreDenied,
-        "no valid credentials: {reason}",
-        "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (sudo drops them unless you add -E). In the configuration or "
-        "the URL, use credentials_file, or access_key_file and secret_key_file. The credentials must be valid for "
-        "{endpoint}, and the secret key must not end with whitespace. In ~/.aws/credentials, a comment after a "
-        "value becomes part of the value. To see which ones are in use, run: aws configure list",
+        "missing or invalid S3 credentials ({reason})",
+        hint(
+            "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (sudo drops them unless you add -E). Alternatively, "
+            "set credentials_file, or access_key_file and secret_key_file, in the configuration or the store URL.",
+            "The credentials must be valid for {endpoint}. The secret key must not end with whitespace. In "
+            "~/.aws/credentials, a comment after a value becomes part of the value.",
+            "To see which credentials are in use, run:",
+            ShellCommand("aws configure list"),
+        ),
         """InvalidAccessKeyId InvalidClientTokenId UnrecognizedClientException NoSuchUser SignatureDoesNotMatch
         AuthorizationQueryParametersError ExpiredToken ExpiredTokenException InvalidToken
         TokenRefreshRequired RequestExpired""",
@@ -112,65 +131,88 @@ MEANINGS = (
     ),
     Meaning(
         StoreDenied,
-        "the store's key service refuses: {reason}",
-        "Allow kms:GenerateDataKey and kms:Decrypt on that key for these credentials, and check that it is enabled: "
-        "aws kms describe-key --key-id <the key>",
+        "the store's key management service (KMS) rejected the request ({reason})",
+        hint(
+            "Allow kms:GenerateDataKey and kms:Decrypt on the KMS key for these credentials, and check that the key "
+            "is enabled:",
+            ShellCommand("aws kms describe-key --key-id KEY-ID"),
+        ),
         """KMS.DisabledException KMS.NotFoundException KMS.AccessDeniedException KMS.InvalidStateException
         KMS.KMSInvalidStateException KMSDisabled KMSNotConfigured""",
     ),
     Meaning(
         StoreMisconfigured,
-        "the bucket does not exist: {reason}",
-        "Check its name and the endpoint, or create it: aws s3api create-bucket --bucket {bucket}{for_endpoint}",
+        "the bucket does not exist ({reason})",
+        hint(
+            "Check the bucket name and the endpoint, or create the bucket:",
+            ShellCommand("aws s3api create-bucket --bucket {bucket}{for_endpoint}"),
+        ),
         "NoSuchBucket",
     ),
     Meaning(
         StoreMisconfigured,
-        "the bucket is in another region than {region}: {reason}",
-        "Set region: {right_region} for this store; in a URL: region={right_region}. Ask with: "
-        "aws s3api get-bucket-location --bucket {bucket}{for_endpoint}",
+        "the bucket is not in {region} ({reason})",
+        hint(
+            "Set `region: {right_region}` for this store (region={right_region} in a store URL). To look up the "
+            "bucket's region, run:",
+            ShellCommand("aws s3api get-bucket-location --bucket {bucket}{for_endpoint}"),
+        ),
         """PermanentRedirect TemporaryRedirect Redirect AuthorizationHeaderMalformed IllegalLocationConstraintException
         InvalidRegionName 301 307 308""",
     ),
     Meaning(
         StoreMisconfigured,
-        "the store wants the bucket's name in the host: {reason}",
-        "Set path_style: false for this store; in a URL: path_style=false",
+        "the store requires virtual-hosted-style URLs ({reason})",
+        "Set `path_style: false` for this store (path_style=false in a store URL).",
         "SecondLevelDomainForbidden PathStyleDomainForbidden VirtualHostDomainRequired InvalidPathAccess",
     ),
     Meaning(
         StoreMisconfigured,
-        "the store does not take this checksum: {reason}",
-        "Set checksums: md5 for this store, or checksums: none where that is refused as well; in a URL: checksums=md5",
+        "the store does not support this checksum algorithm ({reason})",
+        "Set `checksums: md5` for this store (checksums=md5 in a store URL). If the store also rejects MD5, set "
+        "`checksums: none`.",
         "UnsupportedChecksum",
     ),
     Meaning(
         StoreMisconfigured,
-        "a proxy before the store refuses bodies of this size: {reason}",
-        "Raise the limit of the proxy to {body_limit} MB. With nginx it is client_max_body_size, with its ingress the "
-        "annotation nginx.ingress.kubernetes.io/proxy-body-size. Smaller parts (part_size_bytes) help only where it lets "
-        "5 MiB through, the least that S3 allows.",
+        "a proxy in front of the store rejected the request body as too large ({reason})",
+        hint(
+            "Increase the proxy's body size limit to {body_limit} MB. For nginx, set client_max_body_size. For "
+            "ingress-nginx, set the annotation nginx.ingress.kubernetes.io/proxy-body-size.",
+            "Reducing part_size_bytes helps only if the proxy accepts 5 MiB, the minimum S3 part size.",
+        ),
         "413",
     ),
     Meaning(
         StoreMisconfigured,
-        "the proxy refuses to pass it on: {reason}",
-        "If the store is in a network of yours, name it in NO_PROXY: s3.example, .example or 10.0.0.0/8. Else allow "
-        "{endpoint} at the proxy; its user and password belong into HTTPS_PROXY: http://user:password@proxy:3128",
+        "the proxy refused to forward the request ({reason})",
+        hint(
+            "If the store is on your own network, add it to NO_PROXY (for example, s3.example, .example or "
+            "10.0.0.0/8). Otherwise, allow {endpoint} on the proxy.",
+            "If the proxy requires authentication, set HTTPS_PROXY to a URL such as http://user:password@proxy:3128.",
+        ),
         "407",
     ),
     Meaning(
         StoreMisconfigured,
-        "this machine's clock is {clock}: {reason}",
-        "Set the clock of this machine (or of the store); look with: timedatectl; chronyc tracking",
+        "clock skew: this machine's clock is {clock} ({reason})",
+        hint(
+            "Correct the clock on this machine or on the store. To check time synchronization, run:",
+            ShellCommand("timedatectl"),
+            ShellCommand("chronyc tracking"),
+        ),
         "RequestTimeTooSkewed",
     ),
     Meaning(
         StoreMisconfigured,
-        "a setting does not fit this store: {reason}",
-        "Correct it in the store's configuration or in the AWS_* environment, or leave out what this store does not know "
-        "(encryption, object lock, storage class, tags, checksums). Where a size is refused, set part_size_bytes to what "
-        "the store or a proxy before it takes; in a URL: part_size_bytes=5242880. What each setting needs: etcd-dr docs stores",
+        "invalid or unsupported setting for this store ({reason})",
+        hint(
+            "Correct the setting in the store configuration or the AWS_* environment variables. Disable any feature "
+            "that the store does not support (encryption, Object Lock, storage class, tags or checksums).",
+            "If a size was rejected, set part_size_bytes to a size that the store and any proxy accept (for "
+            "example, part_size_bytes=5242880 in a store URL).",
+            "For the requirements of each setting, see `etcd-dr docs stores`.",
+        ),
         """NotImplemented MethodNotAllowed InvalidStorageClass InvalidEncryptionAlgorithmError InvalidRequest
         InvalidArgument InvalidTag InvalidBucketState ObjectLockConfigurationNotFoundError InvalidDigest
         UnsupportedOperation NoSuchObjectLockConfiguration InvalidRetentionPeriod OperationNotSupported InvalidBucketName
@@ -188,89 +230,117 @@ MEANINGS = (
     ),
     Meaning(
         StoreMisconfigured,
-        "a file of the AWS settings cannot be read: {reason}",
-        "Correct that file: {mend_file}",
+        "cannot read an AWS configuration file: {reason}",
+        "{file_hint}",
         "",
         "ConfigParseError",
     ),
     Meaning(
         StoreMisconfigured,
-        "the endpoint cannot be used: {reason}",
-        "Check {endpoint}: http:// or https://, the port, and that no proxy or console answers there. If it has a "
-        "private CA that this machine does not trust, name its bundle as ca_file; in a URL: ca_file=/PATH. See what answers with: "
-        "curl -sv {endpoint} -o /dev/null",
+        "cannot use the S3 endpoint: {reason}",
+        hint(
+            "Check the scheme (http:// or https://) and the port of {endpoint}. The URL must point to the S3 API, "
+            "not to a proxy or a web console.",
+            "If the store uses a private CA that this machine does not trust, set ca_file to its CA bundle "
+            "(ca_file=/PATH in a store URL). To test the endpoint, run:",
+            ShellCommand("curl -sv {endpoint} -o /dev/null"),
+        ),
         "302",
         "SSLError ResponseParserError EventStreamError",
     ),
     Meaning(
         StoreMisconfigured,
-        "the store refuses the request and does not say why: {reason}",
-        "Most often: another SSE-C key than the object was written with, temporary credentials that have expired, or "
-        "http:// towards a port that speaks TLS. The stock client says more: "
-        "aws s3api head-bucket --bucket {bucket}{for_endpoint}",
+        "the store rejected {request} without giving a reason ({reason})",
+        hint(
+            "Common causes are the wrong SSE-C key for the object, expired temporary credentials, or an http:// "
+            "endpoint on a TLS port. For more details, try the AWS CLI:",
+            ShellCommand("aws s3api head-bucket --bucket {bucket}{for_endpoint}"),
+        ),
         "400",
     ),
     Meaning(
         StoreFull,
-        "no room or quota is left: {reason}",
-        "Raise the quota of the bucket or of its owner, or free some space.",
+        "the store is full or its quota is exceeded ({reason})",
+        "Increase the quota of the bucket or its owner, or free storage space.",
         """QuotaExceeded QuotaExceededException InsufficientStorage InsufficientCapacity XMinioStorageFull
         XMinioAdminBucketQuotaExceeded StorageQuotaExceeded StorageLimitExceeded ObjectQuotaExceeded TooManyBuckets StorageFull NoSpaceLeft ServiceQuotaExceededException 507""",
     ),
     Meaning(
         ObjectMissing,
-        "does not exist",
-        "List what there is with: aws s3 ls s3://{bucket}/{key}{for_endpoint}",
+        "the object does not exist",
+        hint("List the existing objects:", ShellCommand("aws s3 ls s3://{bucket}/{key}{for_endpoint}")),
         "NoSuchKey NoSuchVersion 404",
     ),
     Meaning(
         ObjectExists,
-        "exists already, and nothing was replaced",
-        "Find out who wrote it: aws s3api head-object --bucket {bucket} --key {key}{for_endpoint}",
+        "the object already exists and was not overwritten",
+        hint(
+            "Find out which client wrote the object. To show its metadata, run:",
+            ShellCommand("aws s3api head-object --bucket {bucket} --key {key}{for_endpoint}"),
+        ),
         "PreconditionFailed 412",
     ),
     Meaning(
         ObjectLocked,
-        "Object Lock forbids it: {reason}",
-        "Wait for the retention to end. See it with: "
-        "aws s3api get-object-retention --bucket {bucket} --key {key}{for_endpoint}; etcd-dr sees it with the rights "
-        "s3:GetObjectRetention and s3:GetObjectLegalHold.",
+        "the object is protected by Object Lock ({reason})",
+        hint(
+            "Wait for the retention period to expire. To show the retention period, run:",
+            ShellCommand("aws s3api get-object-retention --bucket {bucket} --key {key}{for_endpoint}"),
+            "To let etcd-dr read the lock status, grant s3:GetObjectRetention and s3:GetObjectLegalHold.",
+        ),
         "ObjectLocked WORMProtected ObjectUnderRetention XMinioObjectLocked",
     ),
     Meaning(
         ObjectLocked,
-        "a lock rule of the bucket forbids it: {reason}",
-        "Wait until the rule lets go of it. See the rules with: npx wrangler r2 bucket lock list {bucket}",
+        "the object is protected by a bucket lock rule ({reason})",
+        hint(
+            "Wait until the rule no longer applies to the object. To list the lock rules, run:",
+            ShellCommand("npx wrangler r2 bucket lock list {bucket}"),
+        ),
         "ObjectLockedByBucketPolicy",
     ),
     Meaning(
         ObjectLocked,
-        "a retention policy or a hold forbids it: {reason}",
-        "Wait for the retention to end, or release the hold if that is allowed. See both with: "
-        "gcloud storage objects describe gs://{bucket}/{key}",
+        "the object is protected by a retention policy or a hold ({reason})",
+        hint(
+            "Wait for the retention period to expire, or release the hold if you are authorized to do so. To show "
+            "the retention period and holds, run:",
+            ShellCommand("gcloud storage objects describe gs://{bucket}/{key}"),
+        ),
         "RetentionPolicyNotMet retentionPolicyNotMet ObjectUnderActiveHold objectUnderActiveHold",
     ),
     Meaning(
         StoreError,
-        "lies in an archive tier and cannot be read at once: {reason}",
-        "Bring it back, which takes minutes to hours: aws s3api restore-object --bucket {bucket} --key {key} "
-        "--restore-request {restore_request}{for_endpoint}",
+        "the object is in an archive storage tier and must be restored before it can be read ({reason})",
+        hint(
+            "Restore the object from the archive tier. This can take minutes to hours:",
+            ShellCommand(
+                "aws s3api restore-object --bucket {bucket} --key {key} --restore-request "
+                "{restore_request}{for_endpoint}"
+            ),
+        ),
         "InvalidObjectState RestoreAlreadyInProgress ObjectNotInActiveTierError",
     ),
     Meaning(
         StoreError,
-        "bytes were lost or damaged on the way: {reason}",
-        "Try again. If it happens twice: a lifecycle rule ends uploads too early, the store loses parts (see its log), or "
-        "something between here and the store damages data (network card, proxy, memory), which another node would show.",
+        "data was lost or corrupted in transit ({reason})",
+        hint(
+            "Try again. If the error recurs, check whether a lifecycle rule aborts multipart uploads too early, and "
+            "check the store's logs for lost parts.",
+            "To rule out a faulty network card, proxy or memory, try from another node.",
+        ),
         """NoSuchUpload InvalidPart InvalidPartOrder BadDigest IncompleteBody XAmzContentChecksumMismatch
         XAmzContentSHA256Mismatch""",
         "ChecksumError FlexibleChecksumError",
     ),
     Meaning(
         StoreUnreachable,
-        "the store cannot do it now: {reason}",
-        "It was tried several times; look into the store's log or status page. If it asks for fewer requests, lower "
-        "upload_threads (in a URL: upload_threads=1), and find out what else uses this bucket.",
+        "the store is temporarily unable to handle {request} ({reason})",
+        hint(
+            "The request was already retried several times. Check the store's logs or status page.",
+            "If the store is throttling requests, reduce upload_threads (upload_threads=1 in a store URL), and "
+            "check which other clients use this bucket.",
+        ),
         """InternalError ServiceUnavailable RequestTimeout RequestTimeoutException ConditionalRequestConflict
         OperationAborted SlowDown Throttling ThrottlingException ThrottledException RequestThrottled TooManyRequests
         TooManyRequestsException BandwidthLimitExceeded RequestLimitExceeded RequestThrottledException 408 409 429""",
@@ -278,10 +348,14 @@ MEANINGS = (
     ),
     Meaning(
         StoreUnreachable,
-        "no connection, or no answer in time: {reason}",
-        "Check name, port, firewall and proxy (HTTPS_PROXY, NO_PROXY), and whether that port speaks http or https: "
-        "curl -sv -m 20 {endpoint} -o /dev/null. If the store answers and is only slow, raise call_timeout and "
-        "read_timeout; in a URL: call_timeout=2m&read_timeout=2m",
+        "the connection to the store failed or timed out: {reason}",
+        hint(
+            "Check the hostname, port, scheme (http or https), firewall and proxy settings (HTTPS_PROXY, NO_PROXY). "
+            "To test the connection, run:",
+            ShellCommand("curl -sv -m 20 {endpoint} -o /dev/null"),
+            "If the store responds slowly, increase call_timeout and read_timeout (call_timeout=2m&read_timeout=2m "
+            "in a store URL).",
+        ),
         "",
         """EndpointConnectionError ConnectTimeoutError ProxyConnectionError ConnectionError ConnectionClosedError
         ResponseStreamingError IncompleteReadError HTTPClientError ReadTimeoutError TimeoutError ProtocolError
@@ -289,9 +363,13 @@ MEANINGS = (
     ),
     Meaning(
         StoreError,
-        "failed: {reason}",
-        "Try the same with the stock client, which says more with --debug: aws s3api head-bucket --bucket "
-        "{bucket}{for_endpoint}. If that works, report this with the output of: etcd-dr version",
+        "{request} failed: {reason}",
+        hint(
+            "Test the bucket with the AWS CLI (add --debug for details):",
+            ShellCommand("aws s3api head-bucket --bucket {bucket}{for_endpoint}"),
+            "If that works, report a bug and include the output of this command:",
+            ShellCommand("etcd-dr version"),
+        ),
         "",
         """MissingDependencyException MD5UnavailableError DataNotFoundError ApiVersionNotFoundError
         AwsChunkedWrapperError MissingParametersError UndefinedModelAttributeError OperationNotPageableError
@@ -350,7 +428,8 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
     """Return our error for one of LIBRARY_ERRORS, met by `operation` on `key`; `now` is by our clock."""
     action = _ACTIONS.get(operation, "")
     words = {
-        "action": action,
+        "action": action or "the request",
+        "request": f"the {operation.title().replace('_', '')} request" if action else "the S3 request",
         "bucket": section.bucket,
         "key": shlex.quote(key) if key else "",
         "endpoint": section.endpoint
@@ -359,11 +438,14 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
         or "https://s3.amazonaws.com",
         "for_endpoint": f" --endpoint-url {section.endpoint}" if section.endpoint else "",
         "restore_request": "Days=7",  # Intelligent-Tiering takes no days
-        "region": section.region or "the one in use",
+        "region": section.region or "the configured region",
         "server": _server_of(section) or "",
-        "right_region": "<its region>",
-        "mend_file": "sections such as [default], and lines such as aws_access_key_id = …",
-        "clock": "far off the store's",
+        "right_region": "REGION",
+        "file_hint": (
+            "Correct the file. It must consist of section headers such as [default] and lines such as "
+            "`aws_access_key_id = …`."
+        ),
+        "clock": "too far from the store's clock",
         "body_limit": str(2 * section.part_size_bytes // 1_000_000),
     }
     if isinstance(error, ClientError):
@@ -371,7 +453,7 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
     else:
         meaning, said, facts = _read_exception(error)
     words |= said
-    next_step = meaning.next_step + _hint(meaning, section=section, operation=operation)
+    next_step = hint(meaning.next_step, _hint(meaning, section=section, operation=operation))
     return meaning.kind(
         meaning.message.format_map(words),
         subject=f"s3://{section.bucket}/{key}",
@@ -406,7 +488,7 @@ def _read_answer(
     message = _one_line(details.get("Message") or "")
     reason = code if code and not code.isdigit() else f"HTTP status {status}"
     in_message = _REGION.search(message)  # AuthorizationHeaderMalformed names the region only there
-    reason = f"{reason}, {message}" if message and message != code else reason
+    reason = f"{reason}: {message}" if message and message != code else reason
     said = {
         "reason": reason,
         "restore_request": "'{}'" if details.get("StorageClass") == "INTELLIGENT_TIERING" else "",
@@ -425,7 +507,7 @@ def _read_answer(
     if meaning.kind is ObjectLocked and (until := _LOCKED_UNTIL.search(f"{message} {details.get('Details', '')}")):
         ends_at = datetime.fromisoformat(until[1])
         facts["locked_until"] = exact_time_document(ends_at)
-        said["reason"] = f"{reason}; it ends at {ends_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+        said["reason"] = f"{reason}; the lock expires at {ends_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
     return meaning, {name: str(value) for name, value in said.items() if value}, facts
 
 
@@ -451,7 +533,7 @@ def _read_exception(error: BaseException) -> tuple[Meaning, dict[str, str], Fact
 
 
 def _read_settings_file(path: Path, reason: str) -> tuple[str, dict[str, str]]:
-    """Return why botocore cannot read a file, and the command that mends it: most often it was written on Windows."""
+    """Return why botocore cannot read a file, and a hint that fixes it: most often it was written on Windows."""
     file = shlex.quote(str(path))
     try:
         with path.open("rb") as opened:
@@ -460,9 +542,13 @@ def _read_settings_file(path: Path, reason: str) -> tuple[str, dict[str, str]]:
         return reason, {}
     if beginning.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         mend = f'text=$(iconv -f UTF-16 -t UTF-8 {file}) && printf "%s\\n" "$text" > {file}'
-        return f"{path} is UTF-16, as PowerShell writes it, and not UTF-8", {"mend_file": mend}
+        return f"{path} is encoded as UTF-16 (the PowerShell default) instead of UTF-8", {
+            "file_hint": hint("Convert the file to UTF-8:", ShellCommand(mend))
+        }
     if beginning == codecs.BOM_UTF8:
-        return f"{path} begins with a byte-order mark", {"mend_file": rf"sed -i '1s/^\xef\xbb\xbf//' {file}"}
+        return f"{path} starts with a byte order mark", {
+            "file_hint": hint("Remove the byte order mark:", ShellCommand(rf"sed -i '1s/^\xef\xbb\xbf//' {file}"))
+        }
     return reason, {}
 
 
@@ -482,4 +568,4 @@ def _clock_difference(date: str | None, *, now: datetime) -> str | None:
         seconds = (now - parsedate_to_datetime(date or "")).total_seconds()
     except (TypeError, ValueError):
         return None
-    return f"{abs(seconds):.0f} s {'ahead of' if seconds > 0 else 'behind'} the store's"
+    return f"{abs(seconds):.0f} s {'ahead of' if seconds > 0 else 'behind'} the store's clock"

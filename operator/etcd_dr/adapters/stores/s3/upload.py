@@ -164,9 +164,10 @@ class S3Upload:
     def _send_filled(self) -> None:
         if self._number > MAX_PARTS:
             raise StoreError(
-                f"is larger than {MAX_PARTS} parts can hold",
+                f"the object exceeds the multipart upload limit of {MAX_PARTS} parts",
                 subject=self._store.url(self._key),
-                next_step="Set part_size_bytes of this store to a larger value; in a URL: part_size_bytes=67108864",
+                next_step="Increase part_size_bytes for this store (for example, part_size_bytes=67108864 in a "
+                "store URL).",
             )
         sender = self._sender or self._begin()
         body, self._filling, self._filled_bytes = self._filling, bytearray(), 0
@@ -214,9 +215,10 @@ class S3Upload:
             return StoreEntry(self._key, self._size_bytes, self._store.now())
         if stored.size_bytes != self._size_bytes:
             raise StoreError(
-                f"holds {stored.size_bytes} bytes after {self._size_bytes} were acknowledged",
+                f"size mismatch after upload: the store acknowledged {self._size_bytes} bytes, but the object has "
+                f"{stored.size_bytes} bytes",
                 subject=self._store.url(self._key),
-                next_step="The store lost data, or another writer replaced the object: look into the store's log.",
+                next_step="The store lost data, or another client replaced the object. Check the store's logs.",
             )
         return stored
 
@@ -236,7 +238,7 @@ class S3Upload:
                     refusal = refusal or error
                 else:
                     return
-        raise refusal or AssertionError("there is always something to send")
+        raise refusal or AssertionError("no CompleteMultipartUpload request was sent")
 
     def _was_completed(self, parts: Sequence[Parameters], *, refusal: StoreError) -> bool:
         """Tell whether the object is ours although completing it was refused: the answer to an earlier try was lost.
@@ -266,7 +268,9 @@ class S3Upload:
     def _need_open(self) -> None:
         if self._ended:
             raise StoreError(
-                "this upload was ended before", subject=self._store.url(self._key), next_step="Begin another upload."
+                "the upload was already completed or aborted",
+                subject=self._store.url(self._key),
+                next_step="Start a new upload.",
             )
 
 
