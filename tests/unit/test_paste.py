@@ -1,4 +1,4 @@
-"""Commands in next steps get the options of this run. A row is the run, a text, and what becomes of the text."""
+"""Commands in hints get the options of the current run. Each row is a run, a command line and the expected result."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 from etcd_dr.cli.operator import for_the_pod
 from etcd_dr.commands import GlobalOptions
 from etcd_dr.domain.requests import Request, RequestKind
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.paste import Paste
 from fakes.clock import MORNING
 from rows import rows
@@ -22,43 +23,54 @@ OWN, TLS = Paste(own={"recover resume": ["--trust-unsigned x"]}), Paste(etcdctl=
 VARIABLE, SET = Paste(etcdctl="--user=root", has_endpoints_variable=True), "ETCDCTL_ENDPOINTS=https://m1"
 SECURE, PLAIN = "etcdctl --endpoints=https://m1 defrag", "etcdctl --endpoints=http://m1 defrag"
 
-TEXTS = {
-    "the place, quoted and without the password": (FULL, f"Look: {LIST}", f"Look: {LIST} {PLACE}"),
-    "in brackets": (FULL, f"a ({LIST}) b", f"a ({LIST} {PLACE}) b"),
-    "two commands": (FULL, f"See: {LIST}; then etcd-dr health", f"See: {LIST} {PLACE}; then etcd-dr health {PLACE}"),
+COMMANDS = {
+    "the place, quoted and without the password": (FULL, LIST, f"{LIST} {PLACE}"),
+    "before a pipe": (FULL, f"{LIST} | grep --store x", f"{LIST} {PLACE} | grep --store x"),
+    "two commands": (FULL, f"{LIST} && etcd-dr health", f"{LIST} {PLACE} && etcd-dr health {PLACE}"),
     "recipients": (FULL, "etcd-dr snapshot save", f"etcd-dr snapshot save {PLACE} --recipient age1x --no-encryption"),
     "identities": (FULL, "etcd-dr snapshot verify x", f"etcd-dr snapshot verify {PLACE} --identity key x"),
     "the operator takes the file alone": (FULL, "etcd-dr operator", "etcd-dr operator --config '/my file'"),
     "its own word counts": (FULL, f"{LIST} --cluster a", f"{LIST} {PLACE.replace(' --cluster prod', '')} --cluster a"),
     "the version needs nothing": (FULL, "etcd-dr version", None),
     "nor does help": (FULL, "etcd-dr snapshot fetch --help", None),
-    "prose is no command": (FULL, "this etcd-dr reads version 1", None),
-    "no options, as in the documentation": (Paste(GlobalOptions().said()), f"Run: {LIST}", None),
+    "no options, as in the documentation": (Paste(GlobalOptions().said()), LIST, None),
     "the way to Talos": (TALOS, "etcd-dr doctor", "etcd-dr doctor --talosconfig /t --context prod --nodes a,b"),
     "an unchecked member": (SLOW, "etcd-dr health", f"etcd-dr health --insecure-skip-tls-verify {TIMES}"),
     "which a recovery refuses": (SLOW, "etcd-dr recover run", f"etcd-dr recover run {TIMES}"),
     "options of one command": (OWN, f"{RESUME} y --take-over", f"{RESUME} --trust-unsigned x y --take-over"),
     "are for no other": (OWN, "etcd-dr recover status", None),
-    "etcdctl gets certificates": (TLS, f"Run: {SECURE}", "Run: etcdctl --cacert=/ca --endpoints=https://m1 defrag"),
-    "not without TLS": (TLS, f"Run: {PLAIN}", None),
+    "etcdctl gets certificates": (TLS, SECURE, "etcdctl --cacert=/ca --endpoints=https://m1 defrag"),
+    "not without TLS": (TLS, PLAIN, None),
     "nor where it has its own": (TLS, "exec x etcdctl --cacert=/a --endpoints=https://m1 defrag", None),
     "nor in a pod": (TLS, f"kubectl exec x -- {SECURE}", None),
-    "flag and variable conflict": (VARIABLE, f"Run: {SECURE}", f"Run: {SET} etcdctl --user=root defrag"),
-    "also without TLS": (VARIABLE, f"Run: a; {PLAIN}", "Run: a; ETCDCTL_ENDPOINTS=http://m1 etcdctl defrag"),
+    "flag and variable conflict": (VARIABLE, SECURE, f"{SET} etcdctl --user=root defrag"),
+    "also without TLS": (VARIABLE, f"a; {PLAIN}", "a; ETCDCTL_ENDPOINTS=http://m1 etcdctl defrag"),
 }
 
 
-@rows("paste, text, completed", TEXTS)
-def test_commands_are_ready_to_be_pasted(paste: Paste, text: str, completed: str | None) -> None:
-    assert paste.completed(text) == (completed or text)
+@rows("paste, line, completed", COMMANDS)
+def test_commands_are_ready_to_be_pasted(paste: Paste, line: str, completed: str | None) -> None:
+    assert paste.completed(hint("Run:", ShellCommand(line))) == hint("Run:", ShellCommand(completed or line))
 
 
-def test_commands_of_an_operator_are_run_where_it_runs() -> None:
-    """On the machine that asked it there are neither its members nor its store."""
-    asked = Request(kind=RequestKind.SNAPSHOT, cluster="prod", uid="1", version="1", created_at=MORNING)
-    told = "See why: etcd-dr health. Then ask again."
+def test_sentences_are_not_changed() -> None:
+    text = hint(f"The output of `{LIST}` is empty.", f"Do not run {SECURE} now.")
 
-    there = for_the_pod(told, replace(asked, claimed_by="dr-6c9f_token"), "kubectl --namespace backup")
+    assert replace(FULL, etcdctl="--cacert=/ca").completed(text) == text
 
-    assert there == "See why: kubectl --namespace backup exec dr-6c9f -- etcd-dr health. Then ask again."
-    assert for_the_pod(told, asked, "kubectl") == told
+
+def test_punctuation_in_a_command_does_not_hide_its_options() -> None:
+    line = "etcd-dr snapshot pin latest --reason 'before (the upgrade): keep; thanks' --cluster a"
+
+    assert Paste({"cluster": "prod"}).command(line) == line
+
+
+def test_commands_of_an_operator_are_run_in_its_pod() -> None:
+    """The machine that created the request has no access to the members or the store."""
+    request = Request(kind=RequestKind.SNAPSHOT, cluster="prod", uid="1", version="1", created_at=MORNING)
+    text = hint("Check the cluster:", ShellCommand("etcd-dr health"), ShellCommand("kubectl get pods"), "Then retry.")
+
+    in_pod = for_the_pod(text, replace(request, claimed_by="dr-6c9f_token"), "kubectl --namespace backup")
+
+    assert in_pod == text.replace("etcd-dr health", "kubectl --namespace backup exec dr-6c9f -- etcd-dr health")
+    assert for_the_pod(text, request, "kubectl") == text

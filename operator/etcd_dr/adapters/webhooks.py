@@ -29,9 +29,9 @@ from etcd_dr.config.model import NotificationSection
 from etcd_dr.domain.documents import chosen_document, exact_time_document
 from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.notifications import ConditionChange, Item, Notification
-from etcd_dr.domain.text import as_utf8
+from etcd_dr.domain.text import as_utf8, plain
 from etcd_dr.errors import ConfigError, FileUnreadable, NotificationFailed, NotificationRefused
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.ports.context import Pause
 
 _CONDITION = (
@@ -41,6 +41,8 @@ _CONDITION = (
 _SLACK_CHARACTERS = 1900  # a hundred are left to Discord, which writes links and bold text in its own way
 _SLACK_TITLE_CHARACTERS = 300
 _SLACK_TEXT_CHARACTERS = 450
+_SLACK_HINT_CHARACTERS = 700
+_SLACK_INDENT = " " * 6
 _ENTITIES = {"&": "&amp;", "<": "&lt;", ">": "&gt;"}
 _SLACK_EMOJI = {Severity.CRITICAL: ":red_circle:", Severity.UNKNOWN: ":red_circle:", Severity.WARNING: ":warning:"}
 PAGERDUTY_URL = "https://events.pagerduty.com/v2/enqueue"
@@ -104,8 +106,25 @@ def _lines(item: Item) -> str:
     runbook = f" <{item.runbook_url}|runbook>" if item.runbook_url else ""
     return (
         f"{_SLACK_EMOJI.get(condition.severity, ':information_source:')} {condition.code}{still}: {summary}\n"
-        f"      {_plain(condition.next_step)}{runbook}"
+        f"{_slack_hint(condition.next_step)}{runbook}"
     )
+
+
+def _slack_hint(text: str) -> str:
+    """Return a hint with one part per line. A command that does not fit is omitted, because a partial command is unsafe."""
+    lines: list[str] = []
+    remaining = _SLACK_HINT_CHARACTERS
+    for part in hint_parts(text):
+        if isinstance(part, ShellCommand):
+            line = f"`{''.join(_ENTITIES.get(character, character) for character in plain(part.text))}`"
+        else:
+            line = _plain(part)
+        if len(line) > remaining:
+            lines.append("…")
+            break
+        lines.append(line)
+        remaining -= len(line) + len(_SLACK_INDENT) + 1
+    return "\n".join(_SLACK_INDENT + line for line in lines)
 
 
 def _plain(text: str, *, at_most: int = _SLACK_TEXT_CHARACTERS) -> str:
@@ -211,7 +230,12 @@ def _condition(item: Item) -> list[dict[str, Any]]:
         return [{**_text(_run(condition.code, color="good"), _run(f": resolved ({summary})")), "separator": True}]
     still = " (still firing)" if item.change is ConditionChange.REMINDER else ""
     code = _run(f"{condition.code}{still}", weight="bolder", color=_TEAMS_COLORS.get(condition.severity, "default"))
-    blocks = [{**_text(code, _run(f": {summary}")), "separator": True}, _text(_run(condition.next_step))]
+    blocks = [{**_text(code, _run(f": {summary}")), "separator": True}]
+    for part in hint_parts(condition.next_step):
+        if isinstance(part, ShellCommand):
+            blocks.append(_text({"type": "TextRun", "text": plain(part.text), "fontType": "monospace"}))
+        else:
+            blocks.append(_text(_run(part)))
     if item.runbook_url:
         address = quote(item.runbook_url, safe=":/?#&=%+,;@~!$*'")
         blocks.append({"type": "TextBlock", "text": f"[runbook]({address})", "spacing": "none"})

@@ -56,6 +56,7 @@ from etcd_dr.errors import (
     ResourceConflict,
     ResourceMissing,
 )
+from etcd_dr.hints import hint
 from etcd_dr.operator.controller import ClusterController
 from etcd_dr.operator.jobs import Loop, as_ours, error_fields, log_failure
 from etcd_dr.operator.leadership import replica_name
@@ -389,7 +390,7 @@ class RequestRuns:
     def _announce(self, request: Request, status: RequestStatus) -> None:
         failure = status.failure
         told = [each.message for each in status.conditions if each.name not in ("Accepted", "Failed")]
-        message = "; ".join(told) if failure is None else ". ".join(filter(None, (failure.message, failure.next_step)))
+        message = "; ".join(told) if failure is None else hint(failure.message, failure.next_step)
         self._create_event(request, status.phase, status.phase.value, message)
         self._events.emit(
             "request.answered",
