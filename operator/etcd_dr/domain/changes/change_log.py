@@ -76,10 +76,10 @@ class SegmentName:
         """Return the name that `text` spells. Raises ValueError for anything that `str` would not make."""
         match = _NAME.fullmatch(text)
         if match is None:
-            raise ValueError(f"not the name of a segment: {text[:80]!r}")
+            raise ValueError(f"invalid segment name: {text[:80]!r}")
         name = cls(int(match[1]), int(match[2]), parse_time_text(match[3]), parse_time_text(match[4]))
         if not 1 <= name.first <= name.last + 1 <= HIGHEST_REVISION or name.until < name.since:
-            raise ValueError(f"names no revisions or no time: {text!r}")
+            raise ValueError(f"invalid revision or time range in the segment name {text!r}")
         return name
 
     @property
@@ -272,13 +272,15 @@ class Covered:
         ago = max(now - self.until, timedelta(0))
         until = f"{ago.total_seconds():.0f} s ago" if ago < timedelta(minutes=1) else f"{long_duration(ago)} ago"
         if is_ahead(self.until, now=now):
-            until = f"{self.until.astimezone(UTC):%-d %b %H:%M:%S} UTC, which is still to come by this machine's clock"
+            until = (
+                f"{self.until.astimezone(UTC):%-d %b %H:%M:%S} UTC (in the future according to this machine's clock)"
+            )
         elif ago >= timedelta(days=1):
             until = f"{self.until.astimezone(UTC):%-d %b %H:%M:%S} UTC"
         begin = f"{self.since.astimezone(UTC):%-d %b %H:%M:%S}"
         if self.until - self.since > timedelta(hours=1):
             begin = f"{self.since.astimezone(UTC) + timedelta(seconds=59):%-d %b %H:%M}"
-        return f"every moment from {begin} UTC until {until}"
+        return f"any point in time from {begin} UTC until {until}"
 
 
 @dataclass(frozen=True)

@@ -20,8 +20,9 @@ from etcd_dr.domain.documents import time_document
 from etcd_dr.domain.raised_revisions import History, revision_of, revisions_between, written_in
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Selection, Selector, need_one_history, select
-from etcd_dr.domain.text import is_ahead, long_duration
+from etcd_dr.domain.text import count, is_ahead, long_duration
 from etcd_dr.errors import SnapshotNotFound, UsageError
+from etcd_dr.hints import hint
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +91,7 @@ class _Choice:
             own = need_history(self.catalogue, self.log, selector)
             found = self.log.at_revision(selector.revision, usable, by=selector.by)
         if found is not None:
-            return MomentSelection(found, is_exact=found.unsure is None, note="; ".join(self._remarks(found, selector)))
+            return MomentSelection(found, is_exact=found.unsure is None, note=hint(*self._remarks(found, selector)))
         before, selection = self._last_before(selector, usable, own), None
         try:
             selection = select(self.catalogue, selector, uses_content=uses_content)
@@ -105,31 +106,34 @@ class _Choice:
             ):
                 return _as_it_is(selection)
         if before is None:
-            raise AssertionError("one of the two was found")
+            raise AssertionError("expected a snapshot or a point in the change log")
         distance = (
             self._from_time(selector, before) if isinstance(selector, AtTime) else self._from_revision(selector, before)
         )
-        return MomentSelection(before, is_exact=False, note="; ".join(distance))
+        return MomentSelection(before, is_exact=False, note=hint(*distance))
 
     def _need_past(self, moment: datetime) -> None:
         covered = self._covered
         if self.now is None or not is_ahead(moment, now=self.now) or (covered and moment <= covered[-1].until):
             return  # or this machine's clock is behind
-        newest = (
-            f"the newest one that can be had: --at {time_document(covered[-1].until)}" if covered else "an earlier one"
+        newest = f"The latest available point in time is --at {time_document(covered[-1].until)}." if covered else ""
+        raise UsageError(
+            "the specified time is in the future",
+            subject=f"--at {time_document(moment)}",
+            next_step=f"Specify an earlier time. {newest}".rstrip(),
         )
-        raise UsageError("is still to come", subject=f"--at {time_document(moment)}", next_step=f"Name {newest}")
 
     def _remarks(self, found: Moment, selector: AtTime | AtRevision) -> Iterator[str]:
         if isinstance(selector, AtTime):
             yield from self._wrong_clock()
             if selector.assumption:
-                yield f"{time_document(found.at)} was read as {selector.assumption}"
+                yield f"interpreted the time as {time_document(found.at)} (assuming {selector.assumption})"
         if found.unsure is not None:
             began, ended = map(time_document, found.unsure)
             yield (
-                f"between {began} and {ended} the recording changed hands or its clock was set, and of what was written then only the "
-                f"order is known: the state of {began} is taken"
+                f"using the state at {began}, because the exact times of the changes between {began} and {ended} "
+                "are unknown. Another process took over the recording or the clock was adjusted during that "
+                "period"
             )
 
     def _wrong_clock(self) -> Iterator[str]:
@@ -138,8 +142,8 @@ class _Choice:
         end = max(span.until for span in self.log.spans)
         if self.now is not None and is_ahead(end, now=self.now):
             yield (
-                f"the log of changes ends {time_document(end)}, {long_duration(end - self.now)} ahead of this machine's clock: if that "
-                "is wrong, name the moment with its date"
+                f"the change log ends at {time_document(end)}, {long_duration(end - self.now)} ahead of this "
+                "machine's clock. If this clock is wrong, specify an absolute date and time"
             )
 
     def _last_before(
@@ -163,36 +167,45 @@ class _Choice:
         asked, at = selector.revision, before.revision or 0
         missing = revisions_between(written_in(self.catalogue.snapshots), after=at, up_to=asked)
         if missing is None:
-            yield f"revision {asked} was never written, because a recovery raised revisions: {at}, the last one before it, is taken"
+            yield (
+                f"revision {asked} was never written, because a recovery bumped the revision. Using the last "
+                f"revision before it, {at}"
+            )
         else:
-            yield f"revision {asked} is not in the log of changes: {at} is taken, {missing} before it"
+            yield (
+                f"revision {asked} is not in the change log. Using revision {at}, which is "
+                f"{count(missing, 'revision')} earlier"
+            )
         following = next((each for each in self._covered if each.first_revision > asked), None)
         if following is not None:
-            yield f"the next one that can be had is {following.first_revision - 1}"
+            yield f"the next available revision is {following.first_revision - 1}"
 
     def _from_time(self, selector: AtTime, before: Moment) -> Iterator[str]:
         """Yield the same of a time."""
         if selector.assumption:
-            yield f"{time_document(selector.moment)} was read as {selector.assumption}"
+            yield f"interpreted the time as {time_document(selector.moment)} (assuming {selector.assumption})"
         earlier = long_duration(selector.moment - before.at.replace(microsecond=0))
-        wanted, taken = time_document(selector.moment), f"{time_document(before.at)} is taken, {earlier} before it"
+        wanted, taken = time_document(selector.moment), f"Using {time_document(before.at)}, which is {earlier} earlier"
         is_newest = selector.moment > max(span.until for span in self.log.spans)
         if is_newest and self.now is not None and self.log.is_followed(now=self.now):
-            yield f"what was written last is on its way to the store: {taken}. For {wanted} itself, try again in a few seconds"
+            yield (
+                f"the latest changes have not reached the store yet. {taken}. To use {wanted} exactly, try again in "
+                "a few seconds"
+            )
             return
-        yield f"no changes are recorded of {wanted}: {taken}"
+        yield f"the change log does not cover {wanted}. {taken}"
         following = next((each for each in self._covered if each.since > selector.moment), None)
         if following is not None:
-            yield f"the next moment that can be had is {time_document(following.since)}"
+            yield f"the next available point in time is {time_document(following.since)}"
 
     def _with_beginning(self, error: SnapshotNotFound) -> SnapshotNotFound:
         """Return the error of a moment before everything, with the first one that there is."""
         if covered := self._covered:
-            error.next_step = (
-                f"The first moment that can be had: --at {time_document(covered[0].since)}\n{error.next_step}"
+            error.next_step = hint(
+                f"The earliest available point in time is --at {time_document(covered[0].since)}.", error.next_step
             )
         for note in self._wrong_clock():
-            error.next_step = f"{note[0].upper()}{note[1:]}\n{error.next_step}"
+            error.next_step = hint(f"{note[0].upper()}{note[1:]}.", error.next_step)
         return error
 
 

@@ -158,7 +158,7 @@ def cut(payload: bytes, revision: int) -> Changes:
         while walk.at < len(payload):
             parts.append(_records(payload, *walk.events()))
     except IndexError:
-        raise Malformed("it ends within a field") from None
+        raise Malformed("the payload ends in the middle of a field") from None
     start, end, is_deletion = (
         np.concatenate([np.zeros(0, dtype=np.int64), *(part[column] for part in parts)]) for column in range(3)
     )
@@ -199,7 +199,7 @@ class _Walk:
                 at = self._take_other(at, self._count + len(ends))
                 begins.append((len(ends), at))
         if at > len(payload):
-            raise Malformed("it ends within a field")
+            raise Malformed("the payload ends in the middle of a field")
         self.at = at
         self._count += len(ends)
         end = np.array(ends, dtype=np.int64)
@@ -217,18 +217,18 @@ class _Walk:
             value, at = varint(payload, at)
             if number == _RECEIVED:
                 if value > _LATEST_MS:
-                    raise Malformed(f"{value} is no time")
+                    raise Malformed(f"invalid timestamp {value}")
                 self.times.append((index, datetime.fromtimestamp(value / 1000, UTC)))
             elif number == _GROUP:
                 if not value:
                     raise Malformed("a revision has no events")
                 if self.groups and sum(self.groups[-1]) > index:
-                    raise Malformed("a revision begins within another one")
+                    raise Malformed("a revision starts inside another revision")
                 self.groups.append((index, min(value, len(payload) + 1)))
             return at
         size, at = varint(payload, at) if wire_type == 2 else (_SIZES.get(wire_type, -1), at)
         if not number or size < 0 or at + size > len(payload):
-            raise Malformed(f"field {number} of wire type {wire_type} is none, or does not end")
+            raise Malformed(f"field {number} (wire type {wire_type}) is invalid or truncated")
         if number == _LEASE:
             lease = message_of(payload[at : at + size]).integers
             self.leases[signed(lease.get(1, 0))] = signed(lease.get(2, 0))
@@ -276,7 +276,7 @@ def _record(event: bytes) -> tuple[int, int, bool]:
     if event[:1] == bytes([_RECORD_TAG]):
         size, at = varint(event, 1)
         if at + size != len(event):
-            raise Malformed("an event has more than its record")
+            raise Malformed("an event has unexpected data after its record")
         return at, len(event), False
     found = dict(fields(event))
     record = found.get(2)
@@ -284,7 +284,7 @@ def _record(event: bytes) -> tuple[int, int, bool]:
         raise Malformed("an event is neither a put nor a deletion")
     size, at = varint(record, 1)
     if at + size > len(record):
-        raise Malformed("a deleted key does not end")
+        raise Malformed("a deleted key is truncated")
     start = event.rindex(record)
     return start, start + at + size, True
 
@@ -295,7 +295,7 @@ def _numbered(count: int, revision: int, groups: list[tuple[int, int]]) -> tuple
     if groups:
         index, size = np.array(groups, dtype=np.int64).T
         if index[-1] + size[-1] > count:
-            raise Malformed("it ends within a revision")
+            raise Malformed("the payload ends in the middle of a revision")
         # Behind the first change of a group as many fewer begin a revision as it has more than one.
         begun, ended = (np.bincount(at, minlength=count + 2)[:count] for at in (index + 1, index + size))
         is_first = 1 - np.cumsum(begun - ended)
@@ -303,7 +303,7 @@ def _numbered(count: int, revision: int, groups: list[tuple[int, int]]) -> tuple
         revisions = np.cumsum(is_first) - 1
     next_revision = revision + (int(revisions[-1]) + 1 if count else 0)
     if next_revision >> 64:
-        raise Malformed("it has more revisions than there can be")
+        raise Malformed("the revision number overflows 64 bits")
     return revisions.astype(np.uint64) + np.uint64(revision), (order - first).astype(np.uint64), next_revision
 
 
@@ -421,11 +421,11 @@ def compare(
                 known[begin:end] = _look_up(block, seen, records, slice(int(begin), int(end)))
         wrong = np.flatnonzero(~known)
         if len(wrong):
-            differences += _named(main[wrong], "the snapshot has another record than the log")
+            differences += _named(main[wrong], "a record differs between the snapshot and the change log")
     is_whole = compact_revision <= up_to
     if is_whole:
         missing = _unexplained(blocks, found, after=after, up_to=up_to, compact_revision=compact_revision)
-        differences += _named(missing, "the snapshot lacks a record of the log that no compaction explains")
+        differences += _named(missing, "a change log record is missing from the snapshot and was not compacted")
     return Comparison(count, tuple(differences[:_MOST_NAMED]), is_whole)
 
 
@@ -482,4 +482,4 @@ def _not_superseded(records: Sequence[tuple[Ints, Ints, Flags]]) -> list[Ints]:
 def _named(revisions: NDArray[np.uint64] | Ints, what: str) -> list[str]:
     listed = sorted(set(revisions[:1000].tolist()))
     more = f" and {len(revisions) - 1} more" if len(revisions) > 1 else ""
-    return [f"{what}: revision {listed[0]}{more}"] if listed else []
+    return [f"{what} (revision {listed[0]}{more})"] if listed else []

@@ -28,6 +28,7 @@ from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.manifest import LateTime
 from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, is_ahead, long_duration, moment, size
 from etcd_dr.errors import Failure
+from etcd_dr.hints import ShellCommand, hint
 
 IDLE_MARK = timedelta(minutes=1)
 """So often a segment without revisions says that nothing was written."""
@@ -39,7 +40,7 @@ _PATIENCE = timedelta(seconds=30)
 _NEARLY_FULL = 0.8
 _RECENT = timedelta(days=1)
 _RUNBOOK = "etcd-dr docs runbooks/changes"
-_SEE = f"See what keeps it: {_RUNBOOK}"
+_SEE = f"To find the cause, see `{_RUNBOOK}`."
 
 
 @dataclass(frozen=True, slots=True)
@@ -328,7 +329,7 @@ def judge_changes(known: KnownChanges, *, proven_at: datetime | None) -> Iterato
     """Yield what speaks against the log. `proven_at`: when the newest proven snapshot was taken;
     without one nothing can be recorded."""
     if known.unread is not None:
-        said = f"the log of changes cannot be listed, and nothing tells how far it reaches: {known.unread.message}"
+        said = f"cannot list the change log, so its coverage is unknown: {known.unread.message}"
         yield Finding(
             "changes.behind",
             Severity.WARNING,
@@ -346,7 +347,7 @@ def judge_changes(known: KnownChanges, *, proven_at: datetime | None) -> Iterato
 
 def _standstill(known: KnownChanges, proven_at: datetime) -> Iterator[Finding]:
     age, until, failure, limit = known.age, known.covered_until, known.failure, known.terms.behind_after
-    ends = f"the log of changes ends {moment(until)}, {long_duration(age or timedelta(0))} ago" if until else ""
+    ends = f"change log ends at {moment(until)} ({long_duration(age or timedelta(0))} ago)" if until else ""
     is_old = age is not None and age > limit
     evidence: dict[str, EvidenceValue] = {
         "covered_until": time_document(until) if until is not None else None,
@@ -355,24 +356,30 @@ def _standstill(known: KnownChanges, proven_at: datetime) -> Iterator[Finding]:
     }
     code, severity, said, next_step = "changes.behind", Severity.WARNING, "", _SEE
     if failure is not None:
-        said = "changes wait on disk, because the store does not take them"
+        said = "changes are buffered on disk because they cannot be written to the store"
         if not _is_the_store(failure):
-            code, said = "changes.stopped", "changes are not recorded"
-        said += f": {failure.message}{f'; {ends}' if ends else ''}"
+            code, said = "changes.stopped", "changes are not being recorded"
+        said += f": {failure.message}{f'. The {ends}' if ends else ''}"
         next_step, evidence["error_code"] = failure.next_step or _SEE, failure.code
     elif until is not None and known.is_ahead:
-        said = f"how far the log of changes reaches is not known: it ends at {ahead_words(until, now=known.seen_at)}"
+        said = f"cannot determine the coverage of the change log: it ends at {ahead_words(until, now=known.seen_at)}"
         next_step = COMPARE_CLOCKS
     elif not known.terms.is_enabled:
         if until is not None and is_old:
-            code, severity, said = "changes.stopped", Severity.INFO, f"changes are not recorded any more: {ends}"
-            next_step = "If that was not meant, turn it on again: changes: {enabled: true} in etcd-dr.yaml"
+            code, severity, said = "changes.stopped", Severity.INFO, f"continuous recording is disabled. The {ends}"
+            next_step = "If this was not intended, set `changes: {enabled: true}` in etcd-dr.yaml."
     elif until is None:
         if known.seen_at - proven_at > limit:
-            code, said = "changes.stopped", "changes are to be recorded, and the store has none that a snapshot carries"
-            next_step = f"See whether the operator runs, and what it says of changes in its log: {_RUNBOOK}"
+            code, said = (
+                "changes.stopped",
+                "continuous recording is enabled, but the store has no change log that continues from a snapshot",
+            )
+            next_step = (
+                "Check that the operator is running, and check its log for errors about the change log. See "
+                f"`{_RUNBOOK}`."
+            )
     elif is_old:
-        said = f"{ends}: what came later is in no store yet"
+        said = f"the {ends}. Later changes have not been stored yet"
     if said:
         yield Finding(code, severity, said, next_step, evidence=evidence)
 
@@ -390,15 +397,24 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
     if gap is not None and goes_on:
         begin, end, severity = gap.since, known.seen_at, Severity.WARNING
         length = long_duration(max(end - begin, timedelta(0)))
-        said = f"no moment since {moment(begin)} can be had, {length} so far: {gap.reason}"
-        next_step = (
-            "The next snapshot ends it, and the operator takes one by itself. If none comes: etcd-dr snapshot save"
+        said = (
+            f"point-in-time recovery is not available for the time since {moment(begin)} ({length} so far): "
+            f"{gap.reason}"
+        )
+        next_step = hint(
+            "The next snapshot ends the gap. The operator takes a snapshot automatically. If it does not, take one "
+            "manually:",
+            ShellCommand("etcd-dr snapshot save"),
         )
     elif last is not None and known.seen_at - last[1] < _RECENT:
         (begin, end), severity = last, Severity.INFO
         why = f": {gap.reason}" if gap is not None and gap.until is not None and abs(gap.until - end) < _RECENT else ""
-        said = f"from {moment(begin)} to {moment(end)} there is no log of changes ({long_duration(end - begin)}){why}"
-        next_step = "It is over: a new snapshot carries what came since. Of that time there are the snapshots: etcd-dr snapshot list"
+        said = f"the change log has a gap from {moment(begin)} to {moment(end)} ({long_duration(end - begin)}){why}"
+        next_step = hint(
+            "Recording has resumed from a new snapshot. Only snapshots are available for the time of the gap. List "
+            "them:",
+            ShellCommand("etcd-dr snapshot list"),
+        )
     else:
         return
     evidence: dict[str, EvidenceValue] = {
@@ -412,13 +428,14 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
 def _disagreement(snapshot: Snapshot) -> Finding:
     compared = snapshot.manifest.changes
     if compared is None:
-        raise AssertionError("it was compared")
+        raise AssertionError("the snapshot must have been compared with the change log")
     return Finding(
         "changes.disagrees",
         Severity.WARNING,
-        f"the log of changes behind revision {compared.after} is not what snapshot {snapshot.id} holds"
-        f"{f': {compared.detail}' if compared.detail else ''}",
-        f"Nothing of the log between the two is used, and the snapshot is as good as its proofs say. See what may have happened: {_RUNBOOK}",
+        f"the change log after revision {compared.after} does not match snapshot "
+        f"{snapshot.id}{f': {compared.detail}' if compared.detail else ''}",
+        "etcd-dr does not use the change log between that revision and the snapshot. The verification results of "
+        f"the snapshot remain valid. For possible causes, see `{_RUNBOOK}`.",
         evidence={
             "snapshot_id": str(snapshot.id),
             "after_revision": compared.after,
@@ -433,8 +450,11 @@ def _waiting(known: KnownChanges) -> Iterator[Finding]:
         yield Finding(
             "changes.waiting",
             Severity.WARNING,
-            f"{size(waiting)} of changes wait on disk for the store, of {size(limit)} that may: at the limit they are given up, and a new "
-            "snapshot begins",
-            "See what keeps the store: etcd-dr snapshot list; or let more of them wait: changes.max_waiting_bytes",
+            f"{size(waiting)} of changes are buffered on disk (limit: {size(limit)}). At the limit, the buffered "
+            "changes are discarded and recording restarts from a new snapshot",
+            hint(
+                "To buffer more changes, increase changes.max_waiting_bytes. Check why the store is unavailable:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
             evidence={"waiting_bytes": waiting, "max_waiting_bytes": limit},
         )

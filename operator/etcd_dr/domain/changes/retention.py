@@ -60,16 +60,18 @@ def bases_to_keep(kept: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tz
     if newest is None:
         return {}
     since = newest.taken_at - kept.keep
-    needed = {each.manifest.id: "it shows what of the log of changes is wrong" for each in _refuting(kept, snapshots)}
+    needed = {each.manifest.id: "identifies an invalid part of the change log" for each in _refuting(kept, snapshots)}
     for span in kept.log.believing(snapshots).spans:
         bases = span.bases(snapshots)
         first = _first_base(span, bases, since)
         if first is None or span.until < since:
             continue
         for day, found in groupby(bases[bases.index(first) + 1 :], key=lambda each: _day(each, time_zone)):
-            needed.setdefault(_best(list(found)).manifest.id, f"the changes of {day} and the day after go behind it")
+            needed.setdefault(
+                _best(list(found)).manifest.id, f"base snapshot for the changes of {day} and the following day"
+            )
         begins = max(since, span.came_by(revision_of(first)))
-        needed[first.manifest.id] = f"every moment since {begins:%Y-%m-%d %H:%M} UTC is built from it"
+        needed[first.manifest.id] = f"base snapshot for point-in-time recovery since {begins:%Y-%m-%d %H:%M} UTC"
     return needed
 
 
@@ -95,7 +97,7 @@ def removable_segments(
         elif first is None or span.came_by(revision_of(first)) > since:
             if any(name == str(span.stretch) or _is_within(name, span) for name in doubtful):
                 continue
-            until, reason = min(until, newest.taken_at - _SETTLED), "no snapshot is left that it could be put behind"
+            until, reason = min(until, newest.taken_at - _SETTLED), "no base snapshot remains"
         gone = tuple(
             segment
             for segment in listed

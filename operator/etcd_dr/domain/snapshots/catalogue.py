@@ -242,12 +242,16 @@ class Snapshot:
         """What is wrong with it, for a person; empty where nothing is known to be."""
         if self.is_gone and (watched := self.manifest.watched) is not None:
             return (
-                f"its file {watched.name} is not in {watched.store} any more, or clusters[].watch does not lead there"
+                f"the file {watched.name} no longer exists in {watched.store}, or clusters[].watch does not point to "
+                "that location"
             )
         if self.is_gone:
-            return "its data are not in the store any more"
+            return "the snapshot data is missing from the store"
         if self.data is DataPresence.SIZE_DIFFERS:
-            return f"its data do not have the {self.manifest.stored_size_bytes} bytes that were written"
+            return (
+                f"the size of the snapshot data differs from the {self.manifest.stored_size_bytes} bytes that were "
+                "written"
+            )
         failed = [p for p in self.newest_proofs.values() if p.result is ProofResult.FAILED]
         return "; ".join(f"{proof.level}: {proof.detail}" for proof in failed)
 

@@ -26,7 +26,9 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from etcd_dr.domain.snapshots.manifest import CompanionEntry, CompanionsFacts, KeyFileTrial, Manifest
+from etcd_dr.domain.text import count
 from etcd_dr.errors import SnapshotDamaged
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.domain.snapshots.catalogue import Catalogue
@@ -106,9 +108,9 @@ def parse_name(name: str) -> tuple[str, str]:
     origin, slash, rest = name.partition("/")
     parts = rest.split("/")
     if not slash or not _ORIGIN.fullmatch(origin) or len(name) > _LONGEST_NAME:
-        raise ValueError(f"not the name of a companion: {name[:80]!r}")
+        raise ValueError(f"invalid companion file name: {name[:80]!r}")
     if any(part in ("", ".", "..") for part in parts) or not name.isprintable() or "\\" in name:
-        raise ValueError(f"not the name of a companion: {name[:80]!r}")
+        raise ValueError(f"invalid companion file name: {name[:80]!r}")
     return origin, f"/{rest}"
 
 
@@ -160,9 +162,12 @@ def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[Compa
             _check_end(body, archive.offset)
     except (tarfile.TarError, ValueError, EOFError, OverflowError, RecursionError, MemoryError, OSError) as error:
         raise SnapshotDamaged(
-            f"the companions are not an archive of ours: {str(error)[:200]}",
+            f"the archive of companion files is invalid: {str(error)[:200]}",
             subject=subject,
-            next_step="The database is not concerned. Take the files from an older snapshot: etcd-dr snapshot list",
+            next_step=hint(
+                "The database is not affected. Fetch the companion files from an older snapshot. List the snapshots:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
         ) from error
     return tuple(files[name] for name in sorted(files))
 
@@ -170,7 +175,7 @@ def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[Compa
 def _check_end(body: bytes, offset: int) -> None:
     """A broken header in the middle counts as the end for tarfile; only zeros may follow one."""
     if any(body[offset:]):
-        raise ValueError(f"it breaks off at byte {offset}")
+        raise ValueError(f"the archive is corrupt at byte {offset}")
 
 
 def _taken(
@@ -178,15 +183,15 @@ def _taken(
 ) -> CompanionFile:
     parse_name(header.name)
     if header.name in already:
-        raise ValueError(f"{header.name!r} is there twice")
+        raise ValueError(f"duplicate file {header.name!r}")
     if len(already) >= limits.files:
-        raise ValueError(f"more than {limits.files} files")
+        raise ValueError(f"the archive contains more than {count(limits.files, 'file')}")
     if not header.isreg() or header.issparse() or header.linkname:
-        raise ValueError(f"{header.name!r} is no regular file")
+        raise ValueError(f"{header.name!r} is not a regular file")
     content = archive.extractfile(header)
     body = content.read() if content is not None else b""
     if len(body) != header.size:
-        raise ValueError(f"{header.name!r} is cut off")
+        raise ValueError(f"{header.name!r} is truncated")
     return CompanionFile(header.name, permission_bits(header.mode), body)
 
 
@@ -232,22 +237,27 @@ def closed_secrets(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest]
     if not wrong:
         return None
     first, right = wrong[0], next((each.name for each in trials if each.opens_all), None)
-    closed = "the others" if first.opened else "them"
-    more = f"; so it is with {', '.join(_said(each.name) for each in wrong[1:])}" if wrong[1:] else ""
+    closed = "the remaining objects" if first.opened else "these objects"
+    more = f". The same problem affects {', '.join(_said(each.name) for each in wrong[1:])}" if wrong[1:] else ""
     return ClosedSecrets(
         files=tuple(each.name for each in wrong),
         is_everywhere=right is None,
-        summary=f"{_said(first.name)} opens {first.opened} of {first.tried} encrypted Secrets and other objects that were tried, "
-        f"because it {first.problem}: an API server that starts with this file cannot read {closed}{more}",
-        next_step="Do not restart kube-apiserver before the file has the missing key: one that runs may still hold it in memory. "
-        f"{_way_to_the_key(right, others)}; then test it: etcd-dr snapshot save",
+        summary=f"{_said(first.name)} decrypts {first.opened} of {first.tried} sampled Secrets and other encrypted "
+        f"objects ({first.problem}). An API server that starts with this file cannot read {closed}{more}",
+        next_step=hint(
+            "Do not restart kube-apiserver until the file contains the missing key. A running API server may still "
+            "have the key in memory.",
+            _way_to_the_key(right, others),
+            "After you have fixed the file, take a snapshot to test it:",
+            ShellCommand("etcd-dr snapshot save"),
+        ),
     )
 
 
 def _said(name: str) -> str:
     """Return the name of a file for a person. It may come from a bucket, and be none."""
     origin, _, path = name.partition("/")
-    return f"/{path}" if origin == LOCAL else f"/{path} of {origin}"
+    return f"/{path}" if origin == LOCAL else f"/{path} on {origin}"
 
 
 def closed_in(catalogue: Catalogue) -> ClosedSecrets | None:
@@ -272,17 +282,20 @@ def _wrong(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
 
 
 def _way_to_the_key(right: str | None, others: Iterable[Manifest]) -> str:
-    add = "put its keys back into this file, before others of the same name, and remove none"
+    add = "Copy its keys into the affected file, before any keys with the same name. Do not remove any key."
     if right is not None:
-        return f"{_said(right)} opens them all: {add}"
+        return f"{_said(right)} decrypts all sampled objects. {add}"
     for other in others:
         stored = {file.name for file in other.companions.files} if other.companions else set()
         if any(each.opens_all and each.name in stored for each in other.key_files):
-            return (
-                f"Snapshot {other.id} has a file that opened them then: {add}. Keep it: etcd-dr snapshot pin {other.id}; get the "
-                f"file: etcd-dr snapshot fetch {other.id} --companions NEW-DIRECTORY"
+            return hint(
+                f"Snapshot {other.id} contains a file that decrypted all sampled objects at that time. {add} Pin "
+                "that snapshot and fetch the file:",
+                ShellCommand(f"etcd-dr snapshot pin {other.id}"),
+                ShellCommand(f"etcd-dr snapshot fetch {other.id} --companions NEW-DIRECTORY"),
             )
-    return (
-        f"Look for an earlier copy: {add}. Save what can still be read, in a safe place: kubectl get secrets -A -o yaml > "
-        "secrets.yaml"
+    return hint(
+        f"Find an earlier copy of the file. {add} Export the Secrets that are still readable, and keep them in a "
+        "safe place:",
+        ShellCommand("kubectl get secrets -A -o yaml > secrets.yaml"),
     )

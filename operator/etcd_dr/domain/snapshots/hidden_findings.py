@@ -8,7 +8,8 @@ from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.judgement import Judgement
-from etcd_dr.domain.text import count, moment
+from etcd_dr.domain.text import count, for_count, moment
+from etcd_dr.hints import ShellCommand, hint
 
 
 def judge_hidden(catalogue: Catalogue) -> Judgement | None:
@@ -26,23 +27,25 @@ def judge_hidden(catalogue: Catalogue) -> Judgement | None:
     summary = _summarize(catalogue.hidden)
     if usable is not None and is_newest_hidden and usable.manifest.id != newest.snapshot_id:
         summary += f". A recovery would use the older snapshot {usable.id}"
-    them = "it" if len(catalogue.hidden) == 1 else "them"
+    them = for_count(len(catalogue.hidden), "the snapshot", "the snapshots")
     return Judgement(
         Severity.CRITICAL if is_newest_hidden else Severity.WARNING,
         summary,
-        f"Another client or a lifecycle rule deleted {them}, but the bucket still has the data. Restore {them}: "
-        "etcd-dr snapshot undelete",
+        hint(
+            f"Another client or a lifecycle rule deleted {them}, but the bucket still has the data. Restore {them}:",
+            ShellCommand("etcd-dr snapshot undelete"),
+        ),
         code="snapshot.hidden",
         snapshot_ids=tuple(snapshot.snapshot_id for snapshot in reversed(catalogue.hidden)),
     )
 
 
 def hidden_warnings(catalogue: Catalogue | None, *, is_critical: bool) -> tuple[str, ...]:
-    """Return the finding as one line of text if its severity matches `is_critical`."""
+    """Return the finding as a hint if its severity matches `is_critical`."""
     finding = judge_hidden(catalogue) if catalogue is not None else None
     if finding is None or (finding.severity is Severity.CRITICAL) != is_critical:
         return ()
-    return (f"{finding.summary}. {finding.next_step}",)
+    return (hint(f"{finding.summary}.", finding.next_step),)
 
 
 def _summarize(hidden: Sequence[HiddenSnapshot]) -> str:

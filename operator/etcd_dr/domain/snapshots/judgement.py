@@ -24,7 +24,18 @@ from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.new_beginning import open_beginning
 from etcd_dr.domain.snapshots.proof import Proof
-from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, count, hours, is_ahead, likely_wrong, moment, time_since
+from etcd_dr.domain.text import (
+    COMPARE_CLOCKS,
+    ahead_words,
+    count,
+    for_count,
+    hours,
+    is_ahead,
+    likely_wrong,
+    moment,
+    time_since,
+)
+from etcd_dr.hints import ShellCommand, hint, hint_commands
 
 CATCH_UP = timedelta(minutes=15)
 """How long the first snapshot after a pause may take; the alerts on its age wait as long
@@ -32,13 +43,17 @@ CATCH_UP = timedelta(minutes=15)
 _AGE_WITHOUT_SCHEDULE = timedelta(days=1)
 _ASSUMED_EXTERNAL_INTERVAL = timedelta(days=1)
 _DRILL_AGE_WITHOUT_SETTINGS = timedelta(days=90)
-_TAKE_ONE = "See why: etcd-dr snapshot list; then take one: etcd-dr snapshot save"
-_REHEARSE = "Rehearse a recovery where the key is: etcd-dr drill run"
-_SIGN = (
-    "Vouch for those that are yours, where the signing key is: etcd-dr snapshot sign --all; and give a key to what takes the next "
-    "ones (trust.signing_key)"
+_SAVE = ShellCommand("etcd-dr snapshot save")
+_TAKE_ONE = hint("Check the existing snapshots, then take a new one:", ShellCommand("etcd-dr snapshot list"), _SAVE)
+_REHEARSE = hint("Run a drill on a machine that has the private key:", ShellCommand("etcd-dr drill run"))
+_SIGN = hint(
+    "Set trust.signing_key wherever snapshots are taken. If the existing snapshots are yours, sign them on a "
+    "machine that has the signing key:",
+    ShellCommand("etcd-dr snapshot sign --all"),
 )
-SEE_THE_OTHER_TOOL = "See what the tool that writes them left last: etcd-dr watch; then look at its own log"
+SEE_THE_OTHER_TOOL = hint(
+    "Check the log of the backup tool, and inspect its latest backups:", ShellCommand("etcd-dr watch")
+)
 
 _MEMORY = timedelta(days=30)
 """Changes are told for so long."""
@@ -71,23 +86,27 @@ class Judgement:
 
     def where_watched(self, *, is_watched: bool) -> Self:
         """Return it for a cluster whose snapshots another tool takes: then none can be taken here."""
-        takes_one = "etcd-dr snapshot save" in self.next_step
+        takes_one = _SAVE.text in hint_commands(self.next_step)
         return replace(self, next_step=SEE_THE_OTHER_TOOL) if is_watched and takes_one else self
 
 
 def judge_newest(newest: Snapshot, proven: Snapshot) -> Judgement:
     """Judge whether a recovery would begin with the newest snapshot. `proven` is the newest proven one."""
     if newest.is_proven:
-        return Judgement(Severity.OK, f"the newest snapshot is proven: {newest.id}")
-    behind = f"a recovery would begin with one {hours(newest.taken_at - proven.taken_at)} older"
+        return Judgement(Severity.OK, f"the newest snapshot is verified: {newest.id}")
+    behind = f"A recovery would use a snapshot that is {hours(newest.taken_at - proven.taken_at)} older"
     if newest.is_damaged:
-        summary = f"the newest snapshot is damaged ({newest.damage}); {behind}"
-        next_step = f"Take another: etcd-dr snapshot save; then look at the damage: etcd-dr snapshot show {newest.id}"
+        summary = f"the newest snapshot is damaged ({newest.damage}). {behind}"
+        next_step = hint(
+            "Take a new snapshot, then inspect the damaged one:",
+            _SAVE,
+            ShellCommand(f"etcd-dr snapshot show {newest.id}"),
+        )
         return Judgement(Severity.CRITICAL, summary, next_step=next_step)
     return Judgement(
         Severity.INFO,
-        f"the newest snapshot is not proven; {behind}",
-        next_step=f"Prove it: etcd-dr snapshot verify {newest.id}",
+        f"the newest snapshot is not verified. {behind}",
+        next_step=hint("Verify the snapshot:", ShellCommand(f"etcd-dr snapshot verify {newest.id}")),
     )
 
 
@@ -100,20 +119,24 @@ def judge_clock(catalogue: Catalogue, *, now: datetime) -> Judgement | None:
     if newest is None or not is_ahead(newest.manifest.taken_at, now=now):
         return None
     said_at, taken_at = newest.manifest.taken_at, newest.taken_at
-    told = f"snapshot {newest.id} says that it was taken at {ahead_words(said_at, now=now)}"
+    told = f"snapshot {newest.id} is dated {ahead_words(said_at, now=now)}"
     if is_ahead(taken_at, now=now):
         whose = likely_wrong(said_at, others=catalogue.snapshots[0].taken_at, now=now)
         return Judgement(
             Severity.WARNING,
-            f"{told}: {whose}, and what would be lost is not known",
-            next_step=f"{COMPARE_CLOCKS}; then take another: etcd-dr snapshot save",
+            f"{told}, so the potential data loss is unknown ({whose})",
+            next_step=hint(COMPARE_CLOCKS, "Then take a new snapshot:", _SAVE),
             code="snapshot.clock",
         )
     return Judgement(
         Severity.INFO,
-        f"{told}, and the store got it at {moment(taken_at)}: the clock of the machine that took it was wrong",
-        next_step="The store's time counts. See that the clock is right there: timedatectl; then take another: "
-        "etcd-dr snapshot save",
+        f"{told}, but the store received it at {moment(taken_at)}. The clock of the machine that took the snapshot "
+        "was wrong",
+        next_step=hint(
+            "etcd-dr uses the store's timestamp instead. Check the clock on that machine, then take a new snapshot:",
+            ShellCommand("timedatectl"),
+            _SAVE,
+        ),
         code="snapshot.clock",
     )
 
@@ -132,30 +155,36 @@ def _external_age_limit(thresholds: Thresholds) -> timedelta:
 
 
 def judge_age(
-    taken_at: datetime, *, now: datetime, interval: timedelta | None, thresholds: Thresholds, is_external: bool = False
+    taken_at: datetime,
+    *,
+    now: datetime,
+    interval: timedelta | None,
+    thresholds: Thresholds,
+    is_external: bool = False,
+    noun: str = "verified snapshot",
 ) -> Judgement:
     """Evaluate the age of the newest verified snapshot.
 
     `interval` is the longest time between two runs, or None if no schedule is known. `is_external` means that another
-    tool takes the snapshots.
+    tool takes the snapshots. `noun` is the term for the snapshot in the summary.
     """
     age = time_since(taken_at, now=now)
     if age is None:
-        summary = f"the age of the newest proven snapshot is not known: it is of {ahead_words(taken_at, now=now)}"
+        summary = f"cannot determine the age of the newest {noun}: it is dated {ahead_words(taken_at, now=now)}"
         return Judgement(Severity.WARNING, summary, next_step=COMPARE_CLOCKS)
-    limit, severity, wanted = _AGE_WITHOUT_SCHEDULE, Severity.INFO, "no schedule takes another"
+    limit, severity, wanted = _AGE_WITHOUT_SCHEDULE, Severity.INFO, "no schedule is configured"
     if interval:
-        limit, wanted = interval * thresholds.snapshot_stale_warning_intervals, f"one is due every {hours(interval)}"
+        limit, wanted = interval * thresholds.snapshot_stale_warning_intervals, f"expected every {hours(interval)}"
         is_critical = age >= interval * thresholds.snapshot_stale_critical_intervals
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
     elif is_external:
         limit = _external_age_limit(thresholds)
         severity = Severity.WARNING
         wanted = f"the backup schedule is unknown, so the limit is {hours(limit)}"
-    summary = f"the newest proven snapshot is {hours(age)} old"
+    summary = f"the newest {noun} is {hours(age)} old"
     if age < limit:
         return Judgement(Severity.OK, summary, age=age, limit=limit)
-    return Judgement(severity, f"{summary}; {wanted}", next_step=_TAKE_ONE, age=age, limit=limit)
+    return Judgement(severity, f"{summary} ({wanted})", next_step=_TAKE_ONE, age=age, limit=limit)
 
 
 def judge_nothing_proven(
@@ -174,20 +203,29 @@ def judge_nothing_proven(
     snapshots, unsigned = catalogue.snapshots, len(catalogue.unsigned)
     damaged = sum(each.is_damaged for each in snapshots)
     severity, age, limit = Severity.INFO, None, None
-    summary, next_step = "there is no snapshot yet", _TAKE_ONE
+    summary, next_step = "no snapshot has been taken yet", _TAKE_ONE
     if catalogue.hidden:
-        summary, next_step = "no snapshot is visible", "Restore the hidden snapshots: etcd-dr snapshot undelete"
+        summary, next_step = (
+            "no snapshot is visible",
+            hint("Restore the hidden snapshots:", ShellCommand("etcd-dr snapshot undelete")),
+        )
     if len(snapshots) == 1:
-        summary = "the only snapshot is damaged" if damaged else "the only snapshot is not proven"
+        summary = "the only snapshot is damaged" if damaged else "the only snapshot is not verified"
     elif snapshots:
         number = len(snapshots)
         summary = (
-            f"all {number} snapshots are damaged" if damaged == number else f"none of {number} snapshots is proven"
+            f"all {number} snapshots are damaged"
+            if damaged == number
+            else f"none of the {number} snapshots is verified"
         )
     elif unsigned:
-        which = "the only snapshot" if unsigned == 1 else f"any of the {unsigned} snapshots"
+        which = (
+            "the only snapshot has no trusted signature"
+            if unsigned == 1
+            else f"none of the {unsigned} snapshots has a trusted signature"
+        )
         severity, next_step = Severity.WARNING, _SIGN
-        summary = f"no trusted signer vouches for {which}, so none can be restored by itself"
+        summary = f"{which}, so no snapshot can be selected automatically for a restore"
     if interval:
         limit = interval * thresholds.snapshot_stale_critical_intervals
         age = time_since(watching_since, now=now) if watching_since is not None else None
@@ -204,8 +242,13 @@ def judge_failed_drill(snapshot: Snapshot, proof: Proof) -> Judgement:
     """Judge the last drill, which failed: what it was to restore is no snapshot to rely on."""
     return Judgement(
         Severity.CRITICAL,
-        f"the last drill could not restore snapshot {snapshot.id}: {proof.detail}",
-        "See what was found, then rehearse a new one: etcd-dr drill list; etcd-dr snapshot save; etcd-dr drill run",
+        f"the last drill failed to restore snapshot {snapshot.id}: {proof.detail}",
+        hint(
+            "Review the drill results, then take a new snapshot and run a drill on it:",
+            ShellCommand("etcd-dr drill list"),
+            _SAVE,
+            ShellCommand("etcd-dr drill run"),
+        ),
         code="drill.failed",
     )
 
@@ -218,20 +261,20 @@ def judge_drills(
     if catalogue.failed_drill is not None:
         return judge_failed_drill(*catalogue.failed_drill)
     good_at, recovered_at = catalogue.last_good_drill_at, catalogue.recovered_at
-    limit, last = max_age or _DRILL_AGE_WITHOUT_SETTINGS, "the last good drill was"
+    limit, last = max_age or _DRILL_AGE_WITHOUT_SETTINGS, "the last successful drill was"
     if recovered_at is not None and (good_at is None or recovered_at > good_at):
-        last, good_at = "a recovery last restored a snapshot", recovered_at
+        last, good_at = "the last successful recovery from a snapshot was", recovered_at
     if good_at is None:
         watched = time_since(watching_since, now=now) if watching_since is not None else None
         severity = Severity.INFO if watched is not None and watched <= limit else Severity.WARNING
-        summary = "no snapshot was ever restored: no drill has passed"
+        summary = "restoring a snapshot is untested: no drill has passed yet"
         return Judgement(severity, summary, _REHEARSE, code="drill.never", limit=limit)
     age = time_since(good_at, now=now)
     if age is not None and age <= limit:
         return Judgement(Severity.OK, f"{last} {hours(age)} ago", age=age, limit=limit)
-    summary = f"when a drill last passed is not known: its proof is of {ahead_words(good_at, now=now)}"
+    summary = f"cannot determine when a drill last passed: the result is dated {ahead_words(good_at, now=now)}"
     if age is not None:
-        summary = f"{last} {hours(age)} ago; a drill is wanted every {hours(limit)}"
+        summary = f"{last} {hours(age)} ago (a drill is expected every {hours(limit)})"
     return Judgement(Severity.WARNING, summary, _REHEARSE, code="drill.stale", age=age, limit=limit)
 
 
@@ -273,23 +316,32 @@ def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
     if not unsigned or catalogue.newest is None:
         return
     began_at = _signing_began_at(catalogue)
-    when = f"since signing began, {moment(began_at)}" if began_at else "after the last one that somebody vouches for"
+    when = f"after signing was enabled on {moment(began_at)}" if began_at else "after the last signed snapshot"
     begins = began_at or catalogue.newest.taken_at
     new, old = ([s for s in unsigned if (s.taken_at >= begins) is is_new] for is_new in (True, False))
     if new:
         yield Judgement(
             Severity.WARNING,
-            f"{count(len(new), 'snapshot')} came without a signature {when}: what took {_them(new)} has no key, or is not yours",
-            f"See where {_them(new)} came from: etcd-dr snapshot show {new[0].id}. What takes yours needs a key "
-            f"(trust.signing_key); vouch for what it took by the id: etcd-dr snapshot sign {new[0].id}",
+            f"{count(len(new), 'unsigned snapshot')} {for_count(len(new), 'was', 'were')} stored {when}. The writer "
+            "either has no signing key or is not one of your machines",
+            hint(
+                f"Check where the {for_count(len(new), 'snapshot', 'snapshots')} came from:",
+                ShellCommand(f"etcd-dr snapshot show {new[0].id}"),
+                "If the writer is yours, set trust.signing_key there, and sign each of its snapshots by ID:",
+                ShellCommand(f"etcd-dr snapshot sign {new[0].id}"),
+            ),
             code="signature.missing",
             snapshot_ids=_ids(new),
         )
     if old:
         yield Judgement(
             Severity.INFO,
-            f"{count(len(old), 'snapshot')} from before signing began: nothing restores {_them(old)} by itself",
-            "Vouch for those that are yours, where the signing key is: etcd-dr snapshot sign --all",
+            f"{count(len(old), 'snapshot')} {for_count(len(old), 'was', 'were')} taken before signing was enabled "
+            "and will not be selected automatically for a restore",
+            hint(
+                "If the snapshots are yours, sign them on a machine that has the signing key:",
+                ShellCommand("etcd-dr snapshot sign --all"),
+            ),
             code="signature.older",
             snapshot_ids=_ids(old),
         )
@@ -301,8 +353,14 @@ def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
     if broken:
         yield Judgement(
             Severity.CRITICAL,
-            f"the signature of {_named(broken)} is not about what is there: it was changed, or copied from another place",
-            f"Use {_them(broken)} for nothing before it is clear who wrote to the store: etcd-dr snapshot show {broken[0].id}",
+            f"{_named(broken)} "
+            f"{for_count(len(broken), 'has an invalid signature. It was', 'have invalid signatures. They were')} "
+            "modified or copied from another location",
+            hint(
+                f"Do not use {for_count(len(broken), 'this snapshot', 'these snapshots')} until you know who wrote "
+                "to the store. Show the details:",
+                ShellCommand(f"etcd-dr snapshot show {broken[0].id}"),
+            ),
             code="signature.broken",
             snapshot_ids=_ids(broken),
         )
@@ -310,9 +368,13 @@ def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
         signers = ", ".join(dict.fromkeys(s.vouching.signer for s in untrusted))
         yield Judgement(
             Severity.WARNING,
-            f"{_named(untrusted)} {'is' if len(untrusted) == 1 else 'are'} signed by {signers}: not trusted here",
-            "If the key is yours, add its public key to trust.signers; after a change of keys both stand there. "
-            "Else find out who can write to the store: etcd-dr snapshot list",
+            f"{_named(untrusted)} {for_count(len(untrusted), 'is', 'are')} signed by an untrusted signer: {signers}",
+            hint(
+                "If the key is yours, add its public key to trust.signers. After a key rotation, list both the old "
+                "and the new key.",
+                "Otherwise, find out who has write access to the store. List the snapshots and their signers:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
             code="signature.untrusted",
             snapshot_ids=_ids(untrusted),
         )
@@ -327,17 +389,26 @@ def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
     if not vanished:
         return
     last = (lost or vanished)[-1]
-    others = f" and {len(vanished) - 1} more" if len(vanished) > 1 else ""
+    others = f" (and {len(vanished) - 1} more)" if len(vanished) > 1 else ""
     if lost:
-        summary = f"snapshot {last.snapshot_id}{others} vanished from the store: {last.named_by} still names it, and nobody says to have removed it"
-        next_step = f"Once that is clear, say so: etcd-dr snapshot delete {last.snapshot_id}"
+        summary = (
+            f"snapshot {last.snapshot_id}{others} is missing from the store. It has no signed removal record and is "
+            f"still referenced by {last.named_by}"
+        )
+        next_step = hint(
+            "After you have found the cause, acknowledge the removal:",
+            ShellCommand(f"etcd-dr snapshot delete {last.snapshot_id}"),
+        )
     else:
-        summary = f"the manifest of snapshot {last.snapshot_id}{others} was replaced: {last.named_by} names another one"
-        next_step = "Its data may be whole: put that version of manifest.json back"
+        summary = (
+            f"the manifest of snapshot {last.snapshot_id}{others} was replaced. It differs from the manifest "
+            f"referenced by {last.named_by}"
+        )
+        next_step = "The snapshot data may be intact. Restore the original version of manifest.json."
     yield Judgement(
         Severity.CRITICAL,
         summary,
-        f"Look for it among the bucket's older versions (etcd-dr docs runbooks/signatures). {next_step}",
+        hint("Check the older object versions in the bucket. See `etcd-dr docs runbooks/signatures`.", next_step),
         code="snapshot.vanished",
         snapshot_ids=tuple(each.snapshot_id for each in reversed(vanished)),
     )
@@ -388,9 +459,13 @@ def _alarms(newest: Manifest) -> Iterator[Judgement]:
     if kinds:
         yield Judgement(
             Severity.WARNING if "CORRUPT" in kinds else Severity.INFO,
-            f"the newest snapshot has the alarm {' and '.join(kinds)} in it: a cluster that is restored from it by hand refuses "
-            "writes",
-            "A recovery ends it by itself: etcd-dr recover run. Otherwise, once the cause is gone: etcdctl alarm disarm",
+            f"the newest snapshot contains the {' and '.join(kinds)} {for_count(len(kinds), 'alarm', 'alarms')}. A "
+            "cluster that is restored from it manually rejects writes",
+            hint(
+                "`etcd-dr recover run` clears alarms automatically. After a manual restore, fix the cause, then "
+                "clear the alarms:",
+                ShellCommand("etcdctl alarm disarm"),
+            ),
             code="snapshot.alarm",
         )
 
@@ -400,9 +475,13 @@ def _began_anew(snapshots: Sequence[Snapshot]) -> Iterator[Judgement]:
     if begun is not None:
         yield Judgement(
             Severity.WARNING,
-            f"{begun.words}; a recovery would begin with that one",
-            f"To have the data back: etcd-dr recover plan --snapshot {begun.last.id} --roll-back. If it was emptied on purpose, say so: "
-            f"etcd-dr snapshot pin {begun.first.id}",
+            f"{begun.words}. A recovery would use that snapshot",
+            hint(
+                "To restore the data, plan a recovery from the last snapshot before the loss:",
+                ShellCommand(f"etcd-dr recover plan --snapshot {begun.last.id} --roll-back"),
+                "If the cluster was emptied on purpose, confirm this by pinning the first snapshot of the new cluster:",
+                ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
+            ),
             code="cluster.began_anew",
         )
 
@@ -421,10 +500,13 @@ def _lost_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[J
     last = next(each for each in reversed(recent) if each.is_proven and lost <= _companions(each.manifest).keys())
     yield Judgement(
         Severity.WARNING if any(name.endswith(".key") for name in names) else Severity.INFO,
-        f"files beside the database are no longer kept, and {last.id} is the last snapshot with them: "
-        f"{', '.join(names[:_MOST_NAMES])}{more}",
-        f"See whether the nodes still have them, and whether companions in etcd-dr.yaml asks for them. Until then keep that "
-        f"snapshot: etcd-dr snapshot pin {last.id}",
+        f"some companion files are no longer backed up: {', '.join(names[:_MOST_NAMES])}{more}. The last snapshot "
+        f"that contains them is {last.id}",
+        hint(
+            "Check that the files still exist on the nodes and are listed under `companions` in etcd-dr.yaml. In "
+            "the meantime, pin that snapshot:",
+            ShellCommand(f"etcd-dr snapshot pin {last.id}"),
+        ),
         code="companions.fewer",
     )
 
@@ -449,9 +531,13 @@ def _lost_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Ju
     if before >= 3 > max(then, now) and now:
         yield Judgement(
             Severity.INFO,
-            f"the cluster had {before} voting members on {recent[0].taken_at.astimezone(UTC):%Y-%m-%d} and has "
-            f"{now}: the next failure ends it",
-            "If that was not meant, add the others again: etcd-dr members; etcd-dr recover assess",
+            f"the cluster has only {count(now, 'voting member')}, down from {before} on "
+            f"{recent[0].taken_at.astimezone(UTC):%Y-%m-%d}. It loses quorum if one member fails",
+            hint(
+                "If this was not intended, add the missing members again. Check the members and the recovery methods:",
+                ShellCommand("etcd-dr members"),
+                ShellCommand("etcd-dr recover assess"),
+            ),
             code="members.fewer",
         )
 
@@ -464,8 +550,12 @@ def _lost_login(before: Manifest, newest: Manifest) -> Iterator[Judgement]:
     if before.database.auth_enabled and not newest.database.auth_enabled:
         yield Judgement(
             Severity.INFO,
-            f"etcd asked for a login when {before.id} was taken, and asks for none now",
-            "If that was not meant, see who may do what, then switch it on: etcdctl user list; etcdctl auth enable",
+            f"etcd authentication is disabled, but it was enabled when snapshot {before.id} was taken",
+            hint(
+                "If this was not intended, review the users, then enable authentication:",
+                ShellCommand("etcdctl user list"),
+                ShellCommand("etcdctl auth enable"),
+            ),
             code="auth.switched_off",
         )
 
@@ -477,8 +567,14 @@ def _in_clear(recent: Sequence[Snapshot]) -> Iterator[Judgement]:
     if clear:
         yield Judgement(
             Severity.INFO,
-            f"{count(len(clear), 'snapshot')} among encrypted ones can be read by everybody who may read the store, with every "
-            f"Secret; the newest is {clear[-1].id}",
-            f"See what is configured: etcd-dr config check. Once an encrypted one is there, remove it: etcd-dr snapshot delete {clear[-1].id}",
+            f"{count(len(clear), 'snapshot')} {for_count(len(clear), 'is', 'are')} unencrypted, although earlier "
+            f"snapshots are encrypted (newest: {clear[-1].id}). Anyone with read access to the store can read all "
+            f"Secrets in {_them(clear)}",
+            hint(
+                "Check the encryption settings:",
+                ShellCommand("etcd-dr config check"),
+                "After you have taken an encrypted snapshot, delete the unencrypted snapshot:",
+                ShellCommand(f"etcd-dr snapshot delete {clear[-1].id}"),
+            ),
             code="encryption.off",
         )

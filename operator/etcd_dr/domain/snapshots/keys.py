@@ -19,6 +19,7 @@ from datetime import UTC, datetime
 from etcd_dr.domain.snapshots.catalogue import DataPresence, Snapshot
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.text import count
+from etcd_dr.hints import ShellCommand, hint
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +50,7 @@ class NeededKey:
     newest_at: datetime
     is_at_hand: bool | None
     untold: tuple[str, ...] = ()
-    key_in_use: str = "that of the newest one"
+    key_in_use: str = "the key of the newest snapshot"
 
     @property
     def snapshot_count(self) -> int:
@@ -62,18 +63,25 @@ class NeededKey:
     @property
     def summary(self) -> str:
         few, at = self.snapshot_count, f"{self.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
-        which = f"taken {at}, needs" if few == 1 else f"the newest of {at}, need"
-        needs = f"{few} of {count(self.total, 'snapshot')}, {which} the key of {' or '.join(self.recipients)}"
+        which = f"(taken {at}) needs" if few == 1 else f"(newest taken {at}) need"
+        needs = f"{few} of {count(self.total, 'snapshot')} {which} the private key for {' or '.join(self.recipients)}"
         if self.is_at_hand is False:
-            return f"{needs}, which is not at hand"
+            return f"{needs}, which is not available"
         if self.untold:
-            return f"{needs}; whether {' or '.join(self.untold)} is that key is not known"
-        return f"{needs}, not {self.key_in_use}"
+            return f"{needs}. Cannot determine whether {' or '.join(self.untold)} contains that key"
+        return f"{needs}, which differs from {self.key_in_use}"
 
     @property
     def next_step(self) -> str:
-        keep = "Keep that key as long as this is said. What keeps them: etcd-dr snapshot prune --dry-run"
-        return keep if self.is_at_hand is None else f"{keep}. To open them here, name its file, too: --identity FILE"
+        keep = hint(
+            "Keep that key for as long as any snapshot needs it. Show why retention keeps each snapshot:",
+            ShellCommand("etcd-dr snapshot prune --dry-run"),
+        )
+        return (
+            keep
+            if self.is_at_hand is None
+            else hint(keep, "To decrypt these snapshots on this machine, also specify that key with --identity FILE.")
+        )
 
 
 def derive_recipients(keys: KeysAtHand, snapshot: Snapshot | None) -> tuple[str, ...]:
@@ -121,7 +129,9 @@ def needed_keys(
                 newest_at=opened[-1][0].taken_at,
                 is_at_hand=False if keys.recipients and not keys.untold else None,
                 untold=keys.untold,
-                key_in_use="that of encryption.recipients" if keys.next_recipients else "that of the newest one",
+                key_in_use="the key for encryption.recipients"
+                if keys.next_recipients
+                else "the key of the newest snapshot",
             )
         )
     return tuple(found)

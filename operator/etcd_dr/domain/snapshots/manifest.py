@@ -303,13 +303,13 @@ def _snapshot_id(text: str) -> str:
     try:
         return str(SnapshotId.parse(text))
     except ValueError as error:
-        raise ValueError(f"is {error}") from error
+        raise ValueError(f"must be a snapshot ID, not {text[:80]!r}") from error
 
 
 def _possible(time: datetime) -> datetime:
     """Leave room to reckon with it: at the ends of the calendar a difference or a time zone may be an error."""
     if not 1000 <= time.year < 3000:
-        raise ValueError(f"cannot be of the year {time.year}")
+        raise ValueError(f"has an invalid year: {time.year}")
     return time
 
 

@@ -24,7 +24,9 @@ from enum import IntEnum
 
 from etcd_dr.domain.cluster import EtcdVersion, Member, MemberStatus, id_text
 from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, EtcdError, Failure, NoUsableMember, TlsRefused
+from etcd_dr.hints import ShellCommand, hint
 
 _CORRUPT_ALARM = re.compile(r"memberID:(\d{1,20})\s+alarm:CORRUPT", re.ASCII)
 
@@ -97,7 +99,7 @@ class RankedMember:
     @property
     def status(self) -> MemberStatus:
         if self.observed.status is None:
-            raise AssertionError("a candidate has answered")
+            raise AssertionError("a candidate member must have a status")
         return self.observed.status
 
 
@@ -146,18 +148,18 @@ def choose_member(
 def _objection(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
     status = observed.status
     if status is None:
-        return observed.failure.message if observed.failure else "did not answer"
+        return observed.failure.message if observed.failure else "the member did not respond"
     if cluster_ids and status.cluster_id not in cluster_ids:
         expected = ", ".join(sorted(map(id_text, cluster_ids)))
-        return f"belongs to cluster {id_text(status.cluster_id)}, not to {expected}"
+        return f"the member belongs to cluster {id_text(status.cluster_id)}, expected {expected}"
     version = observed.version
     if status.is_learner and version is not None and not version.learner_serves_snapshots:
-        return f"is a learner of etcd {version}, which serves no snapshots (3.4.28 and 3.5.0 do)"
+        return f"a learner on etcd {version} cannot serve snapshots (requires 3.4.28, 3.5.0 or later)"
     # Every member reports the alarms of all.
     alarmed = {int(found) for text in status.errors for found in _CORRUPT_ALARM.findall(text)}
     if alarmed and observed.is_proxy:
-        return "is a gRPC proxy, and may select a member that has a CORRUPT alarm"
-    return "has a CORRUPT alarm" if status.member_id in alarmed else ""
+        return "the endpoint is a gRPC proxy and may select a member that has a CORRUPT alarm"
+    return "the member has a CORRUPT alarm" if status.member_id in alarmed else ""
 
 
 def _twin_of(observed: ObservedMember, candidates: list[RankedMember]) -> str:
@@ -166,7 +168,7 @@ def _twin_of(observed: ObservedMember, candidates: list[RankedMember]) -> str:
         for c in candidates
         if observed.status and observed.status.member_id and observed.status.member_id == c.status.member_id
     ]
-    return f"is the member that {twins[0]} leads to" if twins else ""
+    return f"same member as {twins[0]}" if twins else ""
 
 
 def _behind(observed: ObservedMember, quorum_revision: int | None, max_applied_lag: int) -> str:
@@ -174,41 +176,46 @@ def _behind(observed: ObservedMember, quorum_revision: int | None, max_applied_l
     if status is None or quorum_revision is None:
         return ""
     if observed.revision < quorum_revision:
-        return f"is at revision {observed.revision}, the quorum was at {quorum_revision}"
+        return f"the member is at revision {observed.revision}, but the cluster had reached revision {quorum_revision}"
     lag = status.raft_index - status.raft_applied_index
-    return f"has {lag} raft entries still to apply" if lag > max_applied_lag else ""
+    return (
+        f"the member has {count(lag, 'unapplied raft entry', 'unapplied raft entries')}"
+        if lag > max_applied_lag
+        else ""
+    )
 
 
 def proxy_candidate(observed: ObservedMember) -> RankedMember:
     """Return the candidate for an endpoint that distributes its requests among the members."""
     warning = (
-        f"{observed.endpoint} is a gRPC proxy, so the member that sent the snapshot is unknown. "
-        "Specify the client URL of each member instead: --endpoints URL,URL,URL"
+        f"{observed.endpoint} is a gRPC proxy, so the member that sent the snapshot is unknown. Specify the client "
+        "URL of each member instead, with --endpoints URL,URL,URL"
     )
     return RankedMember(observed.as_proxy(), "gRPC proxy, source member unknown", (warning,))
 
 
 def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: str) -> RankedMember:
-    warnings = [f"{observed.label} {behind}; it was asked for by name"] if behind else []
+    warnings = [f"using {observed.label} as requested, although it is lagging: {behind}"] if behind else []
     version = observed.version
     if version is not None and version.may_send_another_file:
         warnings.append(
-            f"etcd {version} on {observed.label} may send pages of a replaced file under a right digest "
-            "(fixed in 3.4.38, 3.5.23, 3.6.5): only the intact and consistent proofs tell"
+            f"etcd {version} on {observed.label} has a bug that can send pages of a replaced database file with a "
+            "valid checksum (fixed in 3.4.38, 3.5.23 and 3.6.5). Only the verification levels `intact` and "
+            "`consistent` detect this"
         )
     if quorum_revision is None and not _progress(observed):
         warnings.append(
-            f"{observed.label} may not be asked how far it has come: the snapshot holds what it has, which may not be "
-            "the newest"
+            f"the snapshot may not contain the latest writes: no permission to query the progress of {observed.label}"
         )
-        reason = "its role and its progress are not known"
+        reason = "role and progress unknown"
     elif quorum_revision is None:
         warnings.append(
-            f"no quorum answered: the snapshot holds what {observed.label} has, which may not be the newest"
+            "the snapshot may not contain the latest writes: no quorum responded, so it contains the local data of "
+            f"{observed.label}"
         )
-        reason = f"{observed.role.word}, has applied {_progress(observed)}, no quorum"
+        reason = f"{observed.role.word}, at {_progress(observed)}, no quorum"
     else:
-        reason = f"{observed.role.word}, caught up at {_progress(observed)}"
+        reason = f"{observed.role.word}, up to date at {_progress(observed)}"
     if observed.is_proxy:
         proxy = proxy_candidate(observed)
         return replace(proxy, warnings=(*proxy.warnings, *warnings))
@@ -285,19 +292,24 @@ def no_candidate(choice: MemberChoice, *, platform: str) -> EtcdError:
     reasons = {r.observed.label: r.reason for r in choice.refused}
     refusals = "; ".join(f"{label}: {reason}" for label, reason in reasons.items())
     if len(set(reasons.values())) == 1 and len(reasons) > 1:
-        refusals = f"all of them: {next(iter(reasons.values()))}"
+        refusals = f"all members: {next(iter(reasons.values()))}"
     failures = [r.observed.failure or Failure("", "") for r in choice.refused]
     codes = {failure.code for failure in failures}
     kind = next((kind for kind in (TlsRefused, AccessDenied) if codes == {kind.code}), NoUsableMember)
-    next_step = "See how the members are: etcd-dr health"
+    next_step = hint("Check the health of the members:", ShellCommand("etcd-dr health"))
     if platform_named(platform).has_machine_api:
-        next_step = "See what is wrong: etcd-dr doctor. If etcd answers nowhere: etcd-dr snapshot save --disaster-copy"
+        next_step = hint(
+            "Diagnose the nodes:",
+            ShellCommand("etcd-dr doctor"),
+            "If etcd is not responding on any node, copy the database file instead:",
+            ShellCommand("etcd-dr snapshot save --disaster-copy"),
+        )
     if kind is not NoUsableMember:
         next_step = failures[0].next_step or next_step
     return kind(
-        f"the only member that was asked cannot serve a snapshot ({refusals})"
+        f"the only member that was contacted cannot serve a snapshot ({refusals})"
         if len(reasons) == 1
-        else f"none of {len(reasons)} members can serve a snapshot ({refusals})",
+        else f"none of the {len(reasons)} members can serve a snapshot ({refusals})",
         next_step=next_step,
         context=reasons,
     )

@@ -54,8 +54,9 @@ class NewBeginning:
         """What happened, for a person."""
         had, has = (each.manifest.database.live_keys for each in (self.last, self.first))
         return (
-            f"the cluster began anew without its data: {self.first.id} has {count(has, 'key')}, and {self.last.id}, the last snapshot "
-            f"from before, has {had}"
+            f"the cluster has lost its data. It was bootstrapped again with empty data. Snapshot {self.first.id} has "
+            f"only {count(has, 'key')}. The last snapshot from before the loss is {self.last.id}, with "
+            f"{count(had, 'key')}"
         )
 
     def lacks_data(self, snapshot: Snapshot) -> bool:

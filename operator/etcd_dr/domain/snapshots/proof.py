@@ -80,7 +80,7 @@ class HashKvWitness(StoredRecord):
 
 def _some_findings(found: tuple[str, ...]) -> tuple[str, ...]:
     if len(found) > _MOST_FINDINGS:
-        raise ValueError(f"takes at most {_MOST_FINDINGS} entries")
+        raise ValueError(f"must have at most {_MOST_FINDINGS} entries")
     return found
 
 
@@ -173,7 +173,7 @@ class ProofName:
         """Return the name that `text` spells. Raises ValueError for anything that `str` would not make."""
         match = _NAME.fullmatch(text)
         if match is None:
-            raise ValueError(f"not the name of a proof: {text[:80]!r}")
+            raise ValueError(f"invalid name for a verification result: {text[:80]!r}")
         return cls(level=ProofLevel(match["level"]), at=parse_time_text(match["time"]), token=match["token"])
 
 

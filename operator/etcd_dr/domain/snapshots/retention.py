@@ -178,7 +178,7 @@ class RetentionPlan:
 
     def freeing(self, size_bytes: int) -> RetentionPlan:
         """Return the plan with as many of its removals as make so much room, the oldest first."""
-        enough = KeepReason(ReasonCode.ENOUGH_ROOM, "enough is removed without it")
+        enough = KeepReason(ReasonCode.ENOUGH_ROOM, "enough space is freed without removing this snapshot")
         decisions, freed = [], 0
         for each in self.decisions:
             goes = not each.is_kept and freed < size_bytes
@@ -211,8 +211,8 @@ def decide_retention(
             one_is_coming=one_is_coming and counts is (catalogue.new_beginning is None),
         )
     for begun in find_new_beginnings(catalogue.snapshots):
-        shows[begun.last.manifest.id] = "the last one before the cluster began anew without its data"
-        shows[begun.first.manifest.id] = "the first one after the cluster began anew without its data"
+        shows[begun.last.manifest.id] = "last snapshot before the cluster was bootstrapped again with empty data"
+        shows[begun.first.manifest.id] = "first snapshot after the cluster was bootstrapped again with empty data"
     decisions = [_also_kept(each, shows.get(each.snapshot.manifest.id)) for each in decisions]
     if catalogue.unsigned:
         unsigned = {each.manifest.id for each in catalogue.unsigned}
@@ -247,7 +247,10 @@ def _decisions(
         peculiar = list(_peculiarities(snapshot, cluster=cluster, now=now))
         if other := shown_by.get(snapshot.manifest.id):
             peculiar.append(
-                KeepReason(ReasonCode.MISDATED, f"only its file's date is known, and {other.id} shows it wrong")
+                KeepReason(
+                    ReasonCode.MISDATED,
+                    f"the time is based only on the file's date, which conflicts with snapshot {other.id}",
+                )
             )
         reasons[snapshot.manifest.id] += peculiar
         if not any(reason.code is not ReasonCode.PINNED for reason in peculiar):
@@ -274,7 +277,7 @@ def _without_claims(decision: RetentionDecision, newest: Snapshot | None) -> Ret
         return decision
     reasons = [reason for reason in decision.reasons if reason.code not in _CLAIMED]
     outlived = KeepReason(
-        ReasonCode.BEYOND, f"not signed, and kept for {LONGEST_CLAIM.days} days by its own word alone"
+        ReasonCode.BEYOND, f"unsigned, and its own metadata can retain it for at most {LONGEST_CLAIM.days} days"
     )
     return _decision(decision.snapshot, reasons or [outlived])
 
@@ -285,13 +288,11 @@ def _peculiarities(snapshot: Snapshot, *, cluster: str, now: datetime) -> Iterat
         why = f": {snapshot.pin.reason}" if snapshot.pin.reason else ""
         yield KeepReason(ReasonCode.PINNED, f"pinned by {snapshot.pin.by}{why}")
     if snapshot.manifest.cluster != cluster:
-        yield KeepReason(
-            ReasonCode.OTHER_CLUSTER, f"its manifest says that it belongs to {snapshot.manifest.cluster!r}"
-        )
+        yield KeepReason(ReasonCode.OTHER_CLUSTER, f"the manifest belongs to cluster {snapshot.manifest.cluster!r}")
     if is_ahead(snapshot.manifest.taken_at, now=now):
         yield KeepReason(
             ReasonCode.FUTURE,
-            f"taken at {snapshot.manifest.taken_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC, which has not come yet",
+            f"dated in the future ({snapshot.manifest.taken_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC)",
         )
 
 
@@ -299,7 +300,7 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
     """Yield the rules that protect what a recovery would use. `judged` is newest first."""
     proven = [snapshot for snapshot in judged if snapshot.is_proven]
     if not proven:
-        yield lambda _: KeepReason(ReasonCode.NOTHING_PROVEN, "no snapshot is proven, so none is removed")
+        yield lambda _: KeepReason(ReasonCode.NOTHING_PROVEN, "no snapshot is verified, so all snapshots are kept")
         return
     newest = proven[0]
     spared = {
@@ -308,14 +309,16 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
 
     def restore_point(snapshot: Snapshot) -> KeepReason | None:
         if snapshot.manifest.id == newest.manifest.id:
-            return KeepReason(ReasonCode.NEWEST_PROVEN, "the newest proven snapshot")
+            return KeepReason(ReasonCode.NEWEST_PROVEN, "newest verified snapshot")
         place = spared.get(snapshot.manifest.id)
-        return KeepReason(ReasonCode.RESTORE_POINT, f"proven restore point {place} of {len(spared)}") if place else None
+        return (
+            KeepReason(ReasonCode.RESTORE_POINT, f"verified restore point {place} of {len(spared)}") if place else None
+        )
 
     def unproven_gap(snapshot: Snapshot) -> KeepReason | None:
         if snapshot.order <= newest.order:
             return None
-        return KeepReason(ReasonCode.UNPROVEN_GAP, f"newer than the newest proven one, {newest.manifest.id}")
+        return KeepReason(ReasonCode.UNPROVEN_GAP, f"newer than the newest verified snapshot, {newest.manifest.id}")
 
     def clock_behind(snapshot: Snapshot) -> KeepReason | None:
         mine, theirs = snapshot.manifest, newest.manifest
@@ -325,7 +328,8 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
             return None
         return KeepReason(
             ReasonCode.CLOCK_BEHIND,
-            f"its revision {mine.database.revision} is above that of the newest proven one, so a clock was wrong",
+            f"revision {mine.database.revision} is higher than the revision of the newest verified snapshot, so a "
+            "clock was wrong",
         )
 
     yield from (restore_point, unproven_gap, clock_behind, _evidence(judged))
@@ -337,9 +341,11 @@ def _evidence(judged: Sequence[Snapshot]) -> _Rule:
     drills = [(s, p) for s in sound if (p := s.newest_proofs.get(ProofLevel.RESTORABLE)) is not None and p.passed]
     opened = [(at, s) for s in sound if s.manifest.is_encrypted and (at := s.opened_at) is not None]
     found = {
-        "the newest drill that passed": [(p.at, s) for s, p in drills],
-        "the newest drill that measured an RTO": [(p.at, s) for s, p in drills if p.drill and p.drill.rto_seconds],
-        "the newest that was opened with a key": opened,
+        "used by the latest successful drill": [(p.at, s) for s, p in drills],
+        "used by the latest drill that measured an RTO": [
+            (p.at, s) for s, p in drills if p.drill and p.drill.rto_seconds
+        ],
+        "most recently decrypted snapshot": opened,
     }
     shows: dict[str, str] = {}
     for what, dated in found.items():
@@ -369,7 +375,9 @@ def _policy_rules(
     judged: Sequence[Snapshot], policy: RetentionPolicy, *, coming: tuple[Snapshot, ...] = ()
 ) -> Iterator[_Rule]:
     if policy.is_empty:
-        yield lambda _: KeepReason(ReasonCode.EVERYTHING, "the policy is empty, so everything is kept")
+        yield lambda _: KeepReason(
+            ReasonCode.EVERYTHING, "no retention policy is configured, so all snapshots are kept"
+        )
         return
     for counted in _counted_rules(policy):
         if counted.count:
@@ -425,14 +433,14 @@ class _CountedRule:
         note = (
             f"{counted} of {self.count}"
             if best.is_proven
-            else f"{'damaged' if best.is_damaged else 'not proven'}, so it does not count"
+            else f"{'damaged' if best.is_damaged else 'not verified'}, not counted"
         )
         return KeepReason(self.code, f"{what} ({note})")
 
     def _removing(self, representative: str | None) -> KeepReason:
         if representative is None:
-            return KeepReason(ReasonCode.BEYOND, f"{self._word}: older than the {self.count} that are kept")
-        return KeepReason(ReasonCode.REPRESENTED, f"{self._word}: {representative} stands for the same time")
+            return KeepReason(ReasonCode.BEYOND, f"{self._word}: exceeds the limit of {self.count}")
+        return KeepReason(ReasonCode.REPRESENTED, f"{self._word}: {representative} covers the same period")
 
 
 def _within(judged: Sequence[Snapshot], length: timedelta) -> _Rule:
@@ -440,8 +448,10 @@ def _within(judged: Sequence[Snapshot], length: timedelta) -> _Rule:
 
     def rule(snapshot: Snapshot) -> KeepReason:
         if newest is None or snapshot.taken_at >= newest - length:
-            return KeepReason(ReasonCode.WITHIN, f"within {duration(length)} of the newest proven one")
-        return KeepReason(ReasonCode.BEYOND, f"within: more than {duration(length)} before the newest proven one")
+            return KeepReason(ReasonCode.WITHIN, f"within {duration(length)} of the newest verified snapshot")
+        return KeepReason(
+            ReasonCode.BEYOND, f"within: more than {duration(length)} older than the newest verified snapshot"
+        )
 
     return rule
 
@@ -460,8 +470,8 @@ class Stay:
 
     def __str__(self) -> str:
         if self.until is not None:
-            return f"retention keeps the last one until about {self.until:%Y-%m-%d}"
-        return f"retention never removes the last one by itself: {self.why}"
+            return f"retention keeps the last of these snapshots until about {self.until:%Y-%m-%d}"
+        return f"retention will never remove the last of these snapshots ({self.why})"
 
 
 def expected_stay(

@@ -44,13 +44,14 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.domain.changes.change_log import Segment
 
 SHORTEST_PREFIX = 4
 _MOST_NAMED = 8
-_UNDELETE = "Restore the hidden snapshots first: etcd-dr snapshot undelete"
+_UNDELETE = hint("Restore the hidden snapshots first:", ShellCommand("etcd-dr snapshot undelete"))
 _PREFIX = re.compile(r"[0-9a-ftz-]{1,40}")
 _DATE = re.compile(r"\d{4}-\d{2}-\d{2}")
 
@@ -129,15 +130,18 @@ def parse_selector(text: str) -> Selector:
         return Latest(verified=text == "latest-verified")
     if not _PREFIX.fullmatch(text):
         raise UsageError(
-            "is no snapshot id, latest or latest-verified",
+            "invalid snapshot: expected a snapshot ID, latest or latest-verified",
             subject=repr(text[:80]),
-            next_step="Take an id from: etcd-dr snapshot list (for a time use --at, for a revision --revision)",
+            next_step=hint(
+                "To select by time or revision, use --at or --revision. To find an ID, list the snapshots:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
         )
     if len(text) < SHORTEST_PREFIX:
         raise UsageError(
-            f"is too short to name a snapshot: give at least {SHORTEST_PREFIX} characters of its id",
+            f"the snapshot ID is too short: specify at least {SHORTEST_PREFIX} characters",
             subject=repr(text),
-            next_step="Take an id from: etcd-dr snapshot list",
+            next_step=hint("To find the ID, list the snapshots:", ShellCommand("etcd-dr snapshot list")),
         )
     return ById(text)
 
@@ -150,7 +154,9 @@ def named_selector(snapshot: str | None, *, at: str | None, revision: int | None
     if snapshot is not None and (at, revision) != (None, None):
         said = ["SNAPSHOT", *(["--at"] if at is not None else []), *(["--revision"] if revision is not None else [])]
         raise UsageError(
-            "name one snapshot in two ways", subject=" and ".join(said), next_step="Leave one of them out."
+            "these arguments cannot be used together",
+            subject=" and ".join(said),
+            next_step="Specify either a snapshot ID, or a time or revision.",
         )
     when = parse_moment(at, now=now) if at is not None else None
     if revision is not None:
@@ -175,7 +181,7 @@ def parse_moment(text: str, *, now: datetime | None = None) -> AtTime:
         return AtTime(parse_time_text(text))
     except ValueError:
         pass
-    assumptions = ["the beginning of that day"] if _DATE.fullmatch(text) else []
+    assumptions = ["the start of the day"] if _DATE.fullmatch(text) else []
     try:
         parsed = datetime.fromisoformat(re.sub(r"\s+(?=[+-]\d\d:?\d\d$)", "", text))  # as stat prints it
         if parsed.tzinfo is None:
@@ -186,9 +192,9 @@ def parse_moment(text: str, *, now: datetime | None = None) -> AtTime:
         if (found := _as_date_prints(text)) is not None:
             return found
         raise UsageError(
-            "is not a time that can be read",
+            "invalid time format",
             subject=repr(text[:80]),
-            next_step="Write it like 2026-08-20T03:00:00Z or 2026-08-20T05:00:00+02:00",
+            next_step="Specify a time such as 2026-08-20T03:00:00Z or 2026-08-20T05:00:00+02:00.",
         ) from error
 
 
@@ -206,9 +212,7 @@ def _as_date_prints(text: str) -> AtTime | None:
     has_zone = re.search(r":\d\d\s*[+\u2212-][\d:]+$", text) is not None
     if found is None or (found.is_day and ":" in text) or (found.assumption and has_zone):
         return None
-    return AtTime(
-        found.moment, "the beginning of that day and UTC" if found.is_day else "UTC" if found.assumption else ""
-    )
+    return AtTime(found.moment, "the start of the day and UTC" if found.is_day else "UTC" if found.assumption else "")
 
 
 def select(
@@ -244,9 +248,12 @@ def trust_named(catalogue: Catalogue, ids: Iterable[str]) -> Catalogue:
         selector = parse_selector(text)
         if not isinstance(selector, ById):
             raise UsageError(
-                "takes the id of a snapshot that you looked at",
+                "this option requires the ID of a snapshot that you have inspected",
                 subject=f"--trust-unsigned {text[:80]}",
-                next_step=f"Take it from the list: etcd-dr snapshot list --cluster {catalogue.cluster}",
+                next_step=hint(
+                    "To find the ID, list the snapshots:",
+                    ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"),
+                ),
             )
         trusted.add(str(_by_id(catalogue, selector.text, uses_content=False).id))
     return catalogue.trusting(trusted)
@@ -262,9 +269,9 @@ def _by_id(catalogue: Catalogue, text: str, *, uses_content: bool, has_options: 
         return matches[0]
     if matches:
         raise SnapshotAmbiguous(
-            f"{text!r} begins {len(matches)} snapshots: {_names(matches)}",
+            f"the ID prefix {text!r} matches {len(matches)} snapshots: {_names(matches)}",
             subject=catalogue.cluster,
-            next_step="Add characters until it names one of them.",
+            next_step="Specify more characters of the snapshot ID.",
             context={"matches": len(matches)},
         )
     raise _absent(catalogue, text)
@@ -277,19 +284,24 @@ def _absent(catalogue: Catalogue, text: str) -> EtcdDrError:
             return unreadable_error(catalogue, entry)
     for hidden in catalogue.hidden:
         if hidden.snapshot_id.lower().startswith(text) or hidden.snapshot_id.rpartition("-")[2].startswith(text):
-            return _not_found(catalogue, f"{hidden.snapshot_id} is hidden by delete markers")
+            return _not_found(catalogue, f"snapshot {hidden.snapshot_id} is hidden by delete markers")
     for uncommitted in catalogue.uncommitted:
         if uncommitted.name.lower().startswith(text):
-            return _not_found(catalogue, f"{uncommitted.name} was never committed: its upload runs or was cut off")
+            return _not_found(
+                catalogue, f"snapshot {uncommitted.name} is incomplete: its upload is still running or was interrupted"
+            )
     for gone in catalogue.vanished:
         if gone.snapshot_id.lower().startswith(text):
             return _not_found(
                 catalogue,
-                f"{gone.snapshot_id} vanished from the store: {gone.named_by} still names it",
-                "Look for it among the bucket's older versions (etcd-dr docs runbooks/signatures), or take another one: "
-                f"etcd-dr snapshot list --cluster {catalogue.cluster}",
+                f"snapshot {gone.snapshot_id} is missing from the store, but is still referenced by {gone.named_by}",
+                hint(
+                    "Check the older object versions in the bucket (see `etcd-dr docs runbooks/signatures`), or "
+                    "choose another snapshot:",
+                    ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"),
+                ),
             )
-    return _not_found(catalogue, f"no snapshot begins with {text!r}", near=_alike(catalogue, text))
+    return _not_found(catalogue, f"no snapshot ID starts with {text!r}", near=_alike(catalogue, text))
 
 
 def _beginning_with(snapshots: Iterable[Snapshot], text: str) -> list[Snapshot]:
@@ -300,15 +312,19 @@ def _not_vouched(catalogue: Catalogue, snapshot: Snapshot, *, has_options: bool)
     """Return the refusal to use what a snapshot holds that no trusted signer vouches for."""
     vouching = snapshot.vouching
     if vouching.standing is Standing.BROKEN:
-        first = f"Take another one: etcd-dr snapshot list --cluster {catalogue.cluster}"
+        first = hint("Choose another snapshot:", ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"))
     else:
-        first = (
-            f"Look at it, and vouch for it where the signing key is: etcd-dr snapshot sign --cluster {catalogue.cluster} "
-            f"{snapshot.id}"
+        first = hint(
+            "Inspect the snapshot. If it is yours, sign it on a machine that has the signing key:",
+            ShellCommand(f"etcd-dr snapshot sign --cluster {catalogue.cluster} {snapshot.id}"),
         )
-    once = f"\nOr use it this once, if you know where it comes from, with: --trust-unsigned {snapshot.id}"
+    once = (
+        "\nIf you know where the snapshot came from, you can use it for this command by adding --trust-unsigned "
+        f"{snapshot.id}."
+    )
     return SnapshotNotVouched(
-        f"{vouching.summary}: whoever can write to the store could have made it, and a recovery would install what it holds",
+        f"the snapshot has no trusted signature ({vouching.summary}). Anyone with write access to the store could "
+        "have forged it, and a recovery would install its contents",
         subject=str(snapshot.id),
         next_step=first + (once if has_options else ""),
         context={"standing": vouching.standing.value, "signer": vouching.signer or None},
@@ -320,16 +336,24 @@ def unreadable_error(catalogue: Catalogue, entry: UnreadableEntry) -> EtcdDrErro
     kinds = {kind.code: kind for kind in (ManifestInvalid, ManifestVersionUnknown)}
     place = f"--cluster {catalogue.cluster} {entry.name}"
     if entry.code == ManifestVersionUnknown.code:
-        next_step = "Another etcd-dr wrote it, and reads it: use one at least as new. This one is: etcd-dr version"
+        next_step = hint(
+            "A different version of etcd-dr wrote this snapshot. Use that version or a later one. Show the "
+            "installed version:",
+            ShellCommand("etcd-dr version"),
+        )
     elif entry.code == ManifestInvalid.code:
-        next_step = (
-            f"Choose another one: etcd-dr snapshot list --cluster {catalogue.cluster}; what is left of this one can be "
-            f"removed with: etcd-dr snapshot delete --broken {place}"
+        next_step = hint(
+            "Choose another snapshot:",
+            ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"),
+            "To delete the remaining objects of this snapshot, run:",
+            ShellCommand(f"etcd-dr snapshot delete --broken {place}"),
         )
     else:
-        next_step = f"The store did not give it back; try again: etcd-dr snapshot show {place}"
+        next_step = hint(
+            "The store did not return the manifest. Try again:", ShellCommand(f"etcd-dr snapshot show {place}")
+        )
     return kinds.get(entry.code, StoreError)(
-        f"is there, but its manifest cannot be read: it {entry.reason}",
+        f"the snapshot exists, but its manifest cannot be read: {entry.reason}",
         subject=entry.name,
         next_step=next_step,
         context={"error_code": entry.code},
@@ -341,26 +365,37 @@ def _latest(catalogue: Catalogue, *, verified: bool) -> Selection:
     if found is not None:
         return Selection(found, note=passed_over(catalogue, after=found))
     if not verified or catalogue.newest is None:
-        problem = "delete markers hide all snapshots" if catalogue.hidden else "there is no committed snapshot"
+        problem = "delete markers hide all snapshots" if catalogue.hidden else "no complete snapshot was found"
         raise _not_found(catalogue, problem)
     raise _not_found(
         catalogue,
-        "the only snapshot is not proven"
+        "the only snapshot is not verified"
         if len(catalogue.snapshots) == 1
-        else f"none of the {len(catalogue.snapshots)} snapshots is proven",
+        else f"none of the {len(catalogue.snapshots)} snapshots is verified",
         near=[catalogue.newest],
-        next_step=f"Take a new one while there are members: etcd-dr snapshot save --cluster {catalogue.cluster}"
+        next_step=hint(
+            "Take a new snapshot while members are still running:",
+            ShellCommand(f"etcd-dr snapshot save --cluster {catalogue.cluster}"),
+        )
         if all(snapshot.is_damaged for snapshot in catalogue.snapshots)
-        else f"Prove the newest one: etcd-dr snapshot verify --cluster {catalogue.cluster} latest",
+        else hint(
+            "Verify the newest snapshot:", ShellCommand(f"etcd-dr snapshot verify --cluster {catalogue.cluster} latest")
+        ),
     )
 
 
 def nobody_vouches(catalogue: Catalogue) -> tuple[str, str]:
     """Return what is wrong with a catalogue in which nothing can be chosen, though it has snapshots, and what to do."""
     number = len(catalogue.unsigned)
-    what = "the only snapshot" if number == 1 else f"any of the {number} snapshots"
+    what = (
+        "the only snapshot has no trusted signature"
+        if number == 1
+        else f"none of the {number} snapshots has a trusted signature"
+    )
     sign = f"etcd-dr snapshot sign --cluster {catalogue.cluster} --all"
-    return f"no trusted signer vouches for {what}", f"Vouch for those that are yours, where the signing key is: {sign}"
+    return (what), hint(
+        "If the snapshots are yours, sign them on a machine that has the signing key:", ShellCommand(sign)
+    )
 
 
 def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None = None) -> str:
@@ -376,42 +411,46 @@ def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None
         and (until is None or snapshot.taken_at <= until)
     ]
     if hidden:
-        told.append(f"delete markers hide {count(len(hidden), 'newer snapshot')}, up to {hidden[-1]}. {_UNDELETE}")
+        told.append(hint(f"delete markers hide {count(len(hidden), 'newer snapshot')}, up to {hidden[-1]}.", _UNDELETE))
     lost_ids = catalogue.lost_ids.difference(hidden)
     gone = sorted(each for each in lost_ids if each > str(after.id) and (not last or each[: len(last)] <= last))
     if gone:
-        others = f" and {len(gone) - 1} more" if len(gone) > 1 else ""
+        others = f" (and {len(gone) - 1} more)" if len(gone) > 1 else ""
         told.append(
-            f"a newer one, {gone[-1]}{others}, vanished from the store: look for it among the bucket's older versions"
+            f"the newer snapshot {gone[-1]}{others} is missing from the store. Check the older object versions in "
+            "the bucket"
         )
     begun = catalogue.new_beginning
     if begun is not None and not begun.lacks_data(after) and (until is None or begun.first.taken_at <= until):
         told.append(
-            f"{begun.words}. What came later is passed over; to use it, name it by its id. If the cluster was emptied on purpose, say "
-            f"so: etcd-dr snapshot pin {begun.first.id}"
+            hint(
+                f"{begun.words}.",
+                "Snapshots taken after the loss are skipped unless you specify an ID. If the cluster was emptied on "
+                "purpose, confirm this by pinning the first snapshot of the new cluster:",
+                ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
+            )
         )
     number = sum(s.order > after.order and (until is None or s.taken_at <= until) for s in catalogue.unsigned)
     if number:
-        ones, them = ("a newer one is", "it") if number == 1 else (f"{number} newer ones are", "them")
-        told.append(f"{ones} passed over: no trusted signer vouches for {them}")
-    return "; ".join(told)
+        told.append(f"skipped {count(number, 'newer snapshot')} without a trusted signature")
+    return hint(*told)
 
 
 def _at_time(catalogue: Catalogue, moment: datetime, assumption: str) -> Selection:
     candidates = [s for s in catalogue.snapshots if s.taken_at <= moment]
     if not candidates:
-        read = f" (read as {assumption})" if assumption else ""
+        read = f" (assuming {assumption})" if assumption else ""
         raise _not_found(
             catalogue, f"no snapshot was taken at or before {time_document(moment)}{read}", near=catalogue.snapshots[:1]
         )
     found = candidates[-1]
     earlier = moment - found.taken_at
-    notes = [f"{time_document(moment)} was read as {assumption}"] if assumption else []
+    notes = [f"interpreted the time as {time_document(moment)} (assuming {assumption})"] if assumption else []
     if earlier:
-        notes.append(f"taken {long_duration(earlier)} before {time_document(moment)}")
+        notes.append(f"the snapshot was taken {long_duration(earlier)} before {time_document(moment)}")
     if newer := passed_over(catalogue, after=found, until=moment):
         notes.append(newer)
-    return Selection(found, is_exact=not earlier, note="; ".join(notes))
+    return Selection(found, is_exact=not earlier, note=hint(*notes))
 
 
 def _at_revision(catalogue: Catalogue, revision: int, by: datetime | None) -> Selection:
@@ -420,14 +459,14 @@ def _at_revision(catalogue: Catalogue, revision: int, by: datetime | None) -> Se
     candidates = [s for s in candidates if own is None or not own.leaves_out(s, revision_of(s))]
     if not candidates:
         lowest = sorted(catalogue.snapshots, key=revision_of)[:1]
-        raise _not_found(catalogue, f"no snapshot has a revision of {revision} or less", near=lowest)
+        raise _not_found(catalogue, f"no snapshot is at or below revision {revision}", near=lowest)
     found = candidates[-1] if by is not None else max(candidates, key=lambda s: (revision_of(s), s.order))
     at = revision_of(found)
     if at == revision:
         return Selection(found)
     missing = revisions_between(written_in(catalogue.snapshots), after=at, up_to=revision)
-    distance = f"{missing} below {revision}" if missing else "and a recovery raised the revisions above it"
-    return Selection(found, is_exact=False, note=f"its revision is {at}, {distance}")
+    distance = f"{count(missing, 'revision')} before {revision}" if missing else "before a recovery bumped the revision"
+    return Selection(found, is_exact=False, note=f"the snapshot is at revision {at}, {distance}")
 
 
 def need_one_history(
@@ -455,11 +494,15 @@ def need_one_history(
         option = f"--at {time_document(by or nearest.taken_at)}"
         if by is not None:
             option, found = f"--at-revision {revision} {option}", revision
-        since = f"after it, saved since {time_words(history.snapshots[0].taken_at)}" if ways else "before the restore"
+        since = (
+            f"after the restore (snapshots since {time_words(history.snapshots[0].taken_at)})"
+            if ways
+            else "before the restore"
+        )
         ways.append((f"{since}, revision {found}", option))
     raise RevisionAmbiguous(
-        f"revision {revision} exists {'twice' if len(ways) == 2 else f'{len(ways)} times'}: the cluster was restored to an older one, "
-        "or began anew, and counted on from there",
+        f"revision {revision} is ambiguous: it exists in {len(ways)} histories. The cluster was restored to an older "
+        "revision or was bootstrapped again, and then reused revision numbers",
         subject=catalogue.cluster,
         ways=ways,
     )
@@ -484,14 +527,14 @@ def _spelled(snapshot: Snapshot) -> str:
 def _not_found(
     catalogue: Catalogue, message: str, next_step: str = "", *, near: Sequence[Snapshot] = ()
 ) -> SnapshotNotFound:
-    hint = f"; there is {_names(near)}" if near else ""
+    closest = f" (closest: {_names(near)})" if near else ""
     listing = f"etcd-dr snapshot list --cluster {catalogue.cluster}"
     if catalogue.hidden:
-        next_step = f"{_UNDELETE}\n{next_step}".strip()
+        next_step = hint(_UNDELETE, next_step)
     return SnapshotNotFound(
-        f"{message}{hint}",
+        f"{message}{closest}",
         subject=catalogue.cluster,
-        next_step=next_step or f"See what there is: {listing}",
+        next_step=next_step or hint("List the available snapshots:", ShellCommand(listing)),
         context={"snapshots": len(catalogue.snapshots), "unreadable": len(catalogue.unreadable)},
     )
 

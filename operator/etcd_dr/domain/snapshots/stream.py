@@ -10,6 +10,7 @@ from typing import Literal
 
 from etcd_dr.domain.records import Digest
 from etcd_dr.errors import StreamBroken
+from etcd_dr.hints import ShellCommand, hint
 
 TRAILER_BYTES = 32
 META_MAGIC = 0xED0CDAED
@@ -77,7 +78,8 @@ class StreamCheck:
         computed = self._sha256.digest()
         if self._tail != computed:
             raise self._broken(
-                f"trailer {self._tail.hex()[:12]}... does not match the data, whose sha256 is {computed.hex()[:12]}..."
+                f"checksum mismatch: the snapshot ends with {self._tail.hex()[:12]}..., but the SHA-256 of its data "
+                f"is {computed.hex()[:12]}..."
             )
         self._sha256.update(self._tail)
         return CheckedStream(
@@ -91,10 +93,10 @@ class StreamCheck:
         self._idle += 1
         if remaining_bytes:
             raise self._broken(
-                f"an empty message with {remaining_bytes} bytes still to come: the member cannot read its database"
+                f"the member cannot read its database: it sent an empty message with {remaining_bytes} bytes remaining"
             )
         if self._idle > _IDLE_MESSAGES:
-            raise self._broken("empty messages without end")
+            raise self._broken("the member sent too many empty messages")
         return b""
 
     def _admit_announced(self, blob: bytes, remaining_bytes: int | None) -> bytes:
@@ -102,14 +104,16 @@ class StreamCheck:
         if self._admitted == announced:
             self._tail += blob
             if len(self._tail) > TRAILER_BYTES:
-                raise self._broken(f"more bytes than the announced {announced} and a trailer of {TRAILER_BYTES}")
+                raise self._broken(
+                    f"received more than the announced {announced} bytes and the {TRAILER_BYTES}-byte checksum"
+                )
             return b""
         self._admitted += len(blob)
         if self._admitted > announced:
-            raise self._broken(f"more bytes than the announced {announced}")
+            raise self._broken(f"received more than the announced {announced} bytes")
         if remaining_bytes != announced - self._admitted:
             raise self._broken(
-                f"{remaining_bytes} bytes announced as still to come, {announced - self._admitted} by the count"
+                f"the member reported {remaining_bytes} remaining bytes, expected {announced - self._admitted}"
             )
         return blob
 
@@ -124,29 +128,31 @@ class StreamCheck:
         if len(block) >= _META.size:
             magic, _, self._page_size = _META.unpack_from(block)
             if magic != META_MAGIC or self._page_size not in PAGE_SIZES:
-                raise self._broken("does not begin with a page of an etcd database")
+                raise self._broken("the stream does not start with an etcd database page")
         if self._announced is not None:
             self._check_size(self._announced)
 
     def _check_size(self, data_bytes: int) -> None:
         if data_bytes < _FIRST_PAGES * PAGE_SIZES[0] or data_bytes < _FIRST_PAGES * self._page_size:
-            raise self._broken(f"{data_bytes} bytes are too few for a database")
+            raise self._broken(f"the snapshot is too small to be an etcd database ({data_bytes} bytes)")
         if data_bytes % self._page_size:
-            raise self._broken(f"{data_bytes} bytes are not a whole number of pages of {self._page_size}")
+            raise self._broken(
+                f"the snapshot size ({data_bytes} bytes) is not a multiple of the page size ({self._page_size} bytes)"
+            )
 
     def _check_end(self) -> None:
         if not self._admitted and not self._tail:
-            raise self._broken("the stream ended without a byte")
+            raise self._broken("the stream ended without any data")
         if self._announced is not None and self._admitted < self._announced:
             raise self._broken(f"the stream ended after {self._admitted} of {self._announced} bytes")
         if len(self._tail) < TRAILER_BYTES:
-            raise self._broken("the stream ended without its trailer")
+            raise self._broken("the stream ended without a checksum")
 
     def _broken(self, what: str) -> StreamBroken:
         return StreamBroken(
             what,
             subject=self._subject,
-            next_step="Nothing was stored. See how this member is: etcd-dr health",
+            next_step=hint("No snapshot was stored. Check the health of this member:", ShellCommand("etcd-dr health")),
             context={"received_bytes": self._admitted, "announced_bytes": self._announced},
         )
 

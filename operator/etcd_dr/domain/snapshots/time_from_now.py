@@ -74,13 +74,13 @@ def _time_of_day(text: str, now: datetime) -> tuple[datetime, str] | None:
         if day is None:
             return None
         if not is_exact:
-            assumed.append(f"the last {said}")
+            assumed.append(f"the most recent {said}")
         if clock is None:
-            assumed.insert(0, "the beginning of that day")
+            assumed.insert(0, "the start of the day")
     elif datetime.combine(today, found, zone or UTC) <= now:
         day, assumed = today, [*assumed, "today"]
     else:
-        day, assumed = today - timedelta(days=1), [*assumed, "yesterday, because today's is still to come"]
+        day, assumed = today - timedelta(days=1), [*assumed, "yesterday, because that time has not been reached today"]
     return datetime.combine(day, found, zone or UTC).astimezone(UTC), ", ".join(assumed)
 
 

@@ -23,6 +23,7 @@ from datetime import datetime, timedelta
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.raised_revisions import LEAST_BUMP, is_one_history
 from etcd_dr.domain.snapshots.catalogue import Catalogue, KeyFall, Pin, Snapshot, is_namespace
+from etcd_dr.hints import ShellCommand, hint
 
 PINNED_BY = "etcd-dr tripwire"
 _NEIGHBOURS = timedelta(minutes=15)  # counts that are further apart may have a million writes between them
@@ -161,12 +162,12 @@ def undo_command(namespace: str = "", *, prefix: str = "") -> str:
 
 
 def undo_step(fall: KeyFall) -> str:
-    """Return how to see what can be brought back, as the end of a sentence."""
+    """Return a hint that shows which objects can be restored."""
     if not fall.namespaces:
-        return f"see what was deleted: {undo_command()}"
+        return hint("List the deleted objects:", ShellCommand(undo_command()))
     first, *others = fall.namespaces
-    more = f", then the same for {' and '.join(others)}" if others else ""
-    return f"see what would come back: {undo_command(first)}{more}"
+    more = f"Repeat the command for {' and '.join(others)}." if others else ""
+    return hint("Preview the objects that can be restored:", ShellCommand(undo_command(first)), more)
 
 
 def pin_reason(fall: KeyFall, *, earlier: Pin | None = None) -> str:
@@ -177,7 +178,7 @@ def pin_reason(fall: KeyFall, *, earlier: Pin | None = None) -> str:
     )
     if earlier is None or earlier.fall is not None:
         return reason
-    return f"{reason}; before that pinned by {earlier.by}: {earlier.reason or 'no reason given'}"
+    return f"{reason}; previously pinned by {earlier.by}: {earlier.reason or 'no reason given'}"
 
 
 @dataclass(frozen=True, slots=True)

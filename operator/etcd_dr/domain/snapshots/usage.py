@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from etcd_dr.domain.objects.keys import BUILT_IN_FOLDERS, USUAL_PREFIXES, kind_and_namespace
 from etcd_dr.domain.records import Count, StoredRecord
 from etcd_dr.domain.text import size
+from etcd_dr.hints import ShellCommand, hint
 
 MOST_ROWS = 16
 """The one for the rest included."""
@@ -63,7 +64,10 @@ class UsageTable:
     def summary(self) -> str:
         """What upkeep would give back."""
         old, free = size(self.total.old_bytes), size(self.free_bytes)
-        return f"a compaction frees old revisions ({old}), a defragmentation returns free pages ({free}) to the disk"
+        return (
+            f"compaction frees old revisions ({old}), and defragmentation returns free pages ({free}) to the file "
+            "system"
+        )
 
     @property
     def headings(self) -> tuple[str, ...]:
@@ -76,12 +80,12 @@ class UsageTable:
         if row is self.total:
             what, where = "total", ""
         elif not row.prefix:
-            what, where = "(the rest)" if len(self.rows) > 1 else "(all)", ""
+            what, where = "(other)" if len(self.rows) > 1 else "(all)", ""
         elif row.kind is None:
-            what, where = f"{row.prefix} (the rest)" if row.is_rest else row.prefix, ""
+            what, where = f"{row.prefix} (other)" if row.is_rest else row.prefix, ""
         else:
             what = f"{row.etcd_prefix}: {row.kind}" if is_shared else row.kind
-            where = row.namespace or ("(the rest)" if row.is_rest else "(all)")
+            where = row.namespace or ("(other)" if row.is_rest else "(all)")
         return (what, where)[: len(self.headings)]
 
 
@@ -152,10 +156,13 @@ def how_to_see_more(table: UsageTable | None, *, revision: int) -> str:
     """Return how to get the table that a snapshot's manifest lacks, or its names; empty: it has both."""
     command = f"etcd-dr snapshot status --at-revision {revision} --full"
     if table is None:
-        return f"What fills this snapshot was not counted when it was taken. Count it now: {command}"
+        return hint("Space usage was not recorded for this snapshot. Calculate it now:", ShellCommand(command))
     if table.has_names:
         return ""
-    return f"Namespaces and other names stay out of the manifest (snapshot.names_in_clear). See them: {command}"
+    return hint(
+        "The manifest omits namespaces and other names (see snapshot.names_in_clear). To show them, run:",
+        ShellCommand(command),
+    )
 
 
 def worth_counting(sample: Mapping[bytes, int]) -> set[bytes]:

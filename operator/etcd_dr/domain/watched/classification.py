@@ -30,12 +30,12 @@ _AUXILIARY_NAMES: tuple[tuple[str, re.Pattern[str]], ...] = tuple(
     (description, re.compile(pattern, _FLAGS))
     for description, pattern in (
         ("unfinished files (.part, .tmp)", r".*\.(?:part\d*|tmp|partial|swp)"),
-        ("OpenShift's static pod resources, which a restore needs too", r"(?:.*/)?static_kuberesources_.*"),
-        ("changes between full snapshots of etcd-backup-restore", r"(?:.*/)?(?:Incr|Chunk)-\d+-\d+-\d+.*"),
-        ("notes that tools keep beside their backups", r"(?:.*/)?(?:control/.*|_etcd_backup\.meta|Thumbs\.db|.*\.(?:meta|rkestate|json|ya?ml))"),
+        ("OpenShift static pod resources, which a restore also needs", r"(?:.*/)?static_kuberesources_.*"),
+        ("delta snapshots and upload chunks of etcd-backup-restore", r"(?:.*/)?(?:Incr|Chunk)-\d+-\d+-\d+.*"),
+        ("metadata files of backup tools", r"(?:.*/)?(?:control/.*|_etcd_backup\.meta|Thumbs\.db|.*\.(?:meta|rkestate|json|ya?ml))"),
         ("checksums and signatures", r".*\.(?:sha\d+(?:sums?)?|md5(?:sums?)?|asc|sig|minisig)|(?:.*/)?(?:sha\d+|md5)sums?(?:\.txt)?"),
         ("lock files", r".*\.(?:lock|lck|pid)"),
-        ("logs, texts, keys and scripts", r".*\.(?:log|out|err|txt|md|html?|csv|sh|py|conf|cfg|ini|service|pem|crt|cer|key|pub|rpm|deb|iso|img)"),
+        ("logs, text files, keys and scripts", r".*\.(?:log|out|err|txt|md|html?|csv|sh|py|conf|cfg|ini|service|pem|crt|cer|key|pub|rpm|deb|iso|img)"),
         ("etcd's write-ahead log and raft snapshots", r"(?:.*/)?(?:wal/.*|.*\.wal|[0-9a-f]{16}-[0-9a-f]{16}\.snap)"),
     )
 )  # fmt: skip

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.domain.database import Examination
 from etcd_dr.domain.snapshots.stream import META_MAGIC, PAGE_SIZES, TRAILER_BYTES
+from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.domain.watched.padding import PaddingWarning
@@ -31,8 +32,8 @@ _META_OFFSET = 16
 _FIRST_PAGE = bytes(8) + b"\x04" + bytes(7)  # number 0, a meta page
 
 _NOT_A_DATABASE = (
-    "An etcd snapshot comes from: etcdctl snapshot save FILE (or etcd-dr snapshot save). "
-    "A member's own database is member/snap/db below its data directory."
+    "Specify a snapshot created by `etcdctl snapshot save FILE` or `etcd-dr snapshot save`, or the file "
+    "member/snap/db from a member's data directory."
 )
 _FEWEST_LINE_ENDS = 4
 
@@ -136,14 +137,14 @@ def recognise(*, head: bytes, tail: bytes, size_bytes: int) -> FileKind:
         or (_COPIED_AS_TEXT if _is_encoded_anew(head) else None)
         or _zlib(head)
         or _text(head)
-        or (_other("of no format that etcd-dr knows", content=Content.BINARY) if any(head) or any(tail) else _ZEROS)
+        or (_other("in an unknown format", content=Content.BINARY) if any(head) or any(tail) else _ZEROS)
     )
 
 
 _EMPTY = FileKind(
     FileFormat.EMPTY,
     "empty",
-    "Nothing was ever written to it, or its upload failed. Look for another one where it came from.",
+    "No data was written to the file, or its upload failed. Check the source for another backup.",
     content=Content.FAILED_OUTPUT,
 )
 
@@ -153,21 +154,25 @@ def _other(description: str, advice: str = _NOT_A_DATABASE, *, content: Content 
 
 
 _ZEROS = _other(
-    "nothing but zeros",
-    "Its blocks were reserved and never written, or lost. Look for another one where it came from.",
+    "filled with zeros",
+    "The file's blocks were allocated but never written, or they were lost. Check the source for another backup.",
     content=Content.FAILED_OUTPUT,
 )
 
 _COPIED_AS_TEXT = _other(
-    "a binary file that was copied as text: its line ends or its encoding were changed on the way, and cannot be put back",
-    "Copy it again, byte by byte: kubectl exec without -t (kubectl exec POD -- cat FILE > COPY), scp, or FTP in binary "
-    "mode; PowerShell's > changes what it writes, so let the program write the file itself. Compare with sha256sum.",
+    "a binary file that was copied in text mode, which irreversibly changed its line endings or encoding",
+    hint(
+        "Copy the file again in binary mode. Use scp, binary FTP, or kubectl exec without -t:",
+        ShellCommand("kubectl exec POD -- cat FILE > COPY"),
+        "In PowerShell, do not redirect with >, because it re-encodes the output. Let the program write the file "
+        "instead. Compare both copies with sha256sum.",
+    ),
     content=Content.UNDECODABLE,
 )
 
 
 def _framed(start: int, *, end: int | None = None) -> FileKind:
-    return FileKind(FileFormat.FRAMED, "a file with text of its transport around it", start=start, end=end)
+    return FileKind(FileFormat.FRAMED, "a file surrounded by HTTP headers or other text", start=start, end=end)
 
 
 def _end_of_part(boundary: bytes | None, tail: bytes, size_bytes: int) -> int | None:
@@ -205,17 +210,17 @@ def _database(head: bytes, size_bytes: int) -> FileKind | None:
     if page_size is None:
         return None
     if size_bytes % _SECTOR_BYTES == TRAILER_BYTES:
-        return FileKind(FileFormat.SNAPSHOT, "an etcd snapshot with its trailer", content=Content.DATABASE)
+        return FileKind(FileFormat.SNAPSHOT, "an etcd snapshot with a checksum", content=Content.DATABASE)
     if size_bytes % page_size == 0:
         return FileKind(
             FileFormat.DATABASE,
-            "an etcd database without a trailer, as it lies in a data directory",
+            "an etcd database without a checksum, as found in a data directory",
             content=Content.DATABASE,
         )
     return FileKind(
         FileFormat.CUT_DATABASE,
-        f"the beginning of an etcd database: {size_bytes} bytes are neither whole pages nor pages and a trailer",
-        "A download or a disk cut it off. Fetch it again where it came from, and compare the sizes.",
+        f"a truncated etcd database ({size_bytes} bytes is not a valid size for a database or snapshot)",
+        "Download or copy the file from its source again, and compare the file sizes.",
         content=Content.DATABASE,
     )
 
@@ -235,7 +240,7 @@ def _page_size(head: bytes) -> int | None:
 _SIGNATURES = (
     (rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18", FileKind(FileFormat.ZSTD, "compressed with zstd")),
     (rb"age-encryption\.org/v1\r?\n", FileKind(FileFormat.AGE, "encrypted with age")),
-    (rb"\s*-----BEGIN AGE ENCRYPTED FILE-----", FileKind(FileFormat.AGE, "encrypted with age, in armor")),
+    (rb"\s*-----BEGIN AGE ENCRYPTED FILE-----", FileKind(FileFormat.AGE, "encrypted with age (ASCII armor)")),
     (rb"\x1f\x8b\x08", FileKind(FileFormat.GZIP, "compressed with gzip")),
     (rb"\xfd7zXZ\x00", FileKind(FileFormat.XZ, "compressed with xz")),
     (rb"BZh[1-9](1AY&SY|\x17rE8P\x90)", FileKind(FileFormat.BZIP2, "compressed with bzip2")),
@@ -244,36 +249,52 @@ _SIGNATURES = (
     (
         rb"[0-9A-Fa-f]{1,8}(?:;chunk-signature=|\r\n(?:\0|\x1f\x8b|\x28\xb5\x2f\xfd))",
         _other(
-            "an upload with the marks of its HTTP chunks between the data",
-            "What received it kept the transport's marks (aws-chunked, or Transfer-Encoding: chunked). Upload the snapshot "
-            "again with another program, and compare the sizes.",
+            "an upload that still contains HTTP chunk markers",
+            "The receiving server did not decode the chunked upload (aws-chunked or Transfer-Encoding: chunked). "
+            "Upload the snapshot again with a different client, and compare the file sizes.",
             content=Content.UNDECODABLE,
         ),
     ),
     (
         rb"\x04\x22\x4d\x18",
-        _other("compressed with lz4", "Unpack it first: lz4 --decompress FILE OUTPUT", content=Content.UNSUPPORTED),
+        _other(
+            "compressed with lz4",
+            hint("Decompress the file first:", ShellCommand("lz4 --decompress FILE OUTPUT")),
+            content=Content.UNSUPPORTED,
+        ),
     ),
     (
         rb"\x1f\x9d",
         _other(
             "compressed with compress (LZW)",
-            "Unpack it first: uncompress -c FILE > OUTPUT",
+            hint("Decompress the file first:", ShellCommand("uncompress -c FILE > OUTPUT")),
             content=Content.UNSUPPORTED,
         ),
     ),
-    (rb"7z\xbc\xaf\x27\x1c", _other("a 7-Zip archive", "Unpack it first: 7z x FILE", content=Content.UNSUPPORTED)),
+    (
+        rb"7z\xbc\xaf\x27\x1c",
+        _other(
+            "a 7-Zip archive",
+            hint("Extract the archive first:", ShellCommand("7z x FILE")),
+            content=Content.UNSUPPORTED,
+        ),
+    ),
     (
         rb"-----BEGIN PGP MESSAGE-----|\x85[\x01-\x04].\x03|[\x84\xc1].\x03",
         _other(
-            "encrypted with OpenPGP", "Decrypt it first: gpg --output OUTPUT --decrypt FILE", content=Content.ENCRYPTED
+            "encrypted with OpenPGP",
+            hint("Decrypt the file first:", ShellCommand("gpg --output OUTPUT --decrypt FILE")),
+            content=Content.ENCRYPTED,
         ),
     ),
     (
         rb"Salted__",
         _other(
             "encrypted with openssl",
-            "Decrypt it first: openssl enc -d -in FILE -out OUTPUT …",
+            hint(
+                "Decrypt the file first. Add the cipher options that were used to encrypt it:",
+                ShellCommand("openssl enc -d -in FILE -out OUTPUT"),
+            ),
             content=Content.ENCRYPTED,
         ),
     ),
@@ -281,24 +302,28 @@ _SIGNATURES = (
         rb"SQLite format 3\x00",
         _other(
             "an SQLite database",
-            "A single k3s server keeps its state in SQLite instead of etcd; etcd-dr does not read that. "
-            "Move it to etcd with: k3s server --cluster-init",
+            hint(
+                "A single k3s server stores its state in SQLite, which etcd-dr does not support. To migrate the "
+                "server to etcd, run:",
+                ShellCommand("k3s server --cluster-init"),
+            ),
         ),
     ),
-    (rb"\x7fELF", _other("a program")),
+    (rb"\x7fELF", _other("an executable")),
     # The first record of every WAL is {type: crc}, behind its length and padding in 8 bytes (wal/encoder.go).
     (
         rb".\x00\x00\x00\x00\x00\x00[\x00\x80-\x87]\x08\x04\x10",
         _other(
-            "a write-ahead log of etcd",
-            "It holds raft entries, not the database: take member/snap/db of the same data directory.",
+            "an etcd write-ahead log",
+            "This file contains raft entries, not the database. Use member/snap/db from the same data directory.",
         ),
     ),
     (
         rb"\x08[\x80-\xff]{4}[\x01-\x0f]\x12",
         _other(
-            "a raft snapshot of etcd",
-            "It holds the membership, not the keys: take the file db beside it, in member/snap.",
+            "an etcd raft snapshot",
+            "This file contains the cluster membership, but no keys. Use the file member/snap/db from the same data "
+            "directory.",
         ),
     ),
 )
@@ -316,15 +341,16 @@ _TEXTS = (
         r"(?i)<!doctype html|<html",
         _other(
             "a web page",
-            "A download saved an error or log-in page in place of the snapshot: read it, and fetch the snapshot again.",
+            "The download saved an error or login page instead of the snapshot. Read the page, then download the "
+            "snapshot again.",
             content=Content.FAILED_OUTPUT,
         ),
     ),
     (
         r"(<\?xml[^>]*>\s*)?<Error>",
         _other(
-            "an error message of an object store",
-            "The download failed and saved the answer: read it, and fetch the snapshot again.",
+            "an error response from an object store",
+            "The download failed and saved the error response. Read the response, then download the snapshot again.",
             content=Content.FAILED_OUTPUT,
         ),
     ),
@@ -333,15 +359,16 @@ _TEXTS = (
         r"\[?\s*\{\s*\"etcdEvent\"",
         _other(
             "a delta snapshot of etcd-backup-restore",
-            "It holds changes since a full snapshot, not a database: import the newest Full-… file before it.",
+            "This file contains only the changes since a full snapshot. Import the newest Full-… file that precedes "
+            "it.",
         ),
     ),
     (r"[{\[]", _other("a JSON document", content=Content.TEXT)),
     (
         r"AAAAAAAAAAA|H4sI|KLUv|YWdlLW",
         _other(
-            "written in base64, as Secrets hold it",
-            "Decode it first: base64 --decode FILE > OUTPUT",
+            "base64-encoded, as in a Kubernetes Secret",
+            hint("Decode the file first:", ShellCommand("base64 --decode FILE > OUTPUT")),
             content=Content.UNSUPPORTED,
         ),
     ),

@@ -59,7 +59,7 @@ _OF_THE_FILE = (SnapshotDamaged.code, UnsupportedFormat.code, *_LOCKED)
 _WHOLE = re.compile(r"K10(?:[0-9a-f]{64})?::(?P<said>.*)", re.DOTALL)
 _FOR_AGENTS = re.compile(r"[a-z0-9]{6}\.[a-z0-9]{16}", re.ASCII)
 
-OWN_SNAPSHOTS = "snapshots of etcd-dr itself"
+OWN_SNAPSHOTS = "snapshots created by etcd-dr"
 _OWN_ID = r"\d{8}T\d{6}Z-[0-9a-f]{12}"
 _OWN_DATABASE = re.compile(rf"(?:.*/)?{_OWN_ID}/data", re.ASCII)
 _OWN_FILE = re.compile(

@@ -28,6 +28,7 @@ from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.text import is_ahead
 from etcd_dr.domain.watched.names import DAY_AND_ZONE, HalfDate, NameFacts
 from etcd_dr.errors import TimeUnknown, UsageError
+from etcd_dr.hints import ShellCommand, hint
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +44,14 @@ def check_taken_at(taken_at: datetime | None, *, now: datetime) -> None:
     """Raise UsageError for a time that has not come yet, though clocks may differ a little."""
     if taken_at is not None and is_ahead(taken_at, now=now):
         raise UsageError(
-            f"{taken_at:%Y-%m-%d %H:%M:%S} UTC lies in the future, by this machine's clock ({now:%Y-%m-%d %H:%M:%S} UTC)",
+            f"{taken_at:%Y-%m-%d %H:%M:%S} UTC is in the future according to this machine's clock "
+            f"({now:%Y-%m-%d %H:%M:%S} UTC)",
             subject="--taken-at",
-            next_step="Give the time at which the snapshot was taken; if this clock is wrong, set it: timedatectl",
+            next_step=hint(
+                "Specify the time at which the snapshot was taken. If that time is correct, check this machine's "
+                "clock:",
+                ShellCommand("timedatectl"),
+            ),
         )
 
 
@@ -73,41 +79,51 @@ def imported_time(clues: TimeClues, catalogue: Catalogue, *, now: datetime) -> I
     if named is not None and not name.assumption:
         return _not_ahead(named, "name", now=now)
     if clues.database is not None:
-        told = "its time is that of the newest Lease or Event in it; its name tells none that is exact"
+        told = "the file name contains no exact time, so the snapshot is dated by its newest Lease or Event"
         return _not_ahead(clues.database, "database", told, now=now)
     if named is not None:
-        told = f"the time in its name was read as if {name.assumption}"
+        told = f"the snapshot is dated by its name, assuming that {name.assumption}"
         other = _other_order(catalogue, clues.revision, named)
         if other is not None and other.taken_at > named - DAY_AND_ZONE:
             earlier = other.taken_at - timedelta(seconds=1)
-            return _not_ahead(earlier, "name", f"{told}, and put before {other.id}, whose revision is higher", now=now)
+            return _not_ahead(
+                earlier,
+                "name",
+                f"{told}. The time was adjusted to just before snapshot {other.id}, which has a higher revision",
+                now=now,
+            )
         if other is not None and name.is_rough:
-            raise _contradicted(f"the time that was read from its name, {named:%Y-%m-%d %H:%M} UTC,", clues, other)
+            raise _contradicted(f"the time in its name ({named:%Y-%m-%d %H:%M} UTC)", clues, other)
         return _not_ahead(named, "name", told, now=now)
     date = min(clues.changed_at, now)
     if name.half_date is not None and not name.half_date.allows(date):
         raise TimeUnknown(
-            f"when it was taken is not known: its name says {name.half_date.said}, which {_readings(name.half_date, now)}, "
-            f"and the file was last changed on {date:%Y-%m-%d}"
+            f"cannot determine when the snapshot was taken: its name contains {name.half_date.said}, which "
+            f"{_readings(name.half_date, now)}, but the file was last modified on {date:%Y-%m-%d}"
         )
     if other := _other_order(catalogue, clues.revision, date) or _other_order(
         catalogue, clues.revision, date, later=True
     ):
-        what = f"its name tells no time, and the date of the file, {date:%Y-%m-%d %H:%M} UTC,"
+        what = f"its name contains no time, and the file's modification time ({date:%Y-%m-%d %H:%M} UTC)"
         raise _contradicted(what, clues, other)
-    told = "its name tells no time, so that of the file's last change was taken; if it is a copy, it is older than that"
+    told = (
+        "the file name contains no time, so the snapshot is dated by the file's modification time. If the file is a "
+        "copy, the snapshot is older"
+    )
     return _not_ahead(clues.changed_at, "file", told, now=now)
 
 
 def _readings(half: HalfDate, now: datetime) -> str:
     days = [f"{year}-{month:02}-{day:02}" for year, month, day, _ in half.readings if year and month and day]
     days = [day for day in days if day <= f"{now:%Y-%m-%d}"]
-    return f"may be {' or '.join(days)}" if days else "is no whole date"
+    return f"could mean {' or '.join(days)}" if days else "is not a complete date"
 
 
 def _not_ahead(moment: datetime, origin: str, *warnings: str, now: datetime) -> ImportedTime:
     if moment > now:
-        ahead = f"its time, {moment:%Y-%m-%d %H:%M} UTC, lies in the future; the present was taken"
+        ahead = (
+            f"the snapshot's time ({moment:%Y-%m-%d %H:%M} UTC) is in the future, so the current time is used instead"
+        )
         return ImportedTime(now, "present", (*warnings, ahead))
     return ImportedTime(moment, origin, warnings)
 
@@ -122,7 +138,7 @@ def _other_order(catalogue: Catalogue, revision: int, at: datetime, *, later: bo
 def _contradicted(what: str, clues: TimeClues, other: Snapshot) -> TimeUnknown:
     theirs = other.manifest.database.revision
     return TimeUnknown(
-        f"when it was taken is not known: {what} cannot be right. Its revision is {clues.revision}, and {other.id}, taken "
-        f"{other.taken_at:%Y-%m-%d %H:%M} UTC, has {theirs}",
+        f"cannot determine when the snapshot was taken: {what} conflicts with its revision. The file is at revision "
+        f"{clues.revision}, but snapshot {other.id} from {other.taken_at:%Y-%m-%d %H:%M} UTC is at revision {theirs}",
         context={"revision": clues.revision, "snapshot_id": str(other.id), "snapshot_revision": theirs},
     )

@@ -17,52 +17,66 @@ from etcd_dr.domain.health.report import EvidenceValue, Finding, Severity, Thres
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, misdated
 from etcd_dr.domain.snapshots.judgement import judge_age
 from etcd_dr.domain.snapshots.proof import Proof
-from etcd_dr.domain.text import count, hours, plain
+from etcd_dr.domain.text import count, for_count, hours, plain
 from etcd_dr.domain.watched.files import BadFile, WatchLedger
 from etcd_dr.domain.watched.padding import PaddingWarning, check_padding
+from etcd_dr.hints import ShellCommand, hint
 
 _KINDS = {
-    "EMPTY": ("has 0 bytes", "files of 0 bytes"),
-    "DAMAGED": ("is damaged or cut off", "files that are damaged or cut off"),
+    "EMPTY": ("is empty", "empty files"),
+    "DAMAGED": ("is damaged or truncated", "damaged or truncated files"),
     "NO DATABASE": ("contains no etcd database", "files without an etcd database"),
-    "UNSUPPORTED": ("is packed in a way that etcd-dr does not support", "files in an unsupported format"),
-    "NO KEY": ("is encrypted, and no key here opens it", "files that no key here opens"),
-    "NO ACCESS": ("may not be read from here", "files that may not be read from here"),
+    "UNSUPPORTED": ("is in an unsupported format", "files in an unsupported format"),
+    "NO KEY": ("cannot be decrypted with the available keys", "files that cannot be decrypted with the available keys"),
+    "NO ACCESS": ("is not readable (permission denied)", "files that are not readable (permission denied)"),
     "NOT READ": ("could not be read", "files that could not be read"),
 }
-_SEE = "See each file: etcd-dr watch"
+_SEE = hint("Show the status of each file:", ShellCommand("etcd-dr watch"))
 _STEPS = {
-    "EMPTY": f"Look at the log of the job that writes them, and at the room on its disk. {_SEE}",
-    "DAMAGED": f"Look at the log of the job that writes them: was it stopped while it wrote? {_SEE}",
-    "NO DATABASE": f"Check the log of the backup job for a failed snapshot command. {_SEE}",
-    "UNSUPPORTED": "Unpack the file, then check the database: etcd-dr snapshot status FILE",
-    "NO KEY": "Where the key is, look with it: etcd-dr watch --identity KEYFILE. To have them watched, name it under "
-    "encryption.identity_files",
-    "NOT READ": _SEE,
-    "NO ACCESS": "Give whoever looks the right to read them, as it may read the others: the owner's mode of the file, or s3:GetObject",
+    "EMPTY": "Check the log of the backup job, and the free disk space on its machine.",
+    "DAMAGED": "Check the log of the backup job to see whether it was interrupted while writing.",
+    "NO DATABASE": "Check the log of the backup job for a failed snapshot command.",
+    "UNSUPPORTED": hint("Extract the file, then check the database:", ShellCommand("etcd-dr snapshot status FILE")),
+    "NO KEY": hint(
+        "To monitor these backups, add the private key to encryption.identity_files. To check them once, run this "
+        "command on a machine that has the key:",
+        ShellCommand("etcd-dr watch --identity KEYFILE"),
+    ),
+    "NOT READ": "",
+    "NO ACCESS": "Grant etcd-dr permission to read these files. Check the file owner and mode, or s3:GetObject for a bucket.",
 }
+_FAULTS_WITH_DETAILS = ("EMPTY", "DAMAGED", "NO DATABASE", "NOT READ")
+"""Faults whose hint also refers to the list of files."""
 _TOKEN_FILE = "/var/lib/rancher/{k3s,rke2}/server/token"  # noqa: S105 - where it lies
 
 
-def judge_files(ledger: WatchLedger, *, good_at: datetime | None) -> Iterator[Finding]:
-    """Yield what speaks against the files. `good_at`: when the newest good one was taken; None: there is none."""
+def judge_files(ledger: WatchLedger, *, good_at: datetime | None, are_files_listed: bool = False) -> Iterator[Finding]:
+    """Yield what speaks against the files. `good_at`: when the newest good one was taken; None: there is none.
+
+    If `are_files_listed` is true, the output already lists each file, so hints do not refer to that list.
+    """
+    see_files = "" if are_files_listed else _SEE
     newer = ledger.since(good_at)
     if newer:
-        yield _bad_since(newer)
+        yield _bad_since(newer, see_files)
     elif ledger.faulty:
         newest, files = ledger.faulty[0], count(len(ledger.faulty), "older file")
-        what, step = f"{files} of no use: the newest of them {_KINDS[newest.fault][0]}", _SEE
+        verb = for_count(len(ledger.faulty), "is unusable. It", "are unusable. The newest of them")
+        what = f"{files} {verb} {_KINDS[newest.fault][0]}"
+        step = see_files
         if all(file.is_unread for file in ledger.faulty):
-            what, step = f"{files} could not be read: {_reason_of(newest)}", _step_for(newest)
+            what, step = f"{files} could not be read: {_reason_of(newest)}", _step_for(newest, see_files)
         yield Finding("watch.bad_files", Severity.INFO, what, step, evidence=_evidence(ledger.faulty))
     if ledger.clusters:
         first, *others = (f"{', '.join(map(plain, c.members[:3]))} ({plain(c.files)}…)" for c in ledger.clusters)
         yield Finding(
             "watch.several_clusters",
             Severity.WARNING,
-            f"the backups are of {len(ledger.clusters)} clusters: the newest is of {first}, others are of {'; '.join(others[:3])}",
-            "Watch the folder of one cluster alone (prefix of the store), or the newest backup may be another one's. Where all nodes were "
-            "replaced, this ends with the last old file",
+            f"the backups belong to {len(ledger.clusters)} different clusters. The newest backup is from {first}. "
+            f"Other backups are from {'; '.join(others[:3])}",
+            "Set the store's prefix to the directory of a single cluster. Otherwise, the newest backup may belong "
+            "to another cluster. If all nodes were replaced, this warning clears when the last old backup is "
+            "deleted.",
             evidence={"clusters": len(ledger.clusters)},
         )
     yield from _judge_token(ledger)
@@ -78,7 +92,7 @@ def padding_of(snapshot: Snapshot) -> PaddingWarning | None:
     warning = check_padding(snapshot.manifest.stages, PurePosixPath(file.name).name)
     if warning is None:
         return None
-    return replace(warning, next_step=f"Download {file.store}{file.name}. {warning.next_step}")
+    return replace(warning, next_step=hint(f"Download {plain(file.store + file.name)}.", warning.next_step))
 
 
 def judge_padding(catalogue: Catalogue) -> Iterator[Finding]:
@@ -95,7 +109,7 @@ def judge_padding(catalogue: Catalogue) -> Iterator[Finding]:
         "watch.padded",
         Severity.WARNING if snapshot is good else Severity.INFO,
         summary,
-        plain(warning.next_step),
+        warning.next_step,
         evidence={"files": len(padded), "newest": _file_name(snapshot)},
     )
 
@@ -112,13 +126,13 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
             f"{_file_name(earlier)} ({earlier.manifest.database.revision}). It may be a copy of an old backup, or the "
             "cluster was restored in between"
         )
-        next_step = "If the date is correct, add it to the file name, for example etcd-2026-08-20T03:00:00Z.db"
+        next_step = "If the date is correct, add it to the file name, for example etcd-2026-08-20T03:00:00Z.db."
     elif not catalogue.counts(newest):
         reason = (
-            f"it has {count(newest.manifest.database.live_keys, 'key')} and {_file_name(good)} has "
-            f"{good.manifest.database.live_keys}. The cluster appears to have been bootstrapped again without its data"
+            f"it has {count(newest.manifest.database.live_keys, 'key')}, but {_file_name(good)} has "
+            f"{good.manifest.database.live_keys}. The cluster appears to have been bootstrapped again with empty data"
         )
-        next_step = "Check whether the cluster lost its data, and keep the older backup until you know"
+        next_step = "Check whether the cluster lost its data. Keep the older backup in the meantime."
     else:
         return
     yield Finding(
@@ -141,24 +155,29 @@ def _judge_token(ledger: WatchLedger) -> Iterator[Finding]:
         return
     severity, step = (
         Severity.WARNING,
-        f"Compare the one that the servers have, {_TOKEN_FILE}: etcd-dr watch --token-file FILE",
+        hint(f"Check the token from a server ({_TOKEN_FILE}):", ShellCommand("etcd-dr watch --token-file FILE")),
     )
     if token.is_for_agents:
         summary = (
-            "the token at hand is for agents, and opens none of these backups: a restore needs that of the servers"
+            "the specified token is an agent token and cannot decrypt these backups. A restore requires the server "
+            "token"
         )
     elif token.fits is False:
         summary = (
-            "the server token at hand does not open these backups: their certificates are encrypted with another one"
+            "the specified server token does not match these backups. Their certificates are encrypted with a "
+            "different token"
         )
     else:
         severity = Severity.INFO
-        summary = "a restore of k3s or RKE2 needs the server token beside the backup, and none was compared"
-        step = f"Keep a copy of {_TOKEN_FILE} outside the cluster; compare it: etcd-dr watch --token-file FILE"
+        summary = "restoring a k3s or RKE2 backup requires the server token, but no token was specified to check"
+        step = hint(
+            f"Keep a copy of {_TOKEN_FILE} outside the cluster. Check that the copy matches the backups:",
+            ShellCommand("etcd-dr watch --token-file FILE"),
+        )
     yield Finding("watch.server_token", severity, summary, step, evidence={"needed": ", ".join(token.names)})
 
 
-def _bad_since(newer: tuple[BadFile, ...]) -> Finding:
+def _bad_since(newer: tuple[BadFile, ...], see_files: str) -> Finding:
     newest, first = newer[0], newer[-1]
     kinds = {file.fault for file in newer}
     when = f"{first.taken_at:%A, %Y-%m-%d %H:%M} UTC"
@@ -168,19 +187,21 @@ def _bad_since(newer: tuple[BadFile, ...]) -> Finding:
     elif all(file.is_unread for file in newer):
         summary = f"the {len(newer)} newest files could not be read: {_reason_of(newest)}"
     else:
-        what = _KINDS[newest.fault][1] if len(kinds) == 1 else "files that are of no use"
-        summary = f"the other tool has been writing {what} since {when}: {len(newer)} so far"
+        what = _KINDS[newest.fault][1] if len(kinds) == 1 else "unusable files"
+        summary = f"the backup job has written {len(newer)} {what} since {when}"
     is_serious = len(newer) > 1 and not all(file.may_be_good for file in newer)
     severity = Severity.CRITICAL if is_serious else Severity.WARNING
-    return Finding("watch.bad_files", severity, summary, _step_for(newest), evidence=_evidence(newer))
+    return Finding("watch.bad_files", severity, summary, _step_for(newest, see_files), evidence=_evidence(newer))
 
 
 def _reason_of(file: BadFile) -> str:
     return f"{plain(file.name)}: {plain(file.reason)}"
 
 
-def _step_for(file: BadFile) -> str:
-    return (file.next_step if file.fault == "NOT READ" else "") or _STEPS[file.fault]
+def _step_for(file: BadFile, see_files: str) -> str:
+    if file.fault == "NOT READ" and file.next_step:
+        return file.next_step
+    return hint(_STEPS[file.fault], see_files if file.fault in _FAULTS_WITH_DETAILS else None)
 
 
 def _evidence(files: tuple[BadFile, ...]) -> dict[str, EvidenceValue]:
@@ -215,21 +236,16 @@ class WatchAnswer:
         were read at most; `resting`: how many were left for now, because somebody may be writing to them."""
         good = catalogue.newest_proven
         if good is None:
-            first, *others = map(_beside_the_files, _judge_nothing_good(ledger, limit=limit, resting=resting))
+            first, *others = _judge_nothing_good(ledger, limit=limit, resting=resting)
             return cls(first.summary, (first, *others))
         findings = [*_judge_age(good, now=now, interval=interval, thresholds=thresholds)]
-        findings += map(_beside_the_files, judge_files(ledger, good_at=good.taken_at))
+        findings += judge_files(ledger, good_at=good.taken_at, are_files_listed=True)
         findings += judge_padding(catalogue)
         findings += _explain_newer_files(good, catalogue, now=now)
         if failed_drill is not None:
-            summary = f"a recovery from the newest good one failed: {failed_drill.detail}"
+            summary = f"the drill failed to restore the newest good backup: {failed_drill.detail}"
             findings.append(Finding("drill.failed", Severity.CRITICAL, summary, ""))
         return cls(_summary(good, catalogue, ledger, now=now), tuple(findings))
-
-
-def _beside_the_files(finding: Finding) -> Finding:
-    """Return it for who sees each file already."""
-    return replace(finding, next_step=finding.next_step.removesuffix(_SEE).rstrip(". "))
 
 
 def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Iterator[Finding]:
@@ -237,49 +253,65 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
     read, is_all = len(ledger.faulty), not ledger.beyond_limit
     if read and all(file.fault == "NO KEY" for file in ledger.faulty):
         whose = (
-            "the backup here is"
+            "the only backup is"
             if read == 1 and is_all
-            else f"the {read} {'' if is_all else 'newest '}backups here are"
+            else (f"the {read} {'' if is_all else 'newest '}backups are" if read > 1 else "the newest backup is")
         )
-        summary = f"{whose} encrypted, and no key at hand opens {'it' if read == 1 else 'them'}"
+        summary = f"{whose} encrypted, and no available key can decrypt {for_count(read, 'it', 'them')}"
         yield Finding("watch.bad_files", Severity.UNKNOWN, summary, _STEPS["NO KEY"], evidence=_evidence(ledger.faulty))
         return
     if resting and not read:
         summary = (
-            f"{count(resting, 'file')} written to within the last minute, and nothing else: they may not be whole yet"
+            f"found only {count(resting, 'file')} that {for_count(resting, 'was', 'were')} modified within the last "
+            "minute and may be incomplete"
         )
-        yield Finding("watch.none", Severity.UNKNOWN, summary, "Look again in a minute: etcd-dr watch")
+        yield Finding(
+            "watch.none", Severity.UNKNOWN, summary, hint("Check again in a minute:", ShellCommand("etcd-dr watch"))
+        )
         return
     if read and all(file.is_unread for file in ledger.faulty):
         newest = ledger.faulty[0]
-        summary = f"none of the backups here could be read: {_reason_of(newest)}"
+        summary = f"none of the backups could be read: {_reason_of(newest)}"
         yield Finding(
-            "watch.bad_files", Severity.UNKNOWN, summary, _step_for(newest), evidence=_evidence(ledger.faulty)
+            "watch.bad_files",
+            Severity.UNKNOWN,
+            summary,
+            _step_for(newest, see_files=""),
+            evidence=_evidence(ledger.faulty),
         )
         return
-    step = "Is it the right place? Where each tool leaves its backups: etcd-dr docs watching"
+    step = (
+        "Check that the location is correct. For the default location of each backup tool, see `etcd-dr docs watching`."
+    )
     if not is_all:
-        step = f"Read older ones, too: etcd-dr watch --newest {min(10 * limit, limit + ledger.beyond_limit)}"
-    summary = "there are no backups of etcd here"
+        step = hint(
+            "Check older files as well:",
+            ShellCommand(f"etcd-dr watch --newest {min(10 * limit, limit + ledger.beyond_limit)}"),
+        )
+    summary = "no etcd backups were found in this location"
     if read:
-        summary = f"none of the {read} {'files' if is_all else 'newest files'} here is a good backup"
+        summary = f"found no good backup in the {count(read, 'file' if is_all else 'newest file')} checked"
     yield Finding("watch.none", Severity.CRITICAL, summary, step)
-    yield from judge_files(ledger, good_at=None)
+    yield from judge_files(ledger, good_at=None, are_files_listed=True)
 
 
 def _judge_age(
     good: Snapshot, *, now: datetime, interval: timedelta | None, thresholds: Thresholds
 ) -> Iterator[Finding]:
-    judged = judge_age(good.taken_at, now=now, interval=interval, thresholds=thresholds, is_external=True)
+    judged = judge_age(
+        good.taken_at, now=now, interval=interval, thresholds=thresholds, is_external=True, noun="good backup"
+    )
     if judged.is_well:
         return
-    step, written = "Look at the log of the job that writes them", good.restorable_since
+    step, written = "Check the log of the backup job.", good.restorable_since
     if written - good.taken_at > timedelta(days=1):
-        step = f"Its file was written {hours(now - written)} ago: is the clock right where it was taken, or is it a copy? {step}"
-    summary = judged.summary.replace("newest proven snapshot", "newest good backup")
+        step = (
+            f"The file was written {hours(now - written)} ago, so it may be a copy, or the clock of the machine that "
+            f"took the backup may be wrong. {step}"
+        )
     if interval is None and judged.age is not None:
-        step += ". If the job runs less often than daily, set `schedule` for the cluster in the configuration file"
-    yield Finding("snapshot.stale", judged.severity, summary, step)
+        step += " If the job runs less often than daily, set `schedule` for the cluster in the configuration file."
+    yield Finding("snapshot.stale", judged.severity, judged.summary, step)
 
 
 def _summary(good: Snapshot, catalogue: Catalogue, ledger: WatchLedger, *, now: datetime) -> str:
@@ -289,9 +321,9 @@ def _summary(good: Snapshot, catalogue: Catalogue, ledger: WatchLedger, *, now: 
         fate = (
             "could not be read"
             if all(file.is_unread for file in newer)
-            else f"{'is' if len(newer) == 1 else 'are'} of no use"
+            else f"{for_count(len(newer), 'is', 'are')} unusable"
         )
         return f"the newest good backup is {old} old, and {files} {fate}"
     read = len(catalogue.snapshots) + sum(not file.is_unread for file in ledger.faulty)
     whole = sum(each.is_proven for each in catalogue.snapshots)
-    return f"the newest good backup is {old} old; {whole} of {read} that were read {'is' if read == 1 else 'are'} whole"
+    return f"the newest good backup is {old} old ({whole} of {count(read, 'checked backup')} intact)"

@@ -334,7 +334,7 @@ def _dates(text: str) -> Iterator[NamedTime]:
         midnight = _day(*(int(match[part]) for part in ("year", "month", "day")))
         if midnight is not None:
             time = _with_hour(midnight, match) if match["hour"] else None
-            yield time or NamedTime(midnight, "it were the beginning of that day in UTC", is_day=True)
+            yield time or NamedTime(midnight, "it was taken at 00:00 UTC on that day", is_day=True)
 
 
 def _with_hour(midnight: datetime, match: re.Match[str]) -> NamedTime | None:
@@ -355,7 +355,7 @@ def _with_hour(midnight: datetime, match: re.Match[str]) -> NamedTime | None:
             offset = timedelta(hours=hours, minutes=minutes)
             return NamedTime(local.replace(tzinfo=timezone(-offset if zone[0] == "-" else offset)).astimezone(UTC))
     # Two digits behind a day may be the hour, or count the backups of that day: their order is the same.
-    return NamedTime(local, "the clock that gave it were in UTC", is_day=not match["minute"])
+    return NamedTime(local, "the time is in UTC", is_day=not match["minute"])
 
 
 @dataclass(frozen=True, slots=True)
@@ -379,9 +379,7 @@ class NameFacts:
         """Return it as a clock gave it that was ahead of UTC; an exact time, or a day, stays what it is."""
         if self.taken_at is None or not self.assumption or self.is_rough or not ahead:
             return self
-        return replace(
-            self, taken_at=self.taken_at - ahead, assumption=f"the clock that gave it were at {timezone(ahead)}"
-        )
+        return replace(self, taken_at=self.taken_at - ahead, assumption=f"the time is in {timezone(ahead)}")
 
 
 def read_file_name(path: str) -> NameFacts:
@@ -397,7 +395,9 @@ def read_file_name(path: str) -> NameFacts:
     if name[:1].isdigit():
         folders.append(name.partition(".")[0])  # 2024/01/31.db
     if (time := time_in_folders(folders)) is not None:
-        return replace(known, taken_at=time.moment, assumption="it were that of its folder", is_rough=True)
+        return replace(
+            known, taken_at=time.moment, assumption="the date in the directory name applies to the file", is_rough=True
+        )
     return replace(known, half_date=half_date_in_folders(folders))
 
 
@@ -415,21 +415,25 @@ def _openshift(match: re.Match[str]) -> NameFacts:
         taken_at = datetime.strptime(f"{match['date']} {match['time']}", "%Y-%m-%d %H%M%S").replace(tzinfo=UTC)
     except ValueError:
         return NameFacts(platform="openshift")
-    warning = "cluster-backup.sh was forced while operators were progressing" if match["dirty"] else ""
-    return NameFacts(platform="openshift", taken_at=taken_at, assumption="the node's clock is UTC", warning=warning)
+    warning = (
+        "cluster-backup.sh was run with --force while cluster operators were progressing" if match["dirty"] else ""
+    )
+    return NameFacts(platform="openshift", taken_at=taken_at, assumption="the node's time zone is UTC", warning=warning)
 
 
 def _backup_restore(match: re.Match[str]) -> NameFacts:
     unusable = advice = ""
     if match["kind"] == "Incr":
-        unusable = "a delta snapshot of etcd-backup-restore: changes since a full snapshot, not a database"
+        unusable = "a delta snapshot of etcd-backup-restore, which contains only the changes since a full snapshot"
         advice = f"Import the newest Full-… file before revision {int(match['first'])} instead."
     elif match["kind"] == "Chunk":
-        unusable = "one part of a snapshot of etcd-backup-restore whose upload did not end"
+        unusable = "a chunk of an incomplete etcd-backup-restore upload"
         advice = "Import the newest Full-… file instead."
     elif match["suffix"] == ".Z":
-        unusable = "a full snapshot of etcd-backup-restore in Go's LZW, which no stock program unpacks"
-        advice = "Take another full snapshot with its compression policy set to gzip, and import that."
+        unusable = (
+            "an etcd-backup-restore snapshot compressed with Go's LZW format, which standard tools cannot decompress"
+        )
+        advice = "Set the compression policy to gzip, take a new full snapshot, and import that snapshot."
     return NameFacts(
         "etcd-backup-restore",
         _from_unix(match["unix"]),
@@ -456,27 +460,30 @@ _NAMES: _Names = (
     (
         r"[0-9a-f]{16}-[0-9a-f]{16}\.snap(?:\.db)?(?:\.broken)?",
         NameFacts(
-            unusable="a raft snapshot of etcd, which holds the membership and not the keys",
-            advice="Take the file db beside it, in member/snap.",
+            unusable="an etcd raft snapshot, which contains the cluster membership but no keys",
+            advice="Use the file member/snap/db from the same data directory.",
         ),
     ),
     (
         r"[0-9a-f]{16}-[0-9a-f]{16}\.wal(?:\.broken)?|.*\.wal|\d+\.tmp",
         NameFacts(
-            unusable="a write-ahead log of etcd, which holds raft entries and not the database",
-            advice="Take member/snap/db of the same data directory.",
+            unusable="an etcd write-ahead log, which contains raft entries instead of the database",
+            advice="Use the file member/snap/db from the same data directory.",
         ),
     ),
     (
         r".*\.part(?:\d+)?",
-        NameFacts(warning="etcdctl and talosctl call a file so while they write it: it may be unfinished"),
+        NameFacts(
+            warning="the file may be incomplete: etcdctl and talosctl use the .part suffix while they write a snapshot"
+        ),
     ),
     (
         r"static_kuberesources_.*\.tar\.gz",
         NameFacts(
             platform="openshift",
-            unusable="OpenShift's archive of static pod resources, which goes with a snapshot",
-            advice="Import the file snapshot_….db beside it, and keep this one as well: a restore needs both.",
+            unusable="an OpenShift archive of static pod resources, not a snapshot",
+            advice="Import the snapshot_….db file from the same directory. Keep this archive too, because a restore "
+            "needs both files.",
         ),
     ),
     (

@@ -13,6 +13,8 @@ from pathlib import PurePosixPath
 from shlex import quote
 
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
+from etcd_dr.domain.text import plain
+from etcd_dr.hints import ShellCommand, hint
 
 _EXTRA_BYTES_STAGES = ("padded", "framed")
 _SLICE_STAGES = (*_EXTRA_BYTES_STAGES, "tar")
@@ -56,7 +58,7 @@ def check_padding(stages: Sequence[StageFacts], path: str) -> PaddingWarning | N
     return PaddingWarning(
         code="file.padded",
         summary=f"`etcdutl snapshot restore` rejects this file because of {extra_bytes}",
-        next_step=f"{instruction}: {command}",
+        next_step=hint(f"{instruction}:", ShellCommand(plain(command))),
         command=command,
     )
 
