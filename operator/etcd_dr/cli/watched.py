@@ -18,7 +18,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from etcd_dr.cli.output import STYLE_OF, Cell, NoProgress, Page, facts, table
+from etcd_dr.cli.output import STYLE_OF, Cell, NoProgress, Page, facts, hint_block, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Run
 from etcd_dr.cli.snapshots.show import proven_word
@@ -31,10 +31,11 @@ from etcd_dr.domain.documents import as_document, chosen_document
 from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
 from etcd_dr.domain.snapshots.catalogue import TIME_LABEL, Snapshot
-from etcd_dr.domain.text import count, duration, plain, size, table_age
+from etcd_dr.domain.text import count, duration, for_count, plain, size, table_age
 from etcd_dr.domain.watched.files import OWN_SNAPSHOTS, BadFile, FoundFile, NameGroup
 from etcd_dr.domain.watched.judgement import WatchAnswer, padding_of
 from etcd_dr.errors import EtcdDrError, UsageError
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.wiring import layout_of, open_store, with_watched_files
 from etcd_dr.wiring.toolset import ConfiguredToolset, watch_order
 from etcd_dr.workflows.readiness.terms import StoreReading, readiness_terms
@@ -56,6 +57,7 @@ USUAL_PLACES = (
 )
 """Where RKE2, k3s, rke and OpenShift leave backups on a node. OpenShift has three: by hand, by its
 schedule, and before an upgrade."""
+_WATCH = "etcd-dr watch"
 _NEWEST_BY_HAND = 10
 _WORDS = {Severity.OK: "GOOD", Severity.INFO: "GOOD"}
 _MOST_ROWS = 10
@@ -108,13 +110,18 @@ def _target(run: Run, place: str | None, opened: ExitStack) -> tuple[Target, boo
     directory = said.section.directory
     if directory is not None and not exists(str(directory.path)):
         raise UsageError(
-            "there is no such directory",
+            "the directory does not exist",
             subject=place,
-            next_step="Name the directory or the bucket that the backups lie in. To follow a key of etcd: etcdctl watch KEY",
+            next_step="Specify the directory or bucket that contains the backups. To watch an etcd key instead, use "
+            "`etcdctl watch KEY`.",
         )
     if Path(place).is_file():
         raise UsageError(
-            "is one file", subject=place, next_step=f"Look into it: etcd-dr snapshot status {shlex.quote(place)}"
+            "the path is a file, not a directory",
+            subject=place,
+            next_step=hint(
+                "To inspect a single file, run:", ShellCommand(f"etcd-dr snapshot status {shlex.quote(place)}")
+            ),
         )
     is_one = config is None or run.options.cluster is not None or len(config.clusters) == 1
     base = run.target_for_files() if is_one else Target(encryption=run.encryption())
@@ -131,17 +138,21 @@ def _configured(run: Run) -> Target:
     watched = [cluster.name for cluster in config.clusters if cluster.watch is not None] if config is not None else []
     if run.options.cluster is None and len(watched) > 1:
         raise UsageError(
-            f"the configuration watches the backups of {len(watched)} clusters: {', '.join(watched)}",
-            next_step=f"Say which one: etcd-dr watch --cluster {watched[0]}",
+            f"external backups are configured for {len(watched)} clusters: {', '.join(watched)}",
+            next_step=hint("Specify the cluster:", ShellCommand(f"etcd-dr watch --cluster {watched[0]}")),
         )
     if run.options.cluster is None:
         run = replace(run, options=run.options.but(cluster=watched[0]), _read={})
     target = run.target()
     if target.watch is None:
         raise UsageError(
-            "takes its own snapshots: no other tool's are watched",
+            "no external backups are configured for this cluster, because etcd-dr takes its snapshots",
             subject=f"cluster {target.name}",
-            next_step=f"See them: etcd-dr snapshot list --cluster {target.name}. Watched are: {', '.join(watched)}",
+            next_step=hint(
+                "List the cluster's snapshots:",
+                ShellCommand(f"etcd-dr snapshot list --cluster {target.name}"),
+                f"Clusters with external backups: {', '.join(watched)}.",
+            ),
         )
     return target
 
@@ -151,9 +162,13 @@ def _usual_place() -> str:
     found = max(filter(is_directory, USUAL_PLACES), key=_written_last, default=None)
     if found is None:
         raise UsageError(
-            "no backups are known on this machine, or only root may look at them",
-            next_step="Say where they lie: etcd-dr watch /DIRECTORY, or etcd-dr watch s3://BUCKET/PREFIX. On a server of k3s or "
-            "RKE2 run it as root",
+            "no known backup directory was found on this machine, or access requires root",
+            next_step=hint(
+                "On a k3s or RKE2 server, run the command as root. Otherwise, specify the directory or bucket that "
+                "contains the backups:",
+                ShellCommand("etcd-dr watch /DIRECTORY"),
+                ShellCommand("etcd-dr watch s3://BUCKET/PREFIX"),
+            ),
             context={"looked_at": ", ".join(USUAL_PLACES)},
         )
     return found
@@ -270,7 +285,12 @@ class _Watched:
 
     def here(self, next_step: str) -> str:
         """Return a step whose commands name the place."""
-        return next_step.replace("etcd-dr watch", f"etcd-dr watch{self.said}")
+        return hint(*(self._with_location(part) for part in hint_parts(next_step)))
+
+    def _with_location(self, part: str | ShellCommand) -> str | ShellCommand:
+        if isinstance(part, ShellCommand) and part.text.split()[:2] == _WATCH.split():
+            return ShellCommand(f"{_WATCH}{self.said}{part.text.removeprefix(_WATCH)}")
+        return part
 
 
 def _document(found: _Watched, answer: WatchAnswer) -> dict[str, Any]:
@@ -313,19 +333,19 @@ def _file_document(each: Snapshot | BadFile) -> dict[str, Any]:
 def _page(run: Run, found: _Watched, answer: WatchAnswer) -> Page:
     word = _WORDS.get(answer.severity, answer.severity.value.upper())
     yield f"{word}: {answer.summary}", STYLE_OF[answer.severity]
-    yield f"in {found.url}"
+    yield f"location: {found.url}"
     if files := found.files:
-        headings = ("TAKEN (UTC)", "AGE", "REVISION", "KEYS", "DATABASE", "PROVEN", "FILE")
+        headings = ("TAKEN (UTC)", "AGE", "REVISION", "KEYS", "DATABASE", "VERIFIED", "FILE")
         yield ["", table(headings, (_row(each, found.now) for each in files[: found.most_rows]), right=headings[1:5])]
     for finding in answer.findings:
-        step = f"next: {run.paste.completed(found.here(finding.next_step))}" if finding.next_step else ""
+        step = run.paste.completed(found.here(finding.next_step))
         if finding.summary == answer.summary:  # it stands at the top
-            yield ["", step]
+            yield ["", hint_block(step)]
             continue
         head = (finding.severity.value.upper(), STYLE_OF[finding.severity])
-        yield ["", facts([(head, finding.summary), *([("", step)] if step else [])])]
+        yield ["", facts([(head, finding.summary)]), hint_block(step, label="  next: ")]
     if notes := [*_unread(found), *_notes(found)]:
-        yield ["", map(run.paste.completed, notes)]
+        yield ["", *(hint_block(run.paste.completed(note), label="") for note in notes)]
 
 
 def _row(each: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
@@ -340,36 +360,53 @@ def _row(each: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
 def _notes(found: _Watched) -> Iterator[str]:
     ledger, good = found.outcome.ledger, found.outcome.catalogue.newest_proven
     if ledger.server_token is not None and ledger.server_token.fits:
-        yield "the server token at hand is the one that a restore needs"
+        yield "the server token matches the backups"
     if good is not None and good.manifest.labels.get(TIME_LABEL) == "present":
-        yield "the newest good one is dated ahead of this machine's clock, so its age is a guess. Compare the clocks: timedatectl"
+        yield hint(
+            "the newest good backup is dated in the future, so its age is an estimate. Compare the clocks of both "
+            "machines:",
+            ShellCommand("timedatectl"),
+        )
     if isinstance(found.drilled, EtcdDrError):
-        yield f"not rehearsed: {found.drilled}. {found.drilled.next_step}"
+        yield hint(f"cannot run the drill: {found.drilled}.", found.drilled.next_step)
     elif found.drilled is not None and found.drilled.is_restorable:
         took = duration(timedelta(seconds=found.restored_seconds or found.drilled.duration_seconds))
-        yield f"rehearsed: etcd {found.drilled.record.started_with} served the newest good one after {took}"
+        yield f"drill passed: etcd {found.drilled.record.started_with} served the newest good backup after {took}"
     elif good is not None and found.drilled is None:
-        yield found.here("would it restore? Try it on a throw-away etcd: etcd-dr watch --drill")
+        yield found.here(
+            hint("To test a restore on a temporary etcd member, run:", ShellCommand("etcd-dr watch --drill"))
+        )
     if not found.is_kept:
-        yield "have them watched day and night, with alerts: etcd-dr docs watching"
+        yield "To monitor these backups continuously with alerts, see `etcd-dr docs watching`."
 
 
 def _unread(found: _Watched) -> Iterator[str]:
     """Yield what is not in the table, and why."""
     ledger, resting, more = found.outcome.ledger, found.outcome.survey.resting_soon, len(found.files) - found.most_rows
     if more > 0:
-        yield f"{count(more, 'older file')} read and not shown: etcd-dr snapshot list"
+        yield hint(
+            f"{count(more, 'older file')} checked but not shown. To list all backups, run:",
+            ShellCommand("etcd-dr snapshot list"),
+        )
     if ledger.beyond_limit:
-        every = found.here(f"etcd-dr watch --newest {found.limit + ledger.beyond_limit}")
-        yield f"{count(ledger.beyond_limit, 'older file')} not read; all of them: {every}"
+        every = found.here(
+            hint(
+                "To check all files, run:", ShellCommand(f"etcd-dr watch --newest {found.limit + ledger.beyond_limit}")
+            )
+        )
+        yield f"{count(ledger.beyond_limit, 'older file')} not checked. {every}"
     if resting:
         names = ", ".join(
             [*(file.name for file in resting[:_MOST_RESTING]), *(["…"] if resting[_MOST_RESTING:] else [])]
         )
-        yield f"left for now, because written to within the last minute: {count(len(resting), 'file')}: {names}"
+        yield f"skipped {count(len(resting), 'file')} modified within the last minute: {names}"
     for what, number in ledger.passed_over.items():
         if what == OWN_SNAPSHOTS and found.said:
-            yield f"{count(number, 'file')} here {'belongs' if number == 1 else 'belong'} to snapshots of etcd-dr, which tells more of them: etcd-dr snapshot list --store{found.said}"
+            yield hint(
+                f"{count(number, 'file')} {for_count(number, 'belongs', 'belong')} to snapshots created by etcd-dr. "
+                "For details, run:",
+                ShellCommand(f"etcd-dr snapshot list --store{found.said}"),
+            )
         else:
             shown = [plain(file.name) for file in ledger.skipped if file.skip_reason == what][:_MAX_SKIPPED_NAMES]
             examples = f" ({', '.join(shown)}{', …' if number > len(shown) else ''})" if shown else ""

@@ -35,6 +35,7 @@ from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
 from etcd_dr.domain.text import count, size
 from etcd_dr.domain.text import moment as moment_words
 from etcd_dr.errors import SnapshotNotFound, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import FileSink, check_new_directory, whole_file
 from etcd_dr.wiring.toolset import make_decoder
 from etcd_dr.workflows.snapshots.companions import extract_companions, read_companions
@@ -50,19 +51,21 @@ _NAMED_BY_K3S = re.compile(r".+-[0-9a-f]{8}", re.ASCII)
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 _BLOCK_BYTES = 1 << 20
 _RAISES_NOTHING = (
-    "This raises no revisions, so controllers would miss changes without a word: fetch the file with --raised first."
+    "This command does not bump the revision, so controllers would silently miss changes. Fetch the file with "
+    "--raised first."
 )
 _LARGER_THAN_QUOTA = (
-    "the changes made the file larger than etcd's default quota (2 GiB), at which every write is refused: start the restored member "
-    "with a larger --quota-backend-bytes, or run `etcdctl defrag` on it before anything writes"
+    "With the changes applied, the file exceeds etcd's default quota (2 GiB), so etcd would reject all writes. "
+    "Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` on it before any client "
+    "writes."
 )
 
 
 def fetch(run: Run, options: SnapshotFetch) -> None:
     if options.to is None and (options.companions is None or options.raised):
         raise UsageError(
-            "says not what to fetch",
-            next_step="Name --to FILE, --companions DIRECTORY, or both: etcd-dr snapshot fetch --help",
+            "no destination was specified",
+            next_step="Specify --to FILE, --companions DIRECTORY, or both. See `etcd-dr snapshot fetch --help`.",
         )
     selector = parse_choice(options.meant, default=only_trusted(options.trust_unsigned, instead_of="latest-verified"))
     files: FileSink = PartFiles()
@@ -133,14 +136,14 @@ def _answer(
 
     def rows() -> Iterator[tuple[str, Cell]]:
         if built is not None:
-            yield "moment", f"{moment_words(built.at)}, when its last change came"
-            yield "built of", f"{chosen.id} and {count(built.changes, 'change')} behind it"
+            yield "point in time", f"{moment_words(built.at)} (time of the last change)"
+            yield "built from", f"{chosen.id} and {count(built.changes, 'later change')}"
         else:
             yield "snapshot", str(chosen.id)
-        yield "revision", f"{revision}, raised by {raised_by}" if raised_by else revision
+        yield "revision", f"{revision}, bumped by {raised_by}" if raised_by else revision
         if fetched is not None:
             yield "file", f"{'standard output' if is_piped else fetched.path}, {size(fetched.size_bytes)}"
-            yield "digest", f"{fetched.digest}{'' if built or raised_by else ', as the manifest says'}"
+            yield "checksum", f"{fetched.digest}{'' if built or raised_by else ' (matches the manifest)'}"
         if restore is not None:
             for name, command in (restore.of_members or {"": restore.command}).items():
                 yield f"restore {name}".rstrip(), (command, "whole")
@@ -149,7 +152,7 @@ def _answer(
             built.size_bytes, snapshot_bytes=chosen.manifest.database.size_bytes
         ):
             yield "quota", _LARGER_THAN_QUOTA
-        yield from (("companion", str(path)) for path in extracted)
+        yield from (("companion file", str(path)) for path in extracted)
 
     run.answer(as_document(document), lambda: facts(rows()))
 
@@ -230,25 +233,29 @@ def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalo
     server = EtcdVersion.parse(snapshot.manifest.source.etcd_version or "")
     bump = bump_for(fetched.revision, snapshots=catalogue.snapshots, until=place.context.clock.now())
     program, options = restore_by_hand(server, bump_revision=bump)
-    left = f". {LEFT_BY_34}" if restore_tool(server) == "etcdctl" else ""
+    left = f" {LEFT_BY_34}." if restore_tool(server) == "etcdctl" else ""
     command = " ".join(
         [f"{program} snapshot restore {file} --data-dir NEW-DIRECTORY", *(() if fetched.raised_by else options)]
     )
     if fetched.raised_by:
-        note = "its revisions are raised already"
+        note = "The revision in this file is already bumped."
     elif options:
-        note = "with a higher revision: watchers and caches of Kubernetes would miss changes otherwise"
+        note = "The command bumps the revision, so that Kubernetes watchers and caches do not miss changes."
     else:
         note = (
-            f"etcd {server} cannot raise the revision, so watchers and caches of Kubernetes will miss changes: fetch the file with --raised, "
-            f"or restore it with 3.4.27, 3.5.10 or later and --bump-revision {bump} --mark-compacted"
+            f"etcd {server} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
+            f"file with --raised, or restore it with 3.4.27, 3.5.10 or later and --bump-revision {bump} "
+            "--mark-compacted."
         )
     topology, token = snapshot.manifest.topology, f"restored-{place.context.clock.now():%Y%m%dT%H%M%SZ}"
     if sum(not member.is_learner for member in topology) < 2:
         return _ByHand(command, note + left)
     of_members = {name: " ".join([command, *words]) for name, words in membership_options(topology, token).items()}
-    together = "Each on its own node, with a copy of the file: stop etcd on all, move its old data aside, and start all"
-    return _ByHand(command, f"{note}{left}. {together}", of_members)
+    together = (
+        "Copy the file to every node. Stop etcd on all nodes and move the old data aside. Run each command on its "
+        "own node, then start etcd on all nodes."
+    )
+    return _ByHand(command, f"{note}{left} {together}", of_members)
 
 
 def _own_restore(file: Path, snapshot: Snapshot, server: Server | None) -> tuple[str, str] | None:
@@ -260,19 +267,28 @@ def _own_restore(file: Path, snapshot: Snapshot, server: Server | None) -> tuple
     if manifest.source.platform == "talos":
         return (
             f"talosctl -e NODE -n NODE bootstrap --recover-from={quote(str(file))}",
-            "For one node, once etcd is wiped on all of them. Every step: etcd-dr docs talos",
+            (
+                "Run this command for one node only, after you have wiped etcd on all nodes. For the full "
+                "procedure, see `etcd-dr docs talos`."
+            ),
         )
     if "k0s_backup_" in (manifest.source.original_name or "") or (server is not None and server.distribution is K0S):
         return (
             f"cp {quote(str(file))} k0s/etcd-snapshot.db && (cd k0s && tar -czf ../raised.tar.gz *) && k0s restore raised.tar.gz",
-            "For a new controller, with k0s/ the unpacked backup; the others join it anew. Every step: etcd-dr docs watching",
+            (
+                "Run this command on a new controller, with the backup extracted to k0s/. Then rejoin the other "
+                "controllers. For the full procedure, see `etcd-dr docs watching`."
+            ),
         )
     server = server or _server_of(file, manifest)
     if server is None:
         return None
     return (
         server.restore(str(file)),
-        "For one server, while all of them are stopped; the others join it anew. Every step: etcd-dr docs watching",
+        (
+            "Stop all servers, and run this command on one server only. Then rejoin the other servers. For the full "
+            "procedure, see `etcd-dr docs watching`."
+        ),
     )
 
 
@@ -290,9 +306,10 @@ def _server_of(file: Path, manifest: Manifest) -> Server | None:
 def _refuse_terminal(stream: TextIO) -> None:
     if stream.isatty():
         raise UsageError(
-            "standard output is a terminal, and the snapshot is binary and holds every Secret of the cluster",
+            "refusing to write the snapshot to a terminal: it is binary and contains all of the cluster's Secrets",
             subject="--to -",
-            next_step="Name a file instead: --to etcd.db, or lead the output into a program or a file: --to - > etcd.db",
+            next_step="Specify a file (--to etcd.db), or redirect the output to a file or a program (--to - > "
+            "etcd.db).",
         )
 
 
@@ -304,9 +321,12 @@ def check_file(to: Path) -> None:
         return
     if not stat.S_ISREG(mode) and not stat.S_ISDIR(mode):
         raise UsageError(
-            "is a device or a pipe, and a snapshot is written as a file",
+            "the destination is a device or a pipe, not a regular file",
             subject=str(to),
-            next_step=f"Lead standard output there: etcd-dr snapshot fetch --to - > {to}",
+            next_step=hint(
+                "Write to standard output and redirect it:",
+                ShellCommand(f"etcd-dr snapshot fetch --to - > {quote(str(to))}"),
+            ),
         )
 
 
@@ -330,7 +350,7 @@ class _StandardOutput:
 
     @property
     def path(self) -> Path:
-        raise AssertionError("what was written to standard output is gone")
+        raise AssertionError("standard output has no path")
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         waiting = self._held + bytes(data)
@@ -358,9 +378,9 @@ def _companions(place: Place, chosen: Snapshot, directory: Path) -> tuple[Compan
     stored = chosen.manifest.companions
     if stored is None:
         raise SnapshotNotFound(
-            "has no companions: none were configured when it was taken",
+            "the snapshot has no companion files, because none were configured when it was taken",
             subject=str(chosen.id),
-            next_step="See how they are stored beside the database: etcd-dr docs companions",
+            next_step="To store companion files with future snapshots, see `etcd-dr docs companions`.",
         )
     check_new_directory(directory.absolute())
     decoder = make_decoder(place.target.encryption, tools=place.target.tools)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from etcd_dr.cli.output import STYLE_OF, Page
+from etcd_dr.cli.output import STYLE_OF, Page, hint_block
 from etcd_dr.cli.run import Run
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 
@@ -16,7 +16,7 @@ def hidden_page(run: Run, catalogue: Catalogue) -> Page:
     """Yield a warning if snapshots are hidden, or if that cannot be checked."""
     if (finding := _find(catalogue)) is not None:
         yield f"warning: {finding.summary}", STYLE_OF[finding.severity]
-        yield f"  next: {run.paste.completed(finding.next_step)}"
+        yield hint_block(run.paste.completed(finding.next_step), label="  next: ")
 
 
 def hidden_document(run: Run, catalogue: Catalogue) -> dict[str, str] | None:

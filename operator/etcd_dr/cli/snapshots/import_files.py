@@ -8,7 +8,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from etcd_dr.cli.output import Cell, Page, facts
+from etcd_dr.cli.output import Cell, Page, facts, hint_block
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, open_place
 from etcd_dr.cli.snapshots.save import parse_labels
@@ -16,9 +16,10 @@ from etcd_dr.cli.snapshots.show import proven_word
 from etcd_dr.commands import SnapshotImport
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.snapshots.selection import parse_moment
-from etcd_dr.domain.text import moment, size
+from etcd_dr.domain.text import count, moment, size
 from etcd_dr.domain.watched.files import FoundFile, with_clocks
 from etcd_dr.errors import EtcdDrError, FileUnreadable, TimeUnknown, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.commit import check_can_store
 from etcd_dr.workflows.watched.import_file import (
@@ -33,7 +34,12 @@ from etcd_dr.workflows.watched.import_file import (
 
 def import_(run: Run, options: SnapshotImport) -> int:
     if not options.files and not options.stored_object:
-        raise UsageError("no file is named", next_step="Such as: etcd-dr snapshot import ./snapshot.db")
+        raise UsageError(
+            "no file was specified",
+            next_step=hint(
+                "Specify the file to import, for example:", ShellCommand("etcd-dr snapshot import ./snapshot.db")
+            ),
+        )
     when = parse_moment(options.taken_at).moment if options.taken_at is not None else None
     labels = parse_labels(options.label)
     with stopped_by_signals() as switch, open_place(run, run.context(switch, is_awaited=False)) as place:
@@ -52,11 +58,11 @@ def import_(run: Run, options: SnapshotImport) -> int:
                 yield ""
             yield facts(_facts(name, outcome))
             for warning in outcome.warnings:
-                yield f"warning: {warning}"
+                yield hint_block(run.paste.completed(warning), label="warning: ")
         for name, error in refused:
             yield f"not imported: {name}: {error.message}"
             if isinstance(error, TimeUnknown):
-                yield f"  next: {run.paste.completed(error.next_step)}"
+                yield hint_block(run.paste.completed(error.next_step), label="  next: ")
 
     run.answer(document, page)
     return refused[0][1].exit_status if refused else 0
@@ -110,7 +116,7 @@ def _dated(order: ImportOrder, files: Iterable[FoundFile]) -> dict[str, ImportOr
 def _facts(name: str, outcome: ImportOutcome) -> Iterator[tuple[str, Cell]]:
     manifest, database = outcome.snapshot.manifest, outcome.snapshot.manifest.database
     yield "file", f"{name}, {' in '.join(reversed(outcome.layers))}" if outcome.layers else name
-    yield "snapshot", manifest.id if outcome.is_new else f"{manifest.id}, which was in the store already"
+    yield "snapshot", manifest.id if outcome.is_new else f"{manifest.id} (already in the store)"
     yield "taken", moment(manifest.taken_at)
-    yield "revision", f"{database.revision}, {database.live_keys} live keys, {size(database.size_bytes)}"
-    yield "proven", proven_word(outcome.snapshot)
+    yield "revision", f"{database.revision}, {count(database.live_keys, 'live key')}, {size(database.size_bytes)}"
+    yield "verified", proven_word(outcome.snapshot)

@@ -12,7 +12,7 @@ from functools import partial
 
 from pydantic import ValidationError
 
-from etcd_dr.cli.output import Cell, Page, table
+from etcd_dr.cli.output import Cell, Page, hint_block, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, confirm, open_place
 from etcd_dr.cli.snapshots.show import choose, parse_choice
@@ -27,6 +27,7 @@ from etcd_dr.domain.snapshots.catalogue import Pin, Snapshot
 from etcd_dr.domain.snapshots.retention import RetentionDecision, RetentionPolicy
 from etcd_dr.domain.text import ago, count, plain, size, table_age
 from etcd_dr.errors import UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.index import renew_index
@@ -60,7 +61,7 @@ def unpin(run: Run, options: SnapshotUnpin) -> None:
         chosen = choose(run, catalogue, selector, uses_content=False)
         was_pinned = chosen.pin is not None
         if was_pinned and not options.dry_run:
-            confirm(run, f"{chosen.id} is going to be unpinned", cluster=place.cluster, yes=options.yes)
+            confirm(run, f"Snapshot {chosen.id} will be unpinned", cluster=place.cluster, yes=options.yes)
             was_pinned = unpin_snapshot(place.archive, chosen.id)
     text = f"{chosen.id} is no longer pinned" if was_pinned else f"{chosen.id} was not pinned"
     _answer(run, chosen, text, was_pinned=was_pinned, dry_run=options.dry_run)
@@ -115,22 +116,22 @@ def prune(run: Run, options: SnapshotPrune) -> int:
     def page() -> Page:
         if decisions:
             rows = (_row(each, spared.get(each.id), now) for each in decisions)
-            yield table(("ID", "AGE", "", "BECAUSE"), rows, right=("AGE",))
+            yield table(("ID", "AGE", "", "REASON"), rows, right=("AGE",))
         else:
-            yield f"no snapshots of {outcome.plan.cluster}"
+            yield f"no snapshots found for cluster {outcome.plan.cluster}"
         for action, each in uploads:
             yield f"{each.name}: {action}: {each.reason}"
         for gone in outcome.changes:
             until = f"{gone.segments[-1].name.until:%Y-%m-%d %H:%M} UTC"
-            yield f"log of changes until {until}, {size(gone.size_bytes)}: remove: {gone.reason}"
+            yield f"change log up to {until} ({size(gone.size_bytes)}): remove: {gone.reason}"
         for entry in outcome.plan.unreadable:
-            yield f"{entry.name}: left alone: {entry.reason}"
+            yield f"{entry.name}: skipped: {entry.reason}"
         if failure is not None:
-            yield f"refused: {failure}"
-            yield f"  next: {run.paste.completed(failure.next_step)}"
+            yield f"failed to remove: {failure}"
+            yield hint_block(run.paste.completed(failure.next_step), label="  next: ")
         told = f"{count(len(outcome.removed), 'snapshot')} {'would be ' if options.dry_run else ''}removed"
         kept = len(outcome.plan.kept) + len(spared)
-        yield f"{told}, {size(outcome.freed_bytes)}; {kept} kept"
+        yield f"{told} ({size(outcome.freed_bytes)}), {kept} kept"
 
     run.answer(as_document(document), page)
     return failure.exit_status if failure is not None else 0
@@ -146,7 +147,7 @@ def _policy(target: Target, said: dict[str, int | str]) -> RetentionPolicy:
         section.check_against(target.schedule)
     except ValueError as error:
         said_of_it = "; ".join(complaints(error)) if isinstance(error, ValidationError) else str(error)
-        raise UsageError(said_of_it, subject="the --keep options") from error
+        raise UsageError(said_of_it, subject="--keep options") from error
     return section.policy
 
 
@@ -165,7 +166,8 @@ def _prune(
         gone = {decision.id for decision in planned.removed}
         if lost := moments_without(read_change_log(archive), catalogue.snapshots, gone):
             run.note(
-                f"{_without_moments(lost)}. To keep what it needs, name the operator's configuration: --config FILE"
+                f"{_without_moments(lost)}. To keep the snapshots that the change log needs, specify the operator's "
+                "configuration with --config FILE"
             )
     if options.dry_run:
         return planned, leftovers
@@ -174,9 +176,12 @@ def _prune(
         if leftovers.removed:
             what += f" and {count(len(leftovers.removed), 'interrupted upload')}"
         if planned.changes:
-            what += f" and {size(sum(each.size_bytes for each in planned.changes))} of the log of changes"
+            what += f" and {size(sum(each.size_bytes for each in planned.changes))} of the change log"
         confirm(
-            run, f"{what} of {place.cluster} are going to be removed for good", cluster=place.cluster, yes=options.yes
+            run,
+            f"{what} of cluster {place.cluster} will be permanently deleted",
+            cluster=place.cluster,
+            yes=options.yes,
         )
     return retain(), sweep(dry_run=False)
 
@@ -185,7 +190,7 @@ def _row(decision: RetentionDecision, spared_because: str | None, now: datetime)
     reasons = spared_because or "; ".join(map(str, decision.reasons))
     action: Cell = "keep"
     if not decision.is_kept:
-        action = ("spared", "doubtful") if spared_because else ("remove", "bad")
+        action = ("skipped", "doubtful") if spared_because else ("remove", "bad")
     return str(decision.id), table_age(decision.snapshot.taken_at, now=now), action, reasons
 
 
@@ -210,8 +215,11 @@ def delete(run: Run, options: SnapshotDelete) -> None:
         if lost:
             run.note(_without_moments(lost))
         if not options.dry_run:
-            what = f"{chosen.id}, taken {ago(chosen.taken_at, now=now)}, revision {chosen.manifest.database.revision}"
-            confirm(run, f"{what}, is going to be deleted for good", cluster=place.cluster, yes=options.yes)
+            what = (
+                f"Snapshot {chosen.id} (taken {ago(chosen.taken_at, now=now)}, revision "
+                f"{chosen.manifest.database.revision})"
+            )
+            confirm(run, f"{what} will be permanently deleted", cluster=place.cluster, yes=options.yes)
             freed_bytes = delete_snapshot(archive, chosen, catalogue, force=options.force, by=whoami()).freed_bytes
     moments = [{"since": since, "until": until} for since, until in lost]
     document = {"snapshot": chosen, "freed_bytes": freed_bytes, "dry_run": options.dry_run, "moments_lost": moments}
@@ -220,20 +228,23 @@ def delete(run: Run, options: SnapshotDelete) -> None:
 
 def _without_moments(lost: Sequence[tuple[datetime, datetime]]) -> str:
     times = " and ".join(f"from {since:%Y-%m-%d %H:%M} until {until:%Y-%m-%d %H:%M} UTC" for since, until in lost)
-    return f"the log of changes needs what goes: after that, no moment {times} can be had any more"
+    return f"after this deletion, point-in-time recovery will no longer be possible {times}"
 
 
 def _acknowledge(run: Run, place: Place, snapshot_id: SnapshotId, options: SnapshotDelete) -> None:
     if not options.dry_run:
-        what = f"{snapshot_id} has vanished from the store; that you know of it is going to be recorded, and it is reported no more"
+        what = (
+            f"Snapshot {snapshot_id} is missing from the store. Its removal will be acknowledged, and it will no "
+            "longer be reported"
+        )
         confirm(run, what, cluster=place.cluster, yes=options.yes)
         acknowledge_vanished(place.archive, snapshot_id, by=whoami())
-    text = f"{snapshot_id} {'would be' if options.dry_run else 'is'} reported no more"
+    text = f"{snapshot_id} {'would' if options.dry_run else 'will'} no longer be reported as missing"
     run.answer({"id": str(snapshot_id), "was_vanished": True, "freed_bytes": 0, "dry_run": options.dry_run}, text)
 
 
 def _deleted(snapshot_id: SnapshotId, freed_bytes: int, *, dry_run: bool) -> str:
-    return f"{snapshot_id} {'would be deleted' if dry_run else 'is deleted'}, {size(freed_bytes)}"
+    return f"{snapshot_id} {'would be deleted' if dry_run else 'was deleted'} ({size(freed_bytes)})"
 
 
 def _whole_id(meant: Meant) -> SnapshotId:
@@ -241,8 +252,10 @@ def _whole_id(meant: Meant) -> SnapshotId:
         if meant.snapshot is not None and meant.at is None and meant.revision is None:
             return SnapshotId.parse(meant.snapshot)
     raise UsageError(
-        "--broken needs the whole id of one snapshot",
-        next_step="Take the id from the lines that begin with `unreadable`: etcd-dr snapshot list",
+        "--broken requires the full ID of a snapshot",
+        next_step=hint(
+            "Use an ID from a line that starts with `unreadable` in this list:", ShellCommand("etcd-dr snapshot list")
+        ),
     )
 
 
@@ -250,10 +263,15 @@ def _delete_broken(run: Run, place: Place, snapshot_id: SnapshotId, options: Sna
     fault = check_broken(place.archive, snapshot_id, force=options.force)
     freed_bytes = sum(stored.size_bytes for stored in place.store.list(place.layout.folder(snapshot_id)))
     if not options.dry_run:
-        what = f"what is left of {snapshot_id} ({size(freed_bytes)}), whose manifest cannot be read: {fault},"
-        confirm(run, f"{what} is going to be deleted for good", cluster=place.cluster, yes=options.yes)
+        what = f"Snapshot {snapshot_id} has an unreadable manifest ({fault})."
+        confirm(
+            run,
+            f"{what} Its remaining objects ({size(freed_bytes)}) will be permanently deleted",
+            cluster=place.cluster,
+            yes=options.yes,
+        )
         freed_bytes = delete_broken(place.archive, snapshot_id, force=options.force, by=whoami()).freed_bytes
     run.answer(
         {"id": str(snapshot_id), "fault": fault, "freed_bytes": freed_bytes, "dry_run": options.dry_run},
-        f"{_deleted(snapshot_id, freed_bytes, dry_run=options.dry_run)} ({plain(fault)})",
+        f"{_deleted(snapshot_id, freed_bytes, dry_run=options.dry_run)}: {plain(fault)}",
     )

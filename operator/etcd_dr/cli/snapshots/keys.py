@@ -24,29 +24,30 @@ from etcd_dr.domain.documents import as_document, time_document
 from etcd_dr.domain.signatures import Standing, Vouching
 from etcd_dr.domain.snapshots.catalogue import RemovedSnapshot, Snapshot
 from etcd_dr.domain.snapshots.selection import parse_selector
-from etcd_dr.domain.text import count, table_age
+from etcd_dr.domain.text import count, for_count, table_age
 from etcd_dr.errors import FileUnreadable, ProofFailed, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 from etcd_dr.workflows.snapshots.removal import write_line
 from etcd_dr.workflows.snapshots.sign import Examined, check_signer, examine, find_removed, find_unsigned, vouch_for
 
 _HOW_TO_ENCRYPT = """\
-The private key is in {file}. Keep a copy of it outside this cluster.
+Wrote the private key to {file}. Keep a copy of it outside this cluster.
 
-In the configuration of what saves snapshots (on a command line: --recipient, and the public key):
+Add the public key to the configuration wherever snapshots are taken, or specify it with --recipient:
 
 encryption:
   recipients:
     - {public}"""
 _HOW_TO_SIGN = """\
-The private key is in {file}, the public one in {beside}.
+Wrote the private key to {file} and the public key to {public_file}.
 
-In the configuration of what saves snapshots:
+Add the private key to the configuration wherever snapshots are taken:
 
 trust:
   signing_key: {path}
 
-And wherever snapshots are restored, once those that you have are signed (etcd-dr snapshot sign):
+Sign your existing snapshots with `etcd-dr snapshot sign`. Then add the public key wherever snapshots are restored:
 
 trust:
   signers:
@@ -60,7 +61,9 @@ def keygen(run: Run, options: Keygen) -> None:
         return
     if options.signing and options.post_quantum:
         raise UsageError(
-            "contradicts --signing: it is for encryption", subject="--post-quantum", next_step="Leave one out."
+            "a post-quantum key is for encryption and cannot be combined with --signing",
+            subject="--post-quantum",
+            next_step="Specify only one of these options.",
         )
     file = options.file
     public, private = _signing_pair() if options.signing else _encryption_pair(post_quantum=options.post_quantum)
@@ -72,7 +75,7 @@ def keygen(run: Run, options: Keygen) -> None:
         beside = file.with_name(f"{file.name}.pub")
         _write_new({file: (private, 0o600), beside: (f"{public}\n", 0o644)})
         document = {"file": str(file), "public_key_file": str(beside), "signer": public}
-        what_next = _HOW_TO_SIGN.format(file=file, beside=beside, path=file.absolute(), public=public)
+        what_next = _HOW_TO_SIGN.format(file=file, public_file=beside, path=file.absolute(), public=public)
     else:
         _write_new({file: (private, 0o600)})
         document = {"file": str(file), "recipient": public}
@@ -80,7 +83,8 @@ def keygen(run: Run, options: Keygen) -> None:
 
     def tell() -> None:
         run.screen.write(f"{public}\n")  # alone on standard output, for $(...)
-        run.note(what_next)
+        for line in what_next.split("\n"):  # one by one, because a hint has no empty lines
+            run.note(line)
 
     run.answer(document, tell)
 
@@ -94,7 +98,7 @@ def _public_half(file: Path) -> str:
         text = file.read_bytes()  # once: it may be a pipe
     except OSError as error:
         raise FileUnreadable(
-            f"cannot be read: {error.strerror}", subject=str(file), next_step="Name a private key."
+            f"cannot read the file: {error.strerror}", subject=str(file), next_step="Specify a private key file."
         ) from error
     if found := re.search(rb"AGE-SECRET-KEY-1[A-Z0-9]+", text):
         from pyrage import IdentityError, x25519
@@ -150,24 +154,27 @@ def _opened(path: Path, mode: int) -> int:
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     except FileExistsError as error:
         raise UsageError(
-            "is there already, and may be a key that snapshots need; it was left as it is",
+            "the file already exists and was not overwritten, because it may be a key that existing snapshots need",
             subject=str(path),
-            next_step="Name another file: etcd-dr keygen --to NEW-FILE",
+            next_step=hint("Specify a different file:", ShellCommand("etcd-dr keygen --to NEW-FILE")),
         ) from error
     except OSError as error:
         raise UsageError(
-            f"cannot be written: {error.strerror}",
+            f"cannot write the file: {error.strerror}",
             subject=str(path),
-            next_step="Name another file: etcd-dr keygen --to NEW-FILE",
+            next_step=hint("Specify a different file:", ShellCommand("etcd-dr keygen --to NEW-FILE")),
         ) from error
 
 
 def sign(run: Run, options: SnapshotSign) -> int:
     if bool(options.snapshots) == options.everything:
         raise UsageError(
-            "says not which snapshots are yours" if not options.everything else "names snapshots, and all",
+            "no snapshots were specified" if not options.everything else "snapshot IDs cannot be combined with --all",
             subject="snapshot sign",
-            next_step="Name them by their ids, or all with --all. See who signed which: etcd-dr snapshot list",
+            next_step=hint(
+                "Specify either snapshot IDs or --all. List the snapshots and their signers:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
         )
     with (
         stopped_by_signals() as switch,
@@ -201,7 +208,7 @@ def sign(run: Run, options: SnapshotSign) -> int:
 
     def page() -> Page:
         for each in signed_before:
-            yield f"{each.id} is {each.vouching.summary} already"
+            yield (f"{each.id} is already signed" + (f" by {each.vouching.signer}" if each.vouching.signer else ""))
         yield _summary(len(sound), len(examined) - len(sound), len(removed), dry_run=options.dry_run)
 
     run.answer(as_document(document), page)
@@ -213,12 +220,10 @@ def _question(sound: int, removed: int) -> str:
     said = []
     if sound:
         said.append(
-            f"You vouch for {count(sound, 'snapshot')}, and recoveries will trust {'it' if sound == 1 else 'them'}"
+            f"{count(sound, 'snapshot')} will be signed, and recoveries will trust {for_count(sound, 'it', 'them')}"
         )
     if removed:
-        said.append(
-            f"You say that {count(removed, 'snapshot')} that {'is' if removed == 1 else 'are'} gone went on purpose"
-        )
+        said.append(f"{count(removed, 'missing snapshot')} will be recorded as intentionally removed")
     return ". ".join(said)
 
 
@@ -253,11 +258,11 @@ def _document(examined: Examined, vouching: Vouching | None) -> dict[str, object
 def _show(examined: Sequence[Examined], removed: Sequence[RemovedSnapshot], *, now: datetime) -> Page:
     """Yield what a person vouches for. Why content was not looked at is the same for hundreds, and is said once."""
     rows = [_row(each, table_age(each.snapshot.taken_at, now=now)) for each in examined]
-    rows += [(line.id, table_age(line.taken_at, now=now), "", "", "", "", "gone") for line in removed]
-    headings = ("ID", "AGE", "REVISION", "KEYS", "TAKEN BY", "SIGNED BY", "FOUND")
+    rows += [(line.id, table_age(line.taken_at, now=now), "", "", "", "", "missing") for line in removed]
+    headings = ("ID", "AGE", "REVISION", "KEYS", "TAKEN BY", "SIGNED BY", "RESULT")
     yield table(headings, rows, right=headings[1:4])
     for reason in dict.fromkeys(filter(None, map(_why_closed, examined))):
-        yield f"content not looked at: it {reason}"
+        yield f"snapshot content was not verified: {reason}"
 
 
 def _why_closed(examined: Examined) -> str:
@@ -268,7 +273,7 @@ def _why_closed(examined: Examined) -> str:
 
 def _row(examined: Examined, age: str) -> tuple[Cell, ...]:
     manifest = examined.snapshot.manifest
-    found = ("stored bytes", "doubtful") if _why_closed(examined) else ("intact", "good")
+    found = ("stored data only", "doubtful") if _why_closed(examined) else ("intact", "good")
     if examined.problem:
         found = (f"DAMAGED: {examined.problem}", "bad")
     signer = signer_word(examined.snapshot)
@@ -280,11 +285,11 @@ def _summary(sound: int, damaged: int, removed: int, *, dry_run: bool) -> str:
         return "nothing to sign"
 
     def done(number: int) -> str:
-        return "would be" if dry_run else "is" if number == 1 else "are"
+        return "would be" if dry_run else for_count(number, "was", "were")
 
     told = [f"{count(sound, 'snapshot')} {done(sound)} signed"]
     if damaged:
-        told.append(f"{damaged} not, because of what was found")
+        told.append(f"{damaged} not signed because verification failed")
     if removed:
-        told.append(f"{removed} that had gone {done(removed)} recorded as removed")
-    return "; ".join(told)
+        told.append(f"{count(removed, 'missing snapshot')} {done(removed)} recorded as removed")
+    return ", ".join(told)

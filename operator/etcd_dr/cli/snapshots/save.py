@@ -16,7 +16,7 @@ from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
-from etcd_dr.cli.output import Cell, Page, facts
+from etcd_dr.cli.output import Cell, Page, facts, hint_block
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, open_place
 from etcd_dr.cli.snapshots.fetch import check_file, fetch_file
@@ -28,8 +28,9 @@ from etcd_dr.config.stores import parse_store_url
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.manifest import SourceFacts
-from etcd_dr.domain.text import duration, size
+from etcd_dr.domain.text import count, duration, size
 from etcd_dr.errors import FileExists, FileUnreadable, ProofFailed, StoreFull, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_store
 from etcd_dr.wiring.toolset import ConfiguredToolset
@@ -89,7 +90,7 @@ def save(run: Run, options: SnapshotSave) -> int:
         "took": duration(timedelta(seconds=outcome.duration_seconds)),
     }
     lines = [f"skipped {each.observed.label}: {each.reason}" for each in outcome.choice.refused]
-    run.answer(as_document(document), lambda: _page(outcome.snapshot, rows, lines, outcome.warnings))
+    run.answer(as_document(document), lambda: _page(run, outcome.snapshot, rows, lines, outcome.warnings))
     return ProofFailed.exit_status if outcome.failed_proofs else 0
 
 
@@ -128,26 +129,28 @@ def _save_disaster_copy(
     }
     rows: dict[Cell, Cell] = {
         "stored at": said,
-        "from": f"the database file of {outcome.snapshot.manifest.source.endpoint}",
+        "from": f"the database file on {outcome.snapshot.manifest.source.endpoint}",
     }
     lines = []
     for copy in best.copies:
         found = f"revision {copy.status.current_revision}, {size(copy.size_bytes)}" if copy.status else "-"
-        lines.append(f"copy of {copy.address}: {copy.problem or found}")
-    run.answer(as_document(document), lambda: _page(outcome.snapshot, rows, lines, outcome.warnings))
+        lines.append(f"copy from {copy.address}: {copy.problem or found}")
+    run.answer(as_document(document), lambda: _page(run, outcome.snapshot, rows, lines, outcome.warnings))
 
 
-def _page(snapshot: Snapshot, rows: Mapping[Cell, Cell], lines: Sequence[str], warnings: Sequence[str]) -> Page:
+def _page(
+    run: Run, snapshot: Snapshot, rows: Mapping[Cell, Cell], lines: Sequence[str], warnings: Sequence[str]
+) -> Page:
     database = snapshot.manifest.database
     told: dict[Cell, Cell] = {
         "snapshot": snapshot.manifest.id,
         **rows,
-        "revision": f"{database.revision}, {database.live_keys} live keys",
+        "revision": f"{database.revision}, {count(database.live_keys, 'live key')}",
         "size": size_words(snapshot.manifest),
-        "proven": proven_word(snapshot),
+        "verified": proven_word(snapshot),
     }
     yield [facts(told.items()), proof_table(snapshot.proofs)]
-    yield from (*lines, *(f"warning: {warning}" for warning in warnings))
+    yield from (*lines, *(hint_block(run.paste.completed(warning), label="warning: ") for warning in warnings))
 
 
 @contextmanager
@@ -174,9 +177,9 @@ def _destination(
         hidden = tempfile.TemporaryDirectory(prefix=".etcd-dr-save-", dir=destination.parent)
     except OSError as error:
         raise FileUnreadable(
-            f"cannot be written to: {error.strerror}",
+            f"cannot write to the directory: {error.strerror}",
             subject=str(destination.parent),
-            next_step="Name a file in a directory that exists and that you may write to.",
+            next_step="Specify a file in an existing directory that you have permission to write to.",
         ) from error
     with hidden as directory:
         section, wanted = parse_store_url(directory), run.target()
@@ -199,8 +202,9 @@ def _destination(
             try:
                 yield place, fetched
             except StoreFull as error:
-                error.next_step = (
-                    f"Free some space, or name a file on another disk: df -h {shlex.quote(str(destination.parent))}"
+                error.next_step = hint(
+                    "Free disk space, or specify a file on another disk. Check the available space:",
+                    ShellCommand(f"df -h {shlex.quote(str(destination.parent))}"),
                 )
                 raise
 
@@ -209,19 +213,27 @@ def _writable(file: Path, *, overwrite: bool) -> Path:
     """Return the whole path of a file that a snapshot may be written to. Raises UsageError and FileExists."""
     if str(file) == "-":
         raise UsageError(
-            "a snapshot is proven before it is given away, so it is not written to standard output",
+            "cannot save a snapshot to standard output, because it must be verified first",
             subject="snapshot save -",
-            next_step="Name a file. Or save it to the store, and then lead it on: etcd-dr snapshot fetch latest --to -",
+            next_step=hint(
+                "Specify a file. Alternatively, save the snapshot to the store, then fetch it to standard output:",
+                ShellCommand("etcd-dr snapshot fetch latest --to -"),
+            ),
         )
     check_file(file)
     destination = file.absolute()
     if destination.is_dir():
         raise UsageError(
-            "is a directory", subject=str(file), next_step=f"Name a file in it: etcd-dr snapshot save {file}/etcd.db"
+            "the path is a directory",
+            subject=str(file),
+            next_step=hint(
+                "Specify a file in the directory:",
+                ShellCommand(f"etcd-dr snapshot save {shlex.quote(f'{file}/etcd.db')}"),
+            ),
         )
     if destination.exists() and not overwrite:
         raise FileExists(
-            "exists already",
+            "the file already exists",
             subject=str(file),
             next_step="Choose another name, or add --overwrite to replace the file.",
         )
@@ -234,6 +246,10 @@ def parse_labels(words: Sequence[str]) -> dict[str, str]:
     for word in words:
         key, separator, value = word.partition("=")
         if not separator or not key:
-            raise UsageError("is not KEY=VALUE", subject=f"--label {word}", next_step="Such as: --label change=4711")
+            raise UsageError(
+                "invalid label: expected KEY=VALUE",
+                subject=f"--label {word}",
+                next_step="Specify a label such as --label change=4711.",
+            )
         labels[key] = value
     return labels

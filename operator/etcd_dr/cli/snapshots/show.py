@@ -19,7 +19,19 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice, pairwise
 from typing import TYPE_CHECKING, Any
 
-from etcd_dr.cli.output import STYLE_OF, Cell, Output, Page, Table, Word, draw, facts, long_document_text, table
+from etcd_dr.cli.output import (
+    STYLE_OF,
+    Cell,
+    Output,
+    Page,
+    Table,
+    Word,
+    draw,
+    facts,
+    hint_block,
+    long_document_text,
+    table,
+)
 from etcd_dr.cli.run import Place, Run, open_place, open_place_to_read
 from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
 from etcd_dr.cli.snapshots.usage import usage_page
@@ -30,6 +42,7 @@ from etcd_dr.domain.snapshots.proof import Proof, ProofResult
 from etcd_dr.domain.snapshots.usage import how_to_see_more
 from etcd_dr.domain.text import ago, count, duration, is_ahead, long_duration, moment, size, table_age
 from etcd_dr.errors import StoreError, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 
 if TYPE_CHECKING:
@@ -43,9 +56,9 @@ _MOST_ELSEWHERE = 10
 _MOST_OF_A_NAME = 24
 _DATA_WORDS = {DataPresence.MISSING: "DATA MISSING", DataPresence.SIZE_DIFFERS: "SIZE DIFFERS"}
 _STANDING_WORDS: dict[Standing, Word] = {
-    Standing.UNSIGNED: ("nobody", "doubtful"),
+    Standing.UNSIGNED: ("unsigned", "doubtful"),
     Standing.UNTRUSTED: ("NOT TRUSTED", "bad"),
-    Standing.BROKEN: ("BROKEN", "bad"),
+    Standing.BROKEN: ("INVALID", "bad"),
 }
 
 
@@ -57,8 +70,11 @@ def parse_choice(meant: Meant, *, default: str | None = None) -> Selector:
         return named
     if default is None:
         raise UsageError(
-            "no snapshot is named",
-            next_step="Name one by its id, with --at TIME or with --revision N. See what there is: etcd-dr snapshot list",
+            "no snapshot was specified",
+            next_step=hint(
+                "Specify a snapshot ID, --at TIME or --revision N. List the available snapshots:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
         )
     return parse_selector(default)
 
@@ -69,7 +85,7 @@ def choose(run: Run, catalogue: Catalogue, selector: Selector, *, uses_content: 
 
     selection = select(catalogue, selector, uses_content=uses_content)
     if selection.note:
-        run.note(f"{selection.snapshot.id}: {selection.note}")
+        run.note(run.paste.completed(f"{selection.snapshot.id}: {selection.note}"))
     if uses_content:
         _warn_of_caution(run, catalogue, selection.snapshot)
     return selection.snapshot
@@ -97,7 +113,8 @@ def choose_moment(
     log = read_change_log(place.archive)
     found = select_moment(catalogue, log, selector, uses_content=uses_content, now=place.context.clock.now())
     if found.note:
-        run.note(f"{found.moment.snapshot.id}: {found.note}" if not found.moment.segments else found.note)
+        note = found.note if found.moment.segments else f"{found.moment.snapshot.id}: {found.note}"
+        run.note(run.paste.completed(note))
     if uses_content:
         _warn_of_caution(run, catalogue, found.moment.snapshot)
     return found.moment
@@ -128,7 +145,7 @@ def find_log(run: Run, place: Place) -> ChangeLog | None:
 
         return read_change_log(place.archive)
     except StoreError as error:
-        run.note(f"the log of changes cannot be read, so only snapshots are shown: {error}")
+        run.note(f"cannot read the change log, so only snapshots are shown: {error}")
         return None
 
 
@@ -143,26 +160,24 @@ def coverage(log: ChangeLog | None, catalogue: Catalogue, *, now: datetime) -> d
 
 def draw_covered(run: Run, log: ChangeLog | None, catalogue: Catalogue, *, now: datetime) -> Page:
     """Say the same to people, with a line for each gap."""
-    for line in _covered_lines(log, catalogue, now=now):
-        yield run.paste.completed(line)
-
-
-def _covered_lines(log: ChangeLog | None, catalogue: Catalogue, *, now: datetime) -> Iterator[str]:
     if log is None or not log.spans:
         return
     covered = log.covered(catalogue.snapshots)[::-1]
     if not covered:
-        yield "changes are recorded, but behind none of these snapshots: no moment between them can be had"
+        yield "point-in-time recovery is not available: the change log does not continue from any of these snapshots"
         return
     widest = replace(covered[0], since=covered[-1].since)
-    yield f"and: {widest.words(now=now)}"
+    yield f"the change log covers {widest.words(now=now)}"
     for later, earlier in islice(pairwise(covered), _MOST_GAPS):
         length = long_duration(later.since - earlier.until)
-        yield f"  but none between {moment(earlier.until)} and {moment(later.since)}: {length}"
+        yield f"  gap from {moment(earlier.until)} to {moment(later.since)} ({length})"
     if len(covered) - 1 > _MOST_GAPS:
-        yield f"  and {count(len(covered) - 1 - _MOST_GAPS, 'older gap')}: -o json"
+        yield f"  {count(len(covered) - 1 - _MOST_GAPS, 'older gap')} not shown (use -o json)"
     if not log.is_followed(now=now):
-        yield "  nothing is recorded any more; see why: etcd-dr health"
+        yield hint_block(
+            run.paste.completed(hint("recording has stopped. To find the cause, run:", ShellCommand("etcd-dr health"))),
+            label="  ",
+        )
 
 
 def moment_facts(found: Moment) -> Iterator[tuple[str, Cell]]:
@@ -170,8 +185,8 @@ def moment_facts(found: Moment) -> Iterator[tuple[str, Cell]]:
     if not found.segments:
         return
     first, last = found.segments[0].name.first, found.segments[-1].name.last
-    yield "moment", f"{moment(found.at)}: the snapshot below, and the changes recorded behind it"
-    upto = f"up to revision {found.revision}" if found.revision is not None else f"revisions {first} to {last} at most"
+    yield "point in time", f"{moment(found.at)} (the snapshot below plus later changes)"
+    upto = f"up to revision {found.revision}" if found.revision is not None else f"at most revisions {first} to {last}"
     yield "changes", f"{upto}, {size(sum(each.size_bytes for each in found.segments))} stored"
     yield "", ""
 
@@ -209,21 +224,29 @@ def list_snapshots(run: Run, options: SnapshotList) -> None:
             )
             for each in reversed(everything)
         )
-        headings = ("ID", "AGE", "REVISION", "DATABASE", "PROVEN", *(["SIGNED BY"] if is_signed else []), "")
+        headings = ("ID", "AGE", "REVISION", "DATABASE", "VERIFIED", *(["SIGNED BY"] if is_signed else []), "")
         if everything:
             yield table(headings, rows, right=headings[1:4])
         elif not catalogue.hidden:
-            yield f"no snapshots of {catalogue.cluster} in {place.shell_url(place.layout.root)}"
+            yield f"no snapshots found for cluster {catalogue.cluster} in {place.shell_url(place.layout.root)}"
             if place.target.watch is not None:
-                yield f"read the backups of the other tool: {run.paste.completed('etcd-dr watch')}"
+                yield hint_block(
+                    run.paste.completed(hint("To check the external backups, run:", ShellCommand("etcd-dr watch"))),
+                    label="",
+                )
         yield from hidden_page(run, catalogue)
         yield from _explain_cautions(everything, catalogue)
         yield from draw_covered(run, log, catalogue, now=now)
         for cluster, _, there in elsewhere[:_MOST_ELSEWHERE]:
             command = f"etcd-dr snapshot list --store {there} --cluster {cluster}"
-            yield f"there are some of {cluster}: {run.paste.completed(command)}"
+            yield hint_block(
+                run.paste.completed(
+                    hint(f"Found snapshots of cluster {cluster}. To list them, run:", ShellCommand(command))
+                ),
+                label="",
+            )
         for each in needed:
-            yield f"{each.summary}. {each.next_step}"
+            yield hint_block(run.paste.completed(hint(f"{each.summary}.", each.next_step)), label="")
         if catalogue.unsigned or catalogue.vanished:
             yield from _draw_signatures(run, catalogue)
         yield from _draw_incomplete(catalogue, now=now)
@@ -258,7 +281,7 @@ def _draw_incomplete(catalogue: Catalogue, *, now: datetime) -> Page:
     for left in catalogue.uncommitted:
         objects = f"{count(left.object_count, 'object')}, {size(left.size_bytes)}"
         old = table_age(left.newest_object_at, now=now)
-        yield f"not committed: {left.name}: {objects}, {old} old"
+        yield f"incomplete upload: {left.name}: {objects}, {old} old"
 
 
 def _marks(snapshot: Snapshot, catalogue: Catalogue) -> Cell:
@@ -292,7 +315,7 @@ def _draw_signatures(run: Run, catalogue: Catalogue) -> Page:
         told.append(nobody_vouches(catalogue))
     for summary, next_step in told:
         yield summary
-        yield f"  next: {run.paste.completed(next_step)}"
+        yield hint_block(run.paste.completed(next_step), label="  next: ")
 
 
 def _needed_keys(place: Place, snapshots: Sequence[Snapshot]) -> tuple[NeededKey, ...]:
@@ -354,23 +377,23 @@ def show(run: Run, options: SnapshotShow) -> None:
         if usage is not None:
             yield from usage_page(usage)
         if more := how_to_see_more(usage, revision=manifest.database.revision):
-            yield run.paste.completed(more)
+            yield hint_block(run.paste.completed(more), label="")
         yield ""
         if manifest.companions is not None:
-            yield table(("COMPANION", "SIZE", "MODE", ""), _companions(manifest.companions), right=("SIZE",))
+            yield table(("COMPANION FILE", "SIZE", "MODE", ""), _companions(manifest.companions), right=("SIZE",))
             yield ""
         yield from closed_page(run, manifest.key_files)
         yield from _damage(run, manifest)
         for each in needed:
-            yield f"{each.summary}. {each.next_step}"
+            yield hint_block(run.paste.completed(hint(f"{each.summary}.", each.next_step)), label="")
         if not chosen.proofs:
-            yield "no proofs: this copy was never verified since it was written"
+            yield "no verification results: this snapshot has never been verified"
             return
         rows = (
             (each.level.value, result_word(each.result), table_age(each.at, now=now), each.made_from.value, each.detail)
             for each in chosen.proofs
         )
-        yield table(("PROOF", "RESULT", "AGE", "MADE FROM", "DETAIL"), rows)
+        yield table(("LEVEL", "RESULT", "AGE", "SOURCE", "DETAIL"), rows)
 
     from etcd_dr.domain.documents import as_document
 
@@ -399,7 +422,10 @@ def _facts(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cell]]:
     when = "" if is_ahead(snapshot.taken_at, now=now) else f"{moment(snapshot.taken_at)}, "
     yield "taken", f"{when}{ago(snapshot.taken_at, now=now)}, {manifest.reason}"
     if snapshot.clock_lead:
-        yield "clock", f"it says {moment(manifest.taken_at)}, which was wrong: the store's time counts"
+        yield (
+            "clock",
+            f"the manifest has an incorrect time ({moment(manifest.taken_at)}), so the store's timestamp is used",
+        )
     yield "taken by", f"{manifest.taken_by} in {duration(timedelta(seconds=manifest.duration_seconds))}"
     if source.kind == "import":
         yield "from", f"imported from {source.original_name or 'a file'}"
@@ -407,21 +433,21 @@ def _facts(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cell]]:
         version = f", etcd {source.etcd_version}" if source.etcd_version else ""
         member = source.member_name or source.member_id or "unknown"
         yield "from", f"member {member} at {source.endpoint or 'unknown'}{version}"
-    yield "proven", proven_word(snapshot)
+    yield "verified", proven_word(snapshot)
     if snapshot.vouching.standing is not Standing.NOT_ASKED:
         yield "signature", _signature(snapshot)
     if pin is not None:
-        yield "pinned", f"by {pin.by}, {ago(pin.at, now=now)}: {pin.reason or 'no reason'}"
+        yield "pinned", f"by {pin.by}, {ago(pin.at, now=now)}: {pin.reason or 'no reason given'}"
     yield "revision", f"{database.revision}, {compacted}"
-    yield "keys", f"{database.live_keys} live keys, {database.all_records} records in all"
+    yield "keys", f"{count(database.live_keys, 'live key')}, {count(database.all_records, 'record')} in total"
     yield "size", size_words(manifest)
     yield "status hash", f"{database.status_hash:x}"
-    yield "HashKV", str(database.hash_kv.hash) if database.hash_kv is not None else "not stated"
-    yield "plain digest", str(manifest.plain_digest)
-    yield "stored digest", str(manifest.stored_digest)
-    yield "envelope", _envelope(manifest)
+    yield "HashKV", str(database.hash_kv.hash) if database.hash_kv is not None else "not recorded"
+    yield "file checksum", str(manifest.plain_digest)
+    yield "stored checksum", str(manifest.stored_digest)
+    yield "encoding", _envelope(manifest)
     if manifest.companions is not None:
-        yield "companions", _companions_words(manifest.companions)
+        yield "companion files", _companions_words(manifest.companions)
     if database.alarms:
         yield "alarms", ", ".join(database.alarms)
     if manifest.labels:
@@ -432,17 +458,17 @@ def _signature(snapshot: Snapshot) -> Word:
     vouching = snapshot.vouching
     if vouching.is_enough:
         return (vouching.summary, "good")
-    return (f"{vouching.summary}: nothing restores it, unless with --trust-unsigned {snapshot.id}", "bad")
+    return (f"{vouching.summary}. Restoring this snapshot requires --trust-unsigned {snapshot.id}", "bad")
 
 
 def _envelope(manifest: Manifest) -> str:
     if not manifest.stages:
-        return "none: stored in clear and uncompressed"
+        return "none (unencrypted and uncompressed)"
     told = []
     for stage in manifest.stages:
         recipients = stage.parameters.get("recipients")
         told.append(f"{stage.name} for {', '.join(recipients)}" if isinstance(recipients, tuple) else stage.name)
-    return f"{', then '.join(told)}{'' if manifest.is_encrypted else '; stored in clear'}"
+    return f"{', then '.join(told)}{'' if manifest.is_encrypted else ' (unencrypted)'}"
 
 
 def _members(manifest: Manifest) -> Table:
@@ -467,10 +493,10 @@ def _companions(companions: CompanionsFacts) -> Iterator[tuple[Cell, ...]]:
 
 def _companions_words(companions: CompanionsFacts) -> str:
     """Return how many there are, how large, and whether anyone can read them."""
-    total = f"{count(len(companions.files), 'file')} of {size(sum(entry.size_bytes for entry in companions.files))}"
+    total = f"{count(len(companions.files), 'file')} ({size(sum(entry.size_bytes for entry in companions.files))})"
     missing = f", {len(companions.missing)} missing" if companions.missing else ""
-    clear = "" if companions.is_encrypted else "; stored in clear"
-    return f"{total}{missing}, stored {size(companions.stored_size_bytes)}{clear}"
+    clear = "" if companions.is_encrypted else ", unencrypted"
+    return f"{total}{missing}, {size(companions.stored_size_bytes)} stored{clear}"
 
 
 def closed_page(run: Run, key_files: Sequence[KeyFileTrial]) -> Page:
@@ -479,7 +505,7 @@ def closed_page(run: Run, key_files: Sequence[KeyFileTrial]) -> Page:
 
     if (closed := closed_secrets(key_files)) is not None:
         yield f"warning: {closed.summary}"
-        yield f"next: {run.paste.completed(closed.next_step)}"
+        yield hint_block(run.paste.completed(closed.next_step))
 
 
 def _damage(run: Run, manifest: Manifest) -> Page:
@@ -494,16 +520,16 @@ def _damage(run: Run, manifest: Manifest) -> Page:
     version, commands = EtcdVersion.parse(source.etcd_version or ""), platform_named(source.platform)
     for advice in advise(database.misrecorded_members, owner=owner, version=version, commands=commands):
         yield f"{'note' if advice.is_note else 'warning'}: {advice.summary}"
-        yield f"next: {run.paste.completed(advice.next_step)}"
+        yield hint_block(run.paste.completed(advice.next_step))
     if database.downgrade_to is not None:
         downgrade = describe_downgrade(database.downgrade_to, running=version, commands=commands)
         yield f"warning: {downgrade.summary}"
-        yield f"next: {run.paste.completed(downgrade.next_step)}"
+        yield hint_block(run.paste.completed(downgrade.next_step))
 
 
 def size_words(manifest: Manifest) -> str:
     """Return how large the database is, and what is stored of it."""
-    return f"{size(manifest.database.size_bytes)}, stored {size(manifest.stored_size_bytes)}"
+    return f"{size(manifest.database.size_bytes)} ({size(manifest.stored_size_bytes)} stored)"
 
 
 def proven_word(snapshot: Snapshot) -> Word:
@@ -521,7 +547,7 @@ def proof_table(proofs: Iterable[Proof]) -> Table:
     """Return a table of proofs that were just made, from the lowest level to the highest."""
     ordered = sorted(proofs, key=lambda proof: proof.level.rank)
     rows = ((proof.level.value, result_word(proof.result), proof.detail) for proof in ordered)
-    return table(("PROOF", "RESULT", "DETAIL"), rows)
+    return table(("LEVEL", "RESULT", "DETAIL"), rows)
 
 
 def result_word(result: ProofResult) -> Word:

@@ -12,9 +12,10 @@ from pathlib import Path
 from stat import S_ISREG
 from typing import TYPE_CHECKING
 
-from etcd_dr.cli.output import Page, Word, facts, table
+from etcd_dr.cli.output import Page, Word, facts, hint_block, table
 from etcd_dr.cli.snapshots.usage import usage_page
 from etcd_dr.commands import Meant, SnapshotStatus
+from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, UsageError
 
 if TYPE_CHECKING:
@@ -27,11 +28,13 @@ def status(run: Run, options: SnapshotStatus) -> int:
     if options.file is None and (options.at, options.revision) == (None, None):
         raise UsageError(
             "missing argument 'FILE'",
-            next_step="Name a file, or a moment with --at TIME: etcd-dr snapshot status --help",
+            next_step="Specify a file, or a point in time with --at TIME. See `etcd-dr snapshot status --help`.",
         )
     if options.file is not None and (options.at, options.revision) != (None, None):
         raise UsageError(
-            "name two databases", subject="FILE and --at or --at-revision", next_step="Leave one of them out."
+            "these arguments cannot be used together",
+            subject="FILE and --at or --at-revision",
+            next_step="Specify either a file, or a time or revision.",
         )
     inspected = None
     if options.file is not None and not options.full and run.options.said().keys() <= {"output", "quiet"}:
@@ -100,34 +103,34 @@ def plain_database(path: Path) -> FileKind | None:
 
 def status_page(inspected: InspectedFile) -> Page:
     """Yield what a database file tells, for people."""
-    from etcd_dr.domain.text import count, plain
+    from etcd_dr.domain.text import count
 
     examination = inspected.examination
     yield facts(_facts(inspected))
     for warning in inspected.warnings:
         yield ""
         yield f"warning: {warning.summary}", "doubtful"
-        yield f"next: {plain(warning.next_step)}"
+        yield hint_block(warning.next_step)
     usage = examination.status.usage if examination.status is not None else None
     if usage is not None and usage.table is not None:
         yield ["", *usage_page(usage.table)]
     elif examination.is_intact:
-        yield "what fills a database of this size is counted with --full"
+        yield "use --full to calculate the space usage of a database of this size"
     if examination.findings:
         rows = (
             ((each.severity.value, "bad" if each.is_error else "doubtful"), each.code, each.where, each.detail)
             for each in examination.findings
         )
-        yield ["", table(("SEVERITY", "CODE", "WHERE", "WHAT"), rows)]
+        yield ["", table(("SEVERITY", "CODE", "LOCATION", "DETAIL"), rows)]
     if examination.suppressed_finding_count:
         yield f"and {count(examination.suppressed_finding_count, 'more finding')}"
 
 
 def _facts(inspected: InspectedFile) -> Iterator[tuple[str, str | Word]]:
     yield "file", str(inspected.path)
-    yield "holds", inspected.kind.description
+    yield "type", inspected.kind.description
     if inspected.layers:
-        yield "wrapped in", ", ".join(inspected.layers)
+        yield "encoding", ", ".join(inspected.layers)
     if inspected.examination.status is not None:
         yield from _status_facts(inspected.examination.status)
     yield "verdict", _verdict(inspected.examination)
@@ -137,10 +140,10 @@ def _status_facts(status: DatabaseStatus) -> Iterator[tuple[str, str | Word]]:
     from etcd_dr.domain.cluster import id_text
     from etcd_dr.domain.text import size
 
-    live = "" if status.live_key_count is None else f", {status.live_key_count} live (as etcdutl 3.6 counts)"
+    live = "" if status.live_key_count is None else f", {status.live_key_count} live (as counted by etcdutl 3.6)"
     yield "hash", f"{status.status_hash:x}"
     yield "revision", str(status.revision)
-    yield "total keys", f"{status.record_count} records (as etcdutl 3.5 counts){live}"
+    yield "total keys", f"{count(status.record_count, 'record')} (as counted by etcdutl 3.5){live}"
     yield "total size", size(status.total_size_bytes)
     yield "compacted at", "never" if status.compact_revision < 0 else str(status.compact_revision)
     if status.hash_kv is not None:
@@ -149,7 +152,7 @@ def _status_facts(status: DatabaseStatus) -> Iterator[tuple[str, str | Word]]:
         learner = ", learner" if member.is_learner else ""
         yield "member", f"{member.name or 'not started'} {id_text(member.id)}{learner} {' '.join(member.peer_urls)}"
     for alarm in status.alarms:
-        told = f"{alarm.kind} of member {id_text(alarm.member_id)}; it is still raised after a restore"
+        told = f"{alarm.kind} on member {id_text(alarm.member_id)} (stays active after a restore)"
         yield "alarm", (told, "doubtful")
     yield "auth", "enabled" if status.auth_enabled else "disabled"
     storage = status.storage_version or "3.5 or older"
@@ -163,6 +166,10 @@ def _verdict(examination: Examination) -> str | Word:
     if not examination.is_intact:
         found = len(examination.errors) + examination.suppressed_finding_count
         return (f"DAMAGED: {count(found, 'finding')}", "bad")
-    trailer = {True: "right", False: "WRONG", None: "not compared (--full does)"}[examination.trailer.matches]
-    told = f"trailer {trailer}" if examination.trailer.present else "no trailer, as in a data directory"
-    return (f"intact: every page read, {told}", "good")
+    trailer = {True: "valid", False: "INVALID", None: "not checked (use --full)"}[examination.trailer.matches]
+    told = (
+        f"checksum {trailer}"
+        if examination.trailer.present
+        else "no checksum (normal for a file from a data directory)"
+    )
+    return (f"intact: all pages read, {told}", "good")

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from etcd_dr.cli.output import Page, table
+from etcd_dr.cli.output import Page, hint_block, table
 from etcd_dr.cli.process import stopped_by_signals
 from etcd_dr.cli.run import Run, open_place
 from etcd_dr.commands import SnapshotUndelete
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.snapshots.undelete import UndeletePlan
 from etcd_dr.domain.text import count, moment, table_age
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.undelete import prepare_undelete, undelete
 
 
@@ -58,5 +59,11 @@ def _plan_page(run: Run, plan: UndeletePlan, *, now: datetime, dry_run: bool) ->
         yield f"dry run: would restore {totals}"
         return
     yield f"restored {totals}"
-    yield "next: Find out who deleted them, and revoke those credentials. Then verify the snapshots:"
-    yield f"  {run.paste.completed('etcd-dr snapshot verify --all')}"
+    yield hint_block(
+        run.paste.completed(
+            hint(
+                "Find out who deleted the objects, and revoke those credentials. Then verify the snapshots:",
+                ShellCommand("etcd-dr snapshot verify --all"),
+            )
+        )
+    )

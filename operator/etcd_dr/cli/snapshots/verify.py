@@ -14,7 +14,7 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from etcd_dr.cli.output import Cell, Page, Table, Word, status_of_code, table
+from etcd_dr.cli.output import Cell, Page, Table, Word, hint_block, status_of_code, table
 from etcd_dr.cli.process import stopped_by_signals
 from etcd_dr.cli.run import Place, Run, open_place
 from etcd_dr.cli.snapshots.show import (
@@ -37,6 +37,7 @@ from etcd_dr.domain.text import count, duration
 from etcd_dr.domain.text import moment as moment_words
 from etcd_dr.domain.watched.file_kind import InspectedFile
 from etcd_dr.errors import Busy, MemberUnreachable, ProofFailed, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
@@ -47,7 +48,7 @@ from etcd_dr.workflows.watched.unwrap import inspect_file
 if TYPE_CHECKING:
     from etcd_dr.domain.changes.change_log import ChangeLog, Moment
 
-CHECKED: dict[bool | None, Word] = {True: ("passed", "good"), False: ("FAILED", "bad"), None: ("not made", "doubtful")}
+CHECKED: dict[bool | None, Word] = {True: ("passed", "good"), False: ("FAILED", "bad"), None: ("skipped", "doubtful")}
 """What is said of a check that was made of a throw-away etcd."""
 SLOWER_THAN_OBJECTIVE = 2
 """The exit status of a drill that passed and was slower than its objective."""
@@ -78,13 +79,15 @@ def _examine_built(place: Place, moment: Moment, *, full: bool) -> InspectedFile
         found = inspect_file(
             built.path, ports=ports, with_hash_kv=full, with_usage=full or None, check_trailer=full or None
         )
-    behind = f" and {count(built.changes, 'change')} behind it" if built.changes else ""
+    behind = f" and {count(built.changes, 'later change')}" if built.changes else ""
     return replace(found, path=Path(f"{moment.snapshot.id}{behind}"))
 
 
 def verify(run: Run, options: SnapshotVerify) -> int:
     if options.everything and options.meant.typed():
-        raise UsageError("--all is every snapshot, so none may be named beside it", next_step="Leave one of them out.")
+        raise UsageError(
+            "--all cannot be combined with a specific snapshot", next_step="Specify either --all or one snapshot."
+        )
     named = options.meant.snapshot
     if named is not None and (os.sep in named or Path(named).is_file()):
         return _answer_examined(run, examine_file(run, Path(named), full=True))
@@ -162,15 +165,15 @@ def _draw(run: Run, outcomes: Sequence[VerifyOutcome]) -> Page:
     if len(outcomes) == 1:
         [only] = outcomes
         took = duration(timedelta(seconds=only.duration_seconds))
-        yield f"{only.snapshot.id} of {only.snapshot.manifest.cluster}, verified in {took}"
-        yield table(("PROOF", "RESULT", "DETAIL"), proof_rows(only))
+        yield f"checked snapshot {only.snapshot.id} of cluster {only.snapshot.manifest.cluster} in {took}"
+        yield table(("CHECK", "RESULT", "DETAIL"), proof_rows(only))
     else:
-        yield table(("SNAPSHOT", "FOUND", "DETAIL"), map(_row, outcomes))
+        yield table(("SNAPSHOT", "RESULT", "DETAIL"), map(_row, outcomes))
         damaged = sum(outcome.is_damaged for outcome in outcomes)
-        yield f"{count(len(outcomes), 'snapshot')} verified, {damaged or 'none'} damaged"
+        yield f"{count(len(outcomes), 'snapshot')} checked, {damaged or 'none'} damaged"
     yield from closed_page(run, outcomes[-1].key_files if outcomes else ())
     for refused in dict.fromkeys(outcome.not_recorded for outcome in outcomes if outcome.not_recorded):
-        yield f"not recorded in the store: {refused}; --no-record does not try"
+        yield f"failed to record the result in the store: {refused}. Use --no-record to skip this step"
 
 
 def proof_rows(outcome: VerifyOutcome) -> Iterator[tuple[Cell, ...]]:
@@ -178,11 +181,11 @@ def proof_rows(outcome: VerifyOutcome) -> Iterator[tuple[Cell, ...]]:
     for proof in outcome.proofs:
         yield proof.level.value, result_word(proof.result), proof.detail
     if outcome.companions is not None:
-        yield "companions", result_word(outcome.companions.result), outcome.companions.detail
+        yield "companion files", result_word(outcome.companions.result), outcome.companions.detail
     if outcome.changes is not None:
-        yield "log of changes", result_word(outcome.changes.result), outcome.changes.detail
+        yield "change log", result_word(outcome.changes.result), outcome.changes.detail
     for missing in outcome.not_made:
-        yield missing.level.value, ("not made", "doubtful"), missing.reason
+        yield missing.level.value, ("skipped", "doubtful"), missing.reason
 
 
 def _row(outcome: VerifyOutcome) -> tuple[Cell, ...]:
@@ -190,13 +193,13 @@ def _row(outcome: VerifyOutcome) -> tuple[Cell, ...]:
     if failed is not None:
         return str(outcome.snapshot.id), ("DAMAGED", "bad"), f"{failed.level.value}: {failed.detail}"
     if outcome.has_damaged_companions and outcome.companions is not None:
-        return str(outcome.snapshot.id), ("COMPANIONS DAMAGED", "bad"), outcome.companions.detail
+        return str(outcome.snapshot.id), ("COMPANION FILES DAMAGED", "bad"), outcome.companions.detail
     if outcome.has_wrong_changes and outcome.changes is not None:
-        return str(outcome.snapshot.id), ("LOG OF CHANGES WRONG", "bad"), outcome.changes.detail
+        return str(outcome.snapshot.id), ("CHANGE LOG INVALID", "bad"), outcome.changes.detail
     passed = [proof.level for proof in outcome.proofs if proof.passed]
-    found = (max(passed, key=lambda level: level.rank).value, "good") if passed else ("nothing", "doubtful")
+    found = (max(passed, key=lambda level: level.rank).value, "good") if passed else ("not verified", "doubtful")
     unsure = [f"{each.level.value}: {each.detail}" for each in outcome.proofs if not each.passed]
-    not_made = [f"{each.level.value} not made: {each.reason}" for each in outcome.not_made]
+    not_made = [f"{each.level.value} skipped: {each.reason}" for each in outcome.not_made]
     return str(outcome.snapshot.id), found, "; ".join([*unsure, *not_made])
 
 
@@ -224,71 +227,75 @@ def run_drill(run: Run, options: DrillRun) -> int:
         )
         differences = find_differences(outcome.snapshot, target, place.archive)
     drilled = outcome.record
-    verdict, status = "undecided: a comparison could not be made", Busy.exit_status
+    verdict, status = "inconclusive: a comparison could not be performed", Busy.exit_status
     if outcome.is_restorable:
         verdict = f"restorable: restored with {drilled.restored_with}, served by etcd {drilled.started_with}"
         status = SLOWER_THAN_OBJECTIVE if drilled.meets_objective is False else 0
     elif outcome.proof.result is ProofResult.FAILED:
-        verdict, status = "NOT RESTORABLE: choose another one from: etcd-dr snapshot list", ProofFailed.exit_status
+        verdict, status = (
+            hint("NOT RESTORABLE. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
+            ProofFailed.exit_status,
+        )
     if outcome.failed_moment is not None:
         status = ProofFailed.exit_status
 
     def page() -> Page:
         took = duration(timedelta(seconds=outcome.duration_seconds))
-        yield f"{outcome.snapshot.id} of {outcome.snapshot.manifest.cluster}, drilled in {took}"
+        yield f"drill of snapshot {outcome.snapshot.id} of cluster {outcome.snapshot.manifest.cluster} took {took}"
         yield table(
             ("CHECK", "RESULT", "DETAIL"), ((each.name, CHECKED[each.passed], each.detail) for each in outcome.checks)
         )
         yield ["", table(("PHASE", "SECONDS", ""), _phase_rows(drilled))]
         yield _rto_words(drilled)
-        yield verdict
+        yield hint_block(run.paste.completed(verdict), label="")
         if drilled.moment is not None:
             yield _moment_words(drilled.moment)
-        yield from difference_lines(differences)
+        for difference in difference_lines(differences):
+            yield hint_block(run.paste.completed(difference), label="- ")
         yield from closed_page(run, outcome.key_files)
         if outcome.not_recorded:
-            yield f"not recorded in the store: {outcome.not_recorded}; --no-record does not try"
+            yield f"failed to record the result in the store: {outcome.not_recorded}. Use --no-record to skip this step"
 
     run.answer({**as_document(outcome), "differences": as_document(differences)}, page)
     return status
 
 
 def difference_lines(differences: Iterable[Difference]) -> Iterator[str]:
-    """Yield what does not fit, each with what to do before and what is done afterwards."""
+    """Yield a hint for each difference, with the steps to take before and after the recovery."""
     for each in differences:
-        yield each.summary
-        if each.before:
-            yield f"  before: {each.before}"
-        if each.after:
-            yield f"  afterwards: {each.after}"
+        before = f"Before the recovery: {each.before}" if each.before else None
+        after = f"After the recovery: {each.after}" if each.after else None
+        yield hint(each.summary, before, after)
 
 
 def _phase_rows(record: DrillRecord) -> Iterator[tuple[Cell, ...]]:
     """Yield name, seconds, and whether a recovery needs the phase as well."""
     for name, seconds in record.phases.items():
-        yield name, f"{seconds:.1f}", "" if name in RECOVERY_PHASES else "the drill only"
+        yield name, f"{seconds:.1f}", "" if name in RECOVERY_PHASES else "drill only"
 
 
 def _moment_words(moment: DrilledMoment) -> str:
     said = {
-        ProofResult.PASSED: "restorable, too",
-        ProofResult.FAILED: "NOT RESTORABLE, the snapshot itself is",
-        ProofResult.INCONCLUSIVE: "undecided",
+        ProofResult.PASSED: "restorable",
+        ProofResult.FAILED: "NOT RESTORABLE (the snapshot itself is restorable)",
+        ProofResult.INCONCLUSIVE: "inconclusive",
     }
-    behind = f"revision {moment.revision}, {count(moment.changes, 'change')} behind it"
+    behind = f"point in time at revision {moment.revision} ({count(moment.changes, 'change')} after the snapshot)"
     if not moment.revision and moment.at is not None:  # a time was named, and the log could not be read up to there
-        behind = f"the moment {moment_words(moment.at)}"
+        behind = f"point in time {moment_words(moment.at)}"
     return f"{behind}: {said[moment.result]}: {moment.detail}"
 
 
 def _rto_words(record: DrillRecord) -> str:
     if record.rto_seconds is None:
-        return "RTO: not measured, because not every phase was run"
-    measured = f"RTO: {record.rto_seconds:.1f} s from the store to a serving etcd, without people and nodes"
+        return "RTO: not measured, because some phases were skipped"
+    measured = (
+        f"RTO: {record.rto_seconds:.1f} s from download to a running etcd, excluding manual steps and work on the nodes"
+    )
     if record.objective_seconds is None:
         return measured
     words = "within" if record.meets_objective else "SLOWER than"
-    return f"{measured}; {words} the objective of {record.objective_seconds:.0f} s"
+    return f"{measured} ({words} the objective of {record.objective_seconds:.0f} s)"
 
 
 def list_drills(run: Run) -> None:
@@ -300,7 +307,16 @@ def list_drills(run: Run) -> None:
         if drills:
             yield drill_table(drills)
         else:
-            yield f"no snapshot of {catalogue.cluster} was drilled yet; drill the newest: etcd-dr drill run"
+            yield hint_block(
+                run.paste.completed(
+                    hint(
+                        f"no drill has been run for cluster {catalogue.cluster} yet. To run a drill on the newest "
+                        "snapshot:",
+                        ShellCommand("etcd-dr drill run"),
+                    )
+                ),
+                label="",
+            )
 
     run.answer({"cluster": catalogue.cluster, "drills": drill_documents(drills)}, page)
 

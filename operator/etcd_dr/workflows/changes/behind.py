@@ -21,6 +21,7 @@ from etcd_dr.domain.documents import time_document
 from etcd_dr.domain.protobuf import Malformed
 from etcd_dr.domain.raised_revisions import revision_of
 from etcd_dr.errors import SnapshotDamaged, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import Decoder
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import UNUSABLE, list_changes, open_payload, read_stored_segment
@@ -117,11 +118,11 @@ class ChangesBehind:
                     if self._is_done:
                         break
                 if self.revision < segment.name.last and not self._is_done:
-                    mend = f"{error.next_step}\n" if isinstance(error.__cause__, StoreError) else ""
+                    mend = error.next_step if isinstance(error.__cause__, StoreError) else ""
                     raise self._ends_here(error.message, segment, mend=mend) from error
                 continue
             if read[0].first_revision > self.revision + 1:
-                raise self._ends_here(f"revision {self.revision + 1} is missing before it", segment)
+                raise self._ends_here(f"revision {self.revision + 1} is missing before this segment", segment)
             yield self._part(*read)
 
     def _stored(self, segment: Segment) -> tuple[SegmentRecord, bytes]:
@@ -133,14 +134,17 @@ class ChangesBehind:
         payload = open_payload(record, stored, url, self._decoder, is_examined=True)
         gc.collect(0)  # a decoder is a cycle with buffers of a MB or two, and Python would keep some fifty of them
         if self.cluster_id not in (None, record.cluster_id):
-            wrong = f"was recorded from cluster {record.cluster_id}, the snapshot is of {self.cluster_id}"
+            wrong = (
+                f"the segment was recorded from cluster {record.cluster_id}, but the snapshot is from cluster "
+                f"{self.cluster_id}"
+            )
             raise SnapshotDamaged(wrong, subject=url)
         try:
             found = cut(payload, record.first_revision)
         except Malformed as error:
-            raise SnapshotDamaged(f"does not parse: {error}", subject=url) from error
+            raise SnapshotDamaged(f"cannot parse the segment: {error}", subject=url) from error
         if found.next_revision != record.last_revision + 1:
-            wrong = f"ends with revision {found.next_revision - 1}, it should be {segment.name.last}"
+            wrong = f"the segment ends at revision {found.next_revision - 1}, expected {segment.name.last}"
             raise SnapshotDamaged(wrong, subject=url)
         return record, found
 
@@ -159,8 +163,12 @@ class ChangesBehind:
 
     def _ends_here(self, what: str, segment: Segment, *, mend: str = "") -> SnapshotDamaged:
         return SnapshotDamaged(
-            f"the log of changes cannot be read behind revision {self.revision}, which came {time_document(self.at)}: {what}",
+            f"cannot read the change log after revision {self.revision} ({time_document(self.at)}): {what}",
             subject=self._archive.store.url(segment.key(self._archive.layout)),
-            next_step=f"{mend}What can be had is everything up to there: etcd-dr snapshot fetch --at-revision {self.revision} --to FILE",
+            next_step=hint(
+                mend,
+                "The data up to that revision is available. To fetch it, run:",
+                ShellCommand(f"etcd-dr snapshot fetch --at-revision {self.revision} --to FILE"),
+            ),
             context={"revision": self.revision},
         )

@@ -51,6 +51,7 @@ from etcd_dr.errors import (
     StoreError,
     UnsupportedFormat,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import FileSink, whole_file
 from etcd_dr.ports.object_store import Decoder
@@ -179,11 +180,15 @@ def _reading(changes: ChangesBehind, directory: Path, *, with_digest: bool = Fal
             finally:
                 changes.give_up()
     except OSError as error:
-        what = f"the changes could not be written: {error.strerror or error}"
+        what = f"cannot write the changes to disk: {error.strerror or error}"
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
-            next_step = "Free some space, or choose another place for the file."
+            next_step = "Free disk space, or choose another location for the file."
             raise LocalStorageFull(what, subject=str(directory), next_step=next_step) from error
-        raise FileUnreadable(what, subject=str(directory), next_step="Look for errors: dmesg | tail") from error
+        raise FileUnreadable(
+            what,
+            subject=str(directory),
+            next_step=hint("Check the kernel log for disk errors:", ShellCommand("dmesg | tail")),
+        ) from error
 
 
 def _put_behind(
@@ -198,7 +203,7 @@ def _put_behind(
 ) -> BuiltMoment:
     """`written` is called when only the trailer is missing."""
     changes, records, stop = gathered.changes, gathered.records, context.raise_if_cancelled
-    with context.phase("adding changes"):
+    with context.phase("applying changes"):
         gathered.done.result()
         cut_behind_pages(plain)
         is_laid_out, is_written = threading.Event(), threading.Event()
@@ -269,7 +274,7 @@ def _prove(plain: Path, moment: Moment, revision: int, known: Sequence[Snapshot]
     )  # the other processor hashes
     wrong = next((f"{finding.where}: {finding.detail}" for finding in found.findings if finding.is_error), "")
     if found.status is not None and found.status.current_revision != revision:
-        wrong = wrong or f"it ends with revision {found.status.current_revision}, not {revision}"
+        wrong = wrong or f"the database ends at revision {found.status.current_revision}, expected {revision}"
     for snapshot in known:
         expected = snapshot.manifest.database.hash_kv
         if wrong or snapshot.is_damaged or expected is None or not known_up_to < expected.revision <= revision:
@@ -281,12 +286,17 @@ def _prove(plain: Path, moment: Moment, revision: int, known: Sequence[Snapshot]
                 plain, revision=expected.revision, compact_revision=expected.compact_revision, stop=stop
             )
             if hashed.hash != expected.hash:
-                wrong = f"at revision {expected.revision} its HashKV is {hashed.hash}, that of snapshot {snapshot.id} {expected.hash}"
+                wrong = (
+                    f"HashKV at revision {expected.revision} is {hashed.hash}, but snapshot {snapshot.id} has "
+                    f"{expected.hash}"
+                )
     if wrong or found.status is None:
         raise SnapshotDamaged(
-            f"what was built from it and the log of changes does not hold: {wrong}",
+            f"the database built from the snapshot and the change log failed verification: {wrong}",
             subject=f"snapshot {moment.snapshot.id}",
-            next_step="Use a snapshot instead: etcd-dr snapshot list",
+            next_step=hint(
+                "Use a snapshot instead of a point in time. List the snapshots:", ShellCommand("etcd-dr snapshot list")
+            ),
         )
 
 
@@ -359,7 +369,7 @@ def prove_changes(snapshot: Snapshot, before: Moment, *, ports: Toolset) -> Prov
     """Build a snapshot from `changes_before`, and compare. Raises LocalStorageFull, Cancelled, ConfigError."""
     behind, expected = str(before.snapshot.id), snapshot.manifest.database.hash_kv
     if expected is None:
-        raise AssertionError("changes_before has looked")
+        raise AssertionError("changes_before requires a snapshot with a HashKV")
     stop = ports.context.raise_if_cancelled
     try:
         with open_moment(before, ports=ports, history=WHOLE_HISTORY) as built:
@@ -370,8 +380,11 @@ def prove_changes(snapshot: Snapshot, before: Moment, *, ports: Toolset) -> Prov
         return ProvenChanges(ProofResult.FAILED, str(error), behind)
     except (RevisionUnavailable, IdentityMissing, DecryptionFailed, UnsupportedFormat, StoreError) as error:
         return ProvenChanges(ProofResult.INCONCLUSIVE, str(error), behind)
-    made = f"{behind} and {count(built.changes, 'change')} behind it"
+    made = f"applying {count(built.changes, 'change')} to snapshot {behind}"
     if found.hash != expected.hash:
-        detail = f"{made} have HashKV {found.hash} at revision {expected.revision}, this snapshot {expected.hash}"
+        detail = (
+            f"{made} produces HashKV {found.hash} at revision {expected.revision}, but this snapshot has "
+            f"{expected.hash}"
+        )
         return ProvenChanges(ProofResult.FAILED, detail, behind, built.changes)
-    return ProvenChanges(ProofResult.PASSED, f"{made} are this snapshot, by HashKV", behind, built.changes)
+    return ProvenChanges(ProofResult.PASSED, f"{made} reproduces the HashKV of this snapshot", behind, built.changes)

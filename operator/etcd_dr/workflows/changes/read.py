@@ -44,6 +44,7 @@ from etcd_dr.errors import (
     StoreMisconfigured,
     StoreUnreachable,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import Decoder, JudgedObject, StoreEntry
 from etcd_dr.workflows.archive import Archive, ParallelReader, ReadRecord, read_beginning
 
@@ -72,9 +73,9 @@ def read_log_to_go_on(archive: Archive) -> ChangeLog:
     others = ChangeLog(tuple(span for span in log.spans if span not in ahead))
     if ahead and (others.newest is None or others.newest.last < max(span.last for span in ahead)):
         raise SnapshotDamaged(
-            f"the log of changes ends at {ahead_words(ahead[-1].until, now=now)}",
+            f"the change log ends at {ahead_words(ahead[-1].until, now=now)}",
             subject=archive.store.url(archive.layout.stretch(ahead[-1].stretch)),
-            next_step=f"It begins anew behind a new snapshot. {COMPARE_CLOCKS}",
+            next_step=hint("Recording restarts from a new snapshot.", COMPARE_CLOCKS),
         )
     return others
 
@@ -86,10 +87,11 @@ def list_changes(archive: Archive, stretch: SnapshotId | None = None) -> list[Se
     for number, entry in enumerate(store.list(folder)):
         if number == MOST_SEGMENTS:
             raise StoreError(
-                f"has more than {MOST_SEGMENTS} objects, which no log of changes has that is pruned",
+                f"the change log has more than {MOST_SEGMENTS} objects, which exceeds the supported limit",
                 subject=store.url(folder),
-                next_step="If etcd-dr may not delete there, let a rule of the bucket remove what is older than changes.keep and a "
-                "day more. Else see who writes there: snapshots are as good as ever.",
+                next_step="If etcd-dr has no permission to delete objects there, add a lifecycle rule that expires "
+                "them one day after changes.keep. Otherwise, check who else writes to this prefix. "
+                "Snapshots are not affected.",
             )
         begun, _, name = entry.key.removeprefix(layout.changes).partition("/")
         try:
@@ -203,12 +205,14 @@ def open_payload(
     """
     size_bytes, pieces = record.plain_size_bytes, list[bytes]()
     if size_bytes > MAX_PAYLOAD_BYTES:
-        raise _damaged(url, f"is said to unpack to {size_bytes} bytes, which no segment does")
+        raise _damaged(
+            url, f"the segment header declares an uncompressed size of {size_bytes} bytes, which exceeds the limit"
+        )
     decoder.decode(iter([stored]), pieces.append, stages=record.stages, subject=url, limit_bytes=size_bytes)
     payload = b"".join(pieces)
     pieces.clear()  # the decoder's own objects hold on to it until the garbage collector comes
     if not is_examined and _digest(payload) != record.plain_digest:
-        raise _damaged(url, f"decoded to {_digest(payload)}, its first line says {record.plain_digest}")
+        raise _damaged(url, f"the decoded segment has checksum {_digest(payload)}, expected {record.plain_digest}")
     return payload
 
 
@@ -220,12 +224,12 @@ def read_stored_segment(archive: Archive, segment: Segment) -> tuple[SegmentReco
     key = segment.key(archive.layout)
     url = archive.store.url(key)
     if segment.size_bytes > MAX_HEADER_BYTES + MAX_PAYLOAD_BYTES:
-        raise _damaged(url, f"has {segment.size_bytes} bytes, which no segment has")
+        raise _damaged(url, f"the segment is too large ({segment.size_bytes} bytes)")
     with _read_alone(url, but=(ObjectMissing, StoreUnreachable, StoreDenied, StoreMisconfigured)):
         line, newline, stored = archive.store.get(key, limit_bytes=segment.size_bytes).partition(b"\n")
     record = _checked(archive, segment, line + newline)
     if _digest(stored) != record.stored_digest:
-        raise _damaged(url, f"has {_digest(stored)}, its first line says {record.stored_digest}")
+        raise _damaged(url, f"the segment has checksum {_digest(stored)}, expected {record.stored_digest}")
     return record, stored
 
 
@@ -258,13 +262,17 @@ def _checked(archive: Archive, segment: Segment, head: bytes) -> SegmentRecord:
     read = ReadRecord(archive, SegmentRecord, segment.key(archive.layout), line)
     url = archive.store.url(read.key)
     if not newline or len(line) >= MAX_HEADER_BYTES:
-        raise _damaged(url, "does not begin with a line that says what it is")
+        raise _damaged(url, "the segment has no valid header")
     record = read.record
     if not read.vouching.is_enough:
         raise SnapshotNotVouched(
-            f"{read.vouching.summary}: whoever can write to the store could have made it",
+            f"the segment has no trusted signature ({read.vouching.summary}). Anyone with write access to the store "
+            "could have forged it",
             subject=url,
-            next_step="Name a moment before it, or a snapshot: etcd-dr snapshot list",
+            next_step=hint(
+                "Specify a time before this segment, or use a snapshot. List the snapshots:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
         )
     try:
         name = record.name
@@ -272,9 +280,13 @@ def _checked(archive: Archive, segment: Segment, head: bytes) -> SegmentRecord:
         raise _damaged(url, str(error)) from error
     if (record.cluster, record.stretch, name) != (archive.cluster, str(segment.stretch), segment.name):
         raise ManifestInvalid(
-            "is another segment, in the place of this one",
+            "the segment header does not match the object name",
             subject=url,
-            next_step="It was copied or edited. Name a moment before it, or a snapshot: etcd-dr snapshot list",
+            next_step=hint(
+                "The segment was copied or edited. Specify a time before this segment, or use a snapshot. List the "
+                "snapshots:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
         )
     return record
 
@@ -287,5 +299,10 @@ def _digest(body: bytes) -> Digest:
 
 def _damaged(url: str, what: str) -> SnapshotDamaged:
     return SnapshotDamaged(
-        what, subject=url, next_step="Name a moment before it, or a snapshot behind it: etcd-dr snapshot list"
+        what,
+        subject=url,
+        next_step=hint(
+            "Specify a time before the damaged segment, or a snapshot taken after it. List the snapshots:",
+            ShellCommand("etcd-dr snapshot list"),
+        ),
     )

@@ -27,6 +27,7 @@ from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.member_choice import Role, choose_member
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, NoUsableMember, RevisionUnavailable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import ChangeFeed, ClusterPosition, EtcdConnector, ReceivedChanges
 from etcd_dr.workflows.archive import Archive
@@ -133,9 +134,12 @@ class ChangeRecorder:
         with self._lock:
             end, at = self._current_end(), self._not_before(at)
             if id_text(position.cluster_id) != end.cluster_id:
-                raise _another_history(f"it has the id {position.cluster_id:x}, not {end.cluster_id}")
+                raise _another_history(f"the cluster ID is {position.cluster_id:x}, expected {end.cluster_id}")
             if position.raft_term < end.raft_term or 0 < position.raft_index < end.raft_index:  # 0: it may not tell
-                raise _another_history(f"it has applied {position.raft_index} entries, and had {end.raft_index}")
+                raise _another_history(
+                    f"the raft term or index went backward (the index is {position.raft_index} and was "
+                    f"{end.raft_index})"
+                )
             has_missed = position.revision > self._last
             if self._since is None or (
                 has_missed and (self._known_until is None or at - self._known_until >= _SHORTEST)
@@ -249,7 +253,7 @@ class ChangeRecorder:
     def _compare(self, events: list[bytes]) -> None:
         known, found = self._current_end().last_change, last_change_of(events)
         if known is not None and found is not None and known != found:
-            raise _another_history(f"revision {self._last} is another one")
+            raise _another_history(f"revision {self._last} has different content")
 
     def _not_before(self, moment: datetime) -> datetime:
         return moment if self._known_until is None else max(moment, self._known_until)
@@ -261,8 +265,8 @@ def _milliseconds(moment: datetime) -> int:
 
 def _another_history(what: str) -> RevisionUnavailable:
     return RevisionUnavailable(
-        f"the cluster has another history than the log of changes: {what}",
-        next_step="It was restored: a new snapshot begins the log anew.",
+        f"the cluster's history does not match the change log: {what}",
+        next_step="The cluster was restored. Recording restarts from a new snapshot.",
         context={"reason": "history"},
     )
 
@@ -291,8 +295,8 @@ def choose_source(connector: EtcdConnector, *, deadline: float, but: str = "") -
     elif not fit or not choice.has_quorum:
         reasons = "; ".join(f"{each.observed.label}: {each.reason}" for each in choice.refused)
         raise NoUsableMember(
-            f"no member serves a watch ({reasons or 'no quorum answers'})",
-            next_step="See which members are up: etcd-dr health",
+            f"no member can serve a watch ({reasons or 'no quorum responded'})",
+            next_step=hint("Check the health of the members:", ShellCommand("etcd-dr health")),
         )
     return min(fit, key=lambda observed: observed.endpoint == but).endpoint
 

@@ -51,6 +51,7 @@ from etcd_dr.errors import (
     StoreError,
     StoreUnreachable,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.machine import ScratchFile, ScratchSpace
 from etcd_dr.ports.object_store import Encoder
 from etcd_dr.workflows.archive import Archive, read_beginning
@@ -296,7 +297,7 @@ class StretchWriter:
         previous: PreviousSegment | None,
     ) -> StoredChanges:
         if self.stretch is None:
-            raise AssertionError("store_next has looked")
+            raise AssertionError("store_next requires a base snapshot")
         first, last = pieces[0], pieces[-1]
         joined = replace(
             last.facts,
@@ -317,9 +318,12 @@ class StretchWriter:
         if len(payload) < size_bytes:
             self.is_lost = True
             raise FileUnreadable(
-                f"{size_bytes - len(payload)} bytes of recorded changes are gone",
+                f"{size_bytes - len(payload)} bytes of recorded changes are missing from the scratch file",
                 subject=self._scratch.place,
-                next_step="They are read from etcd once more. Look for errors of the disk: dmesg | tail",
+                next_step=hint(
+                    "etcd-dr reads these changes from etcd again. Check the kernel log for disk errors:",
+                    ShellCommand("dmesg | tail"),
+                ),
             )
         return payload
 
@@ -405,7 +409,7 @@ def _sound_copies(archive: Archive, listed: Sequence[Segment]) -> Iterator[Segme
             read_stored_segment(archive, whole)
         except UNUSABLE:
             continue
-        yield SegmentRemoval(whole.stretch, tuple(segments), "a larger segment has the same")
+        yield SegmentRemoval(whole.stretch, tuple(segments), "merged into a larger segment")
         if archive.size_of(segments[0].key(archive.layout)) is not None:
             locked.add(whole.stretch)
 

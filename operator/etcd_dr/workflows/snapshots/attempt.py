@@ -25,6 +25,7 @@ from etcd_dr.domain.snapshots.member_choice import ObservedMember, RankedMember,
 from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.stream import CheckedStream
 from etcd_dr.errors import Busy, Cancelled, EtcdError, FileUnreadable, SnapshotDamaged, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Phase
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.machine import ScratchFile
@@ -54,9 +55,9 @@ class MemberGuard:
             other = self._held.get(key)
             if other is not None:
                 raise Busy(
-                    f"{other} is under way on this member",
+                    f"{other} is in progress on this member",
                     subject=subject,
-                    next_step="Wait for it to end, or name another member with --endpoint.",
+                    next_step="Wait for it to finish, or specify another member with --endpoint.",
                 )
             self._held[key] = work
         try:
@@ -142,7 +143,7 @@ class BlockRelay:
                 lambda: self._is_abandoned or (not self._is_held and (self._written > offset or self._is_whole))
             )
             if self._is_abandoned:
-                raise Cancelled("the snapshot was given up while it was being stored")
+                raise Cancelled("the snapshot was aborted during the upload")
             return self._written - offset
 
 
@@ -232,7 +233,7 @@ class Attempt:
                 level="warning",
                 snapshot_id=str(self.snapshot_id),
                 error_code=error.code,
-                reason=f"{error.message}; a sweep removes it later",
+                reason=f"{error.message}. The object will be cleaned up later",
             )
 
     def _receive(self, relay: BlockRelay, pool: ThreadPoolExecutor, stored: Future[StoredCopy]) -> CheckedStream:
@@ -317,11 +318,14 @@ class Attempt:
         if status is None:
             observed = self.candidate.observed
             raise SnapshotDamaged(
-                f"{observed.label} sent a whole snapshot, but {proof.detail}",
+                f"{observed.label} sent a complete snapshot, but {proof.detail}",
                 subject=observed.endpoint,
                 next_step=(
-                    "Nothing was stored. Take it from another member: etcd-dr snapshot save --endpoint URL. Keep what "
-                    "you have (etcd-dr snapshot list), and find out about this member's disk before it restarts."
+                    hint(
+                        "No snapshot was stored. Keep your existing snapshots, and check this member's disk before "
+                        "the member restarts. Take a snapshot from another member:",
+                        ShellCommand("etcd-dr snapshot save --endpoint URL"),
+                    )
                 ),
                 context={"member": observed.label, "findings": len(proof.findings)},
             )
@@ -363,9 +367,9 @@ class Attempt:
         self._phases += copy.phases
         if copy.answer.result is ProofResult.FAILED:
             raise StoreError(
-                f"the store does not hold what was written: {copy.answer.detail}",
+                f"the stored data differs from the uploaded data: {copy.answer.detail}",
                 subject=self.ports.store.url(key),
-                next_step="Nothing was kept. Check the store's disks and network, then run it again.",
+                next_step="No snapshot was stored. Check the store's disks and network, then try again.",
             )
         self.ports.context.raise_if_cancelled()
         return copy

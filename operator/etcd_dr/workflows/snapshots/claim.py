@@ -23,6 +23,7 @@ from etcd_dr.domain.snapshots.catalogue import ClusterMarker, Snapshot
 from etcd_dr.domain.snapshots.content import EMPTY, ClusterContent, Likeness, RecordsAt
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.clusters import find_marker, read_marker
@@ -63,9 +64,18 @@ def claim_prefix(
         return marker, "signed"
     if not accept_new_cluster_id:
         known = ", ".join(marker.etcd_cluster_ids)
-        doubt = "" if is_vouched_for else f". Mind that no trusted signer vouches for what {key} says."
+        doubt = (
+            ""
+            if is_vouched_for
+            else f"Note that {key}, which records the owner of the prefix, has no trusted signature."
+        )
         context = {"expected": known, "found": own_id}
-        raise _foreign(f"belongs to etcd cluster {known}, but the endpoints lead to {own_id}", archive, context, doubt)
+        raise _foreign(
+            f"the store prefix belongs to etcd cluster {known}, but the endpoints point to cluster {own_id}",
+            archive,
+            context,
+            doubt,
+        )
     extended = marker.but(etcd_cluster_ids=(*marker.etcd_cluster_ids, own_id))
     archive.write(key, extended)
     return extended, "extended"
@@ -85,9 +95,12 @@ def meant_clusters(archive: Archive, order: SnapshotOrder, live: LiveCluster) ->
     if len(known) != 1:
         found = ", ".join(sorted(map(id_text, live.cluster_ids)))
         raise ForeignCluster(
-            f"the endpoints lead to {len(live.cluster_ids)} clusters: {found}",
+            f"the endpoints point to {len(live.cluster_ids)} different clusters: {found}",
             subject=archive.cluster,
-            next_step="Give the endpoints of one cluster only. See which is which: etcd-dr members",
+            next_step=hint(
+                "Specify the endpoints of one cluster only. Check which cluster each endpoint belongs to:",
+                ShellCommand("etcd-dr members"),
+            ),
             context={"found": found},
         )
     return frozenset(known)
@@ -102,8 +115,11 @@ def claim_for(cluster_id: int, order: SnapshotOrder, *, ports: Toolset) -> Claim
     own_id, newest_id = id_text(cluster_id), marker.etcd_cluster_ids[-1]
     if newest_id == own_id:
         return Claim(order, ports, cluster_id)
-    used_by = f"the prefix was last used by {newest_id}: is this the one from before a recovery?"
-    return Claim(order, ports, cluster_id, warnings=(f"the endpoints lead to cluster {own_id}, but {used_by}",))
+    used_by = (
+        f"the store prefix was last used by cluster {newest_id}. Check that the endpoints do not point to the old "
+        "cluster from before a recovery"
+    )
+    return Claim(order, ports, cluster_id, warnings=(f"the endpoints point to cluster {own_id}, but {used_by}",))
 
 
 def _claim(
@@ -149,19 +165,21 @@ class Claim:
             self.ports.context.events.emit("cluster.not_compared", level="warning", error_code=error.code)
             return ()  # whoever may only write goes on under a known id
         if likeness is Likeness.OTHER:
-            raise self._refused(f"has other data than snapshot {snapshot}")
+            raise self._refused(f"contains different data than snapshot {snapshot}")
         if self.refusal is None:
             return ()
         if likeness is Likeness.UNKNOWN:
             if not snapshot:
-                raise self._refused("has no data that could be compared with the snapshots")
-            refusal = self._refused(f"cannot be compared with snapshot {snapshot} without its private key")
+                raise self._refused("has no data that can be compared with the stored snapshots")
+            refusal = self._refused(f"cannot be compared with snapshot {snapshot} without the snapshot's private key")
             command = f"etcd-dr snapshot save --cluster {self.ports.archive.cluster} --identity FILE"
-            refusal.next_step = f"Save once with that key, and they are compared: {command}\n{refusal.next_step}"
+            refusal.next_step = hint(
+                "To compare them, take one snapshot with that key:", ShellCommand(command), refusal.next_step
+            )
             raise refusal
         _claim(self.cluster_id, self.order, ports=self.ports, accept=True, like=snapshot)
-        seen = f"the cluster has a new id ({id_text(self.cluster_id)}) and the data of snapshot {snapshot}"
-        return (f"{seen}: it is taken for the same one",)
+        seen = f"the cluster has a new ID ({id_text(self.cluster_id)}), but its data matches snapshot {snapshot}"
+        return (f"{seen}. It is treated as the same cluster",)
 
     def _compare(self, content: ClusterContent, records_at: RecordsAt) -> tuple[Likeness, str]:
         """Return whether it is the cluster of any stored snapshot, and which one says so, or would if it could be opened here."""
@@ -195,7 +213,7 @@ class Claim:
     def _refused(self, why: str) -> ForeignCluster:
         own_id = id_text(self.cluster_id)
         refusal = self.refusal or _foreign(
-            f"belongs to another cluster with the same id: the endpoints lead to {own_id}",
+            f"the store prefix belongs to another cluster with the same ID. The endpoints point to cluster {own_id}",
             self.ports.archive,
             {"expected": own_id, "found": own_id},
         )
@@ -213,9 +231,14 @@ def _foreign(what: str, archive: Archive, context: Mapping[str, str], doubt: str
         what,
         subject=archive.store.url(archive.layout.root),
         next_step=(
-            f"If etcd lost its data, bring them back: etcd-dr recover plan --cluster {archive.cluster}. If it is another cluster, check "
-            "the endpoints, or give it a name of its own. If its data are the right ones from now on, say so once: "
-            f"etcd-dr snapshot save --cluster {archive.cluster} --accept-new-cluster-id{doubt}"
+            hint(
+                "If etcd lost its data, plan a recovery:",
+                ShellCommand(f"etcd-dr recover plan --cluster {archive.cluster}"),
+                "If this is a different cluster, check the endpoints, or give the cluster its own name.",
+                "If the cluster's current data is correct and should be backed up from now on, confirm this once:",
+                ShellCommand(f"etcd-dr snapshot save --cluster {archive.cluster} --accept-new-cluster-id"),
+                doubt,
+            )
         ),
         context=context,
     )

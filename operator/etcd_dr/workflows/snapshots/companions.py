@@ -38,6 +38,7 @@ from etcd_dr.domain.snapshots.companions import (
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, MissingCompanion
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.errors import ConfigError, FileUnreadable, NodeError, NodeFault, SnapshotDamaged, StoreError, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import CompanionSource, FileSink, GatheredFiles, check_new_directory, whole_file
 from etcd_dr.ports.object_store import Decoder, Encoder
@@ -66,10 +67,10 @@ def gather_companions(order: CompanionOrder, *, encoder: Encoder, context: Conte
     settings = order.settings
     if not settings.allow_unencrypted and not any(stage.name == "age" for stage in encoder.stages):
         raise ConfigError(
-            "companions hold private keys, and would be stored in clear",
+            "companion files contain private keys and would be stored unencrypted",
             subject="companions",
-            next_step="Give recipients under encryption (--recipient age1...), or set companions.allow_unencrypted: true "
-            "where every reader of the store may have them.",
+            next_step="Set encryption.recipients, or specify --recipient age1.... If everyone with read access to "
+            "the store may see these keys, set `companions.allow_unencrypted: true` instead.",
         )
     files: list[CompanionFile] = []
     missing: list[MissingCompanion] = []
@@ -83,9 +84,11 @@ def gather_companions(order: CompanionOrder, *, encoder: Encoder, context: Conte
     if missing and settings.required:
         first = missing[0]
         raise FileUnreadable(
-            f"{first.reason}, and companions are required" + (f" ({len(missing)} missing)" if missing[1:] else ""),
+            f"cannot read a required companion file: {first.reason}"
+            + (f" ({len(missing)} files are missing)" if missing[1:] else ""),
             subject=first.name,
-            next_step="No snapshot was taken. Correct companions: in the configuration, or set required: false.",
+            next_step="No snapshot was taken. Fix the `companions` section of the configuration, or set `required: "
+            "false` in it.",
         )
     return GatheredFiles(tuple(files), tuple(missing))
 
@@ -106,7 +109,9 @@ def store_companions(
     archive.store.put(key, stored, if_absent=True)
     answer = read_back(archive, key, digest=digest, size_bytes=len(stored))
     if answer.result is not ProofResult.PASSED:
-        raise StoreError(f"the companions could not be read back: {answer.detail}", subject=archive.store.url(key))
+        raise StoreError(
+            f"failed to verify the uploaded companion files: {answer.detail}", subject=archive.store.url(key)
+        )
     return CompanionsFacts(
         plain_digest=_digest(plain),
         plain_size_bytes=len(plain),
@@ -134,16 +139,18 @@ def read_companions(
     key = archive.layout.companions(snapshot_id)
     subject = archive.store.url(key)
     if max(facts.plain_size_bytes, facts.stored_size_bytes) > _LARGEST_ARCHIVE_BYTES:
-        raise SnapshotDamaged("the manifest says that the companions are too large to be any", subject=subject)
+        raise SnapshotDamaged(
+            "the manifest declares a size for the companion files that exceeds the limit", subject=subject
+        )
     stored = archive.store.get(key, limit_bytes=max(1, facts.stored_size_bytes))
     if _digest(stored) != facts.stored_digest:
-        raise SnapshotDamaged("the companions in the store are not those that were written", subject=subject)
+        raise SnapshotDamaged("the stored companion files do not match the checksum in the manifest", subject=subject)
     plain = bytearray()
     decoder.decode(
         iter([stored]), plain.extend, stages=facts.stages, subject=subject, limit_bytes=facts.plain_size_bytes
     )
     if _digest(bytes(plain)) != facts.plain_digest:
-        raise SnapshotDamaged("the companions decode to other bytes than were written", subject=subject)
+        raise SnapshotDamaged("the decoded companion files do not match the checksum in the manifest", subject=subject)
     return unpack(bytes(plain), subject=subject, limits=CompanionLimits(files=len(facts.files)))
 
 
@@ -211,10 +218,13 @@ def choose_files(
     for each in asked:
         if each != ALL and not any(_is_below(path, each) for path in paths):
             raise UsageError(
-                "is no file that this snapshot can put back",
+                "the snapshot has no restorable companion file at this path",
                 subject=f"--put-back {each}",
-                next_step="See which it has: etcd-dr snapshot show latest-verified. Manifests of static pods are left to you: the "
-                "kubelet would start them at once.",
+                next_step=hint(
+                    "Static pod manifests must be restored manually, because the kubelet would start the pods "
+                    "immediately. List the companion files:",
+                    ShellCommand("etcd-dr snapshot show latest-verified"),
+                ),
             )
     found = {}
     for node in plane.nodes:

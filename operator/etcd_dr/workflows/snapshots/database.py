@@ -31,6 +31,7 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.member_choice import ObservedMember, Witnesses, choose_witnesses
 from etcd_dr.domain.snapshots.proof import DrillCheck, HashKvWitness, Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.stream import SnapshotLimits
+from etcd_dr.domain.text import count, for_count
 from etcd_dr.errors import EtcdError, RevisionUnavailable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdMember
@@ -78,12 +79,12 @@ def prove_intact(
     findings = [f"{found.code} {found.where}: {found.detail}" for found in (*errors, *examination.warnings)]
     more = len(findings) - _MOST_FINDINGS + examination.suppressed_finding_count
     if status is not None:
-        trailer = "trailer right" if examination.trailer.present else "no trailer in this file"
-        detail = f"{trailer}, every page read, {status.record_count} records in order"
+        trailer = "checksum valid" if examination.trailer.present else "no checksum in the file"
+        detail = f"{trailer}, all pages read, {count(status.record_count, 'record')} in order"
     elif errors:
         detail = f"the database is damaged: {errors[0].code} at {errors[0].where}: {errors[0].detail}"
     else:
-        detail = "the database is damaged: it could not be read to its end"
+        detail = "the database is damaged: it cannot be read completely"
     proof = Proof(
         level=ProofLevel.INTACT,
         result=ProofResult.FAILED if status is None else ProofResult.PASSED,
@@ -171,7 +172,7 @@ def prove_consistent(
     context.raise_if_cancelled()
     result, detail = comparison.verdict()
     if limits.hashed_by == "copy" and comparison.answers:
-        detail += "; each hash was computed here, from a second snapshot that the member sent"
+        detail += ". Each hash was computed locally from a second snapshot of the member"
     return Proof(
         level=ProofLevel.CONSISTENT,
         result=result,
@@ -244,7 +245,9 @@ class _Comparison:
         try:
             mine = self._hash_at(answer.revision, answer.compact_revision)
         except RevisionUnavailable as error:
-            self.problems.append(f"{live.observed.label}: answered at {_place(answer)}; the file: {error.message}")
+            self.problems.append(
+                f"{live.observed.label}: cannot hash the snapshot at {_place(answer)}: {error.message}"
+            )
             return False
         self.compared.append(live.observed)
         self.answers.append(
@@ -278,8 +281,9 @@ class _Comparison:
         """Yield why the leader was not asked."""
         if self.witnesses.spared is not None:
             yield (
-                f"{self.witnesses.spared.label} leads, and a leader is asked only up to snapshot.hash_max_bytes "
-                f"({self.limits.hash_max_bytes}), because writes wait meanwhile; this database has {self.status.total_size_bytes}"
+                f"skipped the leader {self.witnesses.spared.label}, because hashing blocks writes and the "
+                f"database size of {self.status.total_size_bytes} bytes exceeds snapshot.hash_max_bytes "
+                f"({self.limits.hash_max_bytes})"
             )
 
     def verdict(self) -> tuple[ProofResult, str]:
@@ -288,16 +292,20 @@ class _Comparison:
         unusable = f" ({'; '.join(problems)})" if problems else ""
         others = [w for w in self.answers if w.live_hash != w.file_hash]
         if others:
-            named = ", ".join(f"{w.member} {w.live_hash} against {w.file_hash} at {_place(w)}" for w in others)
-            return ProofResult.FAILED, f"live members hold other data than the file: {named}"
+            named = ", ".join(
+                f"{w.member} has hash {w.live_hash} instead of {w.file_hash} at {_place(w)}" for w in others
+            )
+            return ProofResult.FAILED, f"the snapshot differs from the data of live members: {named}"
         if not self.answers:
-            return ProofResult.INCONCLUSIVE, f"no member could be compared with{unusable}"
+            return ProofResult.INCONCLUSIVE, f"no member was available for comparison{unusable}"
         named = ", ".join(f"{w.member} at {_place(w)}" for w in self.answers)
         if self.witnesses.needs_another and not self._has_another_than_source():
             compared = (
-                f"{named}, which may be its source" if self.source_id == _UNKNOWN_SOURCE else f"its source {named}"
+                f"{named}, which may be the source member"
+                if self.source_id == _UNKNOWN_SOURCE
+                else f"the source member {named}"
             )
-            detail = f"equal to {compared}, and no other member could be asked{unusable}"
+            detail = f"same hash as {compared}, but no other member was available for comparison{unusable}"
             return ProofResult.INCONCLUSIVE, detail
         return ProofResult.PASSED, f"same hash as {named}"
 
@@ -338,9 +346,12 @@ class MemberComparison:
         different, has_marker = _compare_keys(self.plain, keys, found, stop=self.stop)
         checks.append(self._key_count(has_marker=has_marker))
         named = ", ".join(repr(key)[:80] for key in different[:_MOST_NAMED])
-        detail = f"{len(keys)} sampled keys are the same bytes"
+        detail = f"{count(len(keys), 'sampled key')} {for_count(len(keys), 'matches', 'match')}"
         if different:
-            detail = f"{len(different)} of {len(keys)} sampled keys differ: {named}"
+            detail = (
+                f"{len(different)} of {count(len(keys), 'sampled key')} "
+                f"{for_count(len(different), 'differs', 'differ')}: {named}"
+            )
         checks.append(DrillCheck("sample", detail, passed=not different))
         return checks, len(keys)
 
@@ -352,12 +363,14 @@ class MemberComparison:
         ]
         if manifest.hash_kv is not None and status.hash_kv is not None:
             pairs.append(("HashKV", status.hash_kv.hash, manifest.hash_kv.hash))
-        wrong = [f"{name} {found}, the manifest says {said}" for name, found, said in pairs if found != said]
-        return DrillCheck("manifest", "; ".join(wrong) or "the file is what its manifest says", passed=not wrong)
+        wrong = [
+            f"{name}: the file has {found}, but the manifest has {said}" for name, found, said in pairs if found != said
+        ]
+        return DrillCheck("manifest", "; ".join(wrong) or "the file matches its manifest", passed=not wrong)
 
     def _revision(self) -> DrillCheck:
         found, expected = self.running.member.status(deadline=self.deadline).revision, self.status.current_revision
-        detail = f"revision {found}" if found == expected else f"revision {found}, the snapshot has {expected}"
+        detail = f"revision {found}" if found == expected else f"revision {found}, but the snapshot has {expected}"
         return DrillCheck("revision", detail, passed=found >= expected)
 
     def _hash(self) -> DrillCheck:
@@ -367,10 +380,12 @@ class MemberComparison:
                 self.plain, revision=live.revision, compact_revision=live.compact_revision, stop=self.stop
             )
         except RevisionUnavailable as error:
-            return DrillCheck("hash", f"HashKV could not be compared: {error.message}", passed=None)
+            return DrillCheck("hash", f"cannot compare HashKV: {error.message}", passed=None)
         if live.hash == ours.hash:
             return DrillCheck("hash", f"same HashKV {live.hash} at {_place(live)}", passed=True)
-        return DrillCheck("hash", f"HashKV {live.hash} at {_place(live)}, the file has {ours.hash}", passed=False)
+        return DrillCheck(
+            "hash", f"HashKV is {live.hash} at {_place(live)}, but the snapshot has {ours.hash}", passed=False
+        )
 
     def _live_hash(self) -> HashKv:
         try:
@@ -386,7 +401,7 @@ class MemberComparison:
         found = self.running.admin.count_keys(revision=self.status.current_revision, deadline=self.deadline)
         live = self.status.live_key_count
         expected = live - has_marker if live is not None else None
-        detail = f"{found} keys" if found == expected else f"{found} keys, the snapshot has {expected}"
+        detail = count(found, "key") if found == expected else f"{count(found, 'key')}, but the snapshot has {expected}"
         return DrillCheck("keys", detail, passed=found == expected)
 
 

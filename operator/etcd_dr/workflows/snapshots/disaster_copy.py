@@ -19,7 +19,9 @@ from pathlib import Path
 from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseCopy
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
+from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import TalosNode
 from etcd_dr.workflows import Toolset
 
@@ -64,8 +66,12 @@ def best_copy(addresses: Sequence[str], *, ports: Toolset) -> Iterator[BestCopy]
                 raise refusals[0]
             problems = "; ".join(f"{copy.address}: {copy.problem}" for copy in copies)
             raise NoUsableMember(
-                f"none of {len(copies)} nodes gave a whole database ({problems})",
-                next_step="See how the nodes are: etcd-dr doctor. What is stored already: etcd-dr snapshot list",
+                f"failed to copy an intact database from {count(len(copies), 'node')} ({problems})",
+                next_step=hint(
+                    "Diagnose the nodes, and list the existing snapshots:",
+                    ShellCommand("etcd-dr doctor"),
+                    ShellCommand("etcd-dr snapshot list"),
+                ),
                 context={copy.address: copy.problem for copy in copies},
             )
         for copy in copies:
@@ -106,8 +112,8 @@ def _one_copy(address: str, opened: ExitStack, ports: Toolset) -> tuple[Database
     examination = boltdb.examine(scratch.path, workers=1)
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
-        damage = f"{first.code} at {first.where}" if first else "it could not be read to its end"
-        return DatabaseCopy(address, phase.count_bytes, problem=f"is not whole: {damage}"), scratch.path
+        damage = f"{first.code} at {first.where}" if first else "it cannot be read completely"
+        return DatabaseCopy(address, phase.count_bytes, problem=f"the database is damaged: {damage}"), scratch.path
     return DatabaseCopy(address, phase.count_bytes, examination.status), scratch.path
 
 

@@ -202,7 +202,7 @@ class _Drill:
             raise _Refuted("stored", error.message) from error
         finally:
             self.phases.append(Phase("fetching", clock.monotonic() - begun))
-        self._passed("stored", "the object has the digests that the manifest names")
+        self._passed("stored", "the object matches the checksums in the manifest")
         return fetched.path
 
     def _verify(self, plain: Path) -> DatabaseStatus:
@@ -237,7 +237,7 @@ class _Drill:
                 )
             except SnapshotDamaged as error:
                 raise _Refuted("restored", error.message) from error
-        self._passed("restored", f"etcd's tool {self.restored_with} took it")
+        self._passed("restored", f"restored with etcd's restore tool {self.restored_with}")
 
     def start_and_compare(self, plain: Path, data_dir: Path, status: DatabaseStatus) -> None:
         context, settings = self.ports.context, self.settings
@@ -254,9 +254,9 @@ class _Drill:
                     member = stack.enter_context(running)
                 except MemberUnreachable as error:
                     said = one_line(log_end(str(error.context.get("log", "")).splitlines()))
-                    detail = f"etcd {self.started_with} does not run on it: {error.message}. {said}"
+                    detail = f"etcd {self.started_with} failed to start on the restored data: {error.message}. {said}"
                     raise _Refuted("started", detail) from error
-            self._passed("started", f"etcd {self.started_with} serves it")
+            self._passed("started", f"etcd {self.started_with} serves the restored data")
             comparison = MemberComparison(
                 plain, member, status, self.snapshot.manifest, _CALL_SECONDS, context.raise_if_cancelled
             )
@@ -306,7 +306,11 @@ class _Drill:
             plain, with_hash_kv=True, scratch=plain.parent, stop=self.ports.context.raise_if_cancelled
         ).status
         if status is None:
-            return [DrillCheck("intact", "what was built of it cannot be read", passed=False)]
+            return [
+                DrillCheck(
+                    "intact", "cannot read the database built from the snapshot and the change log", passed=False
+                )
+            ]
         try:
             apart.restore(plain, data_dir)
             apart.start_and_compare(plain, data_dir, status)
@@ -390,7 +394,11 @@ def _compare_with_next(asked: MomentToDrill, built: BuiltMoment, plain: Path, po
     except RevisionUnavailable:  # more is left out than that snapshot's compaction had dropped
         return None
     same = found.hash == expected.hash
-    detail = f"HashKV {expected.hash} of the next snapshot, {following.id}, {'too' if same else f'is {found.hash} by the log'}"
+    detail = (
+        f"the change log reproduces HashKV {expected.hash} of the next snapshot, {following.id}"
+        if same
+        else f"the change log produces HashKV {found.hash}, but the next snapshot, {following.id}, has {expected.hash}"
+    )
     return DrillCheck("next snapshot", detail, passed=same)
 
 

@@ -191,7 +191,11 @@ def try_key_files(
             return ()
         unread = (
             KeyFileTrial(
-                name=each.name, tried=len(sealed), opened=0, problem=f"cannot be read: {each.reason}", is_in_use=True
+                name=each.name,
+                tried=len(sealed),
+                opened=0,
+                problem=f"cannot read the file: {each.reason}",
+                is_in_use=True,
             )
             for each in named.missing
         )
@@ -267,7 +271,7 @@ def _problem(closed: Sequence[_Sealed], keys: ValueKeys) -> str:
     names = {each.needs: keys.has_name_of(each.value) for each in closed}
     missing = [name for name, is_there in names.items() if not is_there]
     other = [name for name, is_there in names.items() if is_there]
-    told = [f"has no key {', '.join(missing[:3])}"] if missing else []
+    told = [f"missing key {', '.join(missing[:3])}"] if missing else []
     if other:
-        told.append(f"has another key {', '.join(other[:3])}")
+        told.append(f"wrong value for key {', '.join(other[:3])}")
     return " and ".join(told)

@@ -96,7 +96,7 @@ def list_folders(archive: Archive) -> tuple[list[SnapshotFolder], list[Unreadabl
         if (folder := folders.get(name)) is None:
             snapshot_id = parse_folder_name(name) if slash else None
             if snapshot_id is None:
-                reason = "not a name that etcd-dr gives to a snapshot"
+                reason = "the name is not a valid snapshot ID"
                 strange[name] = UnreadableEntry(_shown(name), ManifestInvalid.code, reason)
                 continue
             folder = folders[name] = SnapshotFolder(name, snapshot_id, len(top) + len(name) + 1)
@@ -178,7 +178,7 @@ class FolderReader:
 
     def read(self, folder: SnapshotFolder) -> FolderEntry:
         if folder.manifest is None:
-            raise AssertionError("only folders with a manifest are read")
+            raise AssertionError("the folder must have a manifest")
         try:
             attested = self.records.attested(folder.find(VOUCHED_NAME))
             read = self._manifest(folder, folder.manifest)
@@ -229,9 +229,10 @@ class FolderReader:
         manifest = read.record
         if manifest.id != folder.name or manifest.cluster != self.records.archive.cluster:
             raise ManifestInvalid(
-                f"is that of {_shown(manifest.cluster)}/{_shown(manifest.id)}, in another one's place",
+                f"the manifest belongs to another snapshot, {_shown(manifest.cluster)}/{_shown(manifest.id)}",
                 subject=self._url(stored),
-                next_step="It was copied or edited. Compare it with the data beside it before using either.",
+                next_step="The manifest was copied or edited. Compare it with the snapshot data in the same folder "
+                "before you use either.",
             )
         return read
 
@@ -273,7 +274,10 @@ class FolderReader:
         read = self.records.read(stored, Proof)
         proof = read.record
         if proof.level is not level:
-            raise ManifestInvalid(f"is a proof of {proof.level}, named as one of {level}", subject=self._url(stored))
+            raise ManifestInvalid(
+                f"the verification result is for level {proof.level}, but its name indicates level {level}",
+                subject=self._url(stored),
+            )
         vouching = read.vouching if attested is None else attested.vouching_of(read)
         if vouching.is_enough:
             return proof, not proof.passed or proof.is_about(manifest)
@@ -287,7 +291,7 @@ class FolderReader:
         except ObjectMissing:
             return None
         except _NOT_READABLE as error:
-            return Pin(at=stored.modified_at, by="unknown", reason=f"the pin cannot be read: {error.message}")
+            return Pin(at=stored.modified_at, by="unknown", reason=f"cannot read the pin: {error.message}")
         pin = read.record
         if pin.fall is None:
             return pin

@@ -47,6 +47,7 @@ from etcd_dr.errors import (
     StoreUnreachable,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive, RecordReader
 from etcd_dr.workflows.snapshots.folders import list_folders
@@ -90,12 +91,14 @@ def is_pinned(archive: Archive, snapshot_id: SnapshotId) -> bool:
 
 def _need_manifest(archive: Archive, snapshot_id: SnapshotId) -> None:
     if archive.size_of(archive.layout.manifest(snapshot_id)) is None:
-        raise _not_found("is not in the store, or was deleted just now", archive, snapshot_id)
+        raise _not_found("the snapshot does not exist or was just deleted", archive, snapshot_id)
 
 
 def _not_found(what: str, archive: Archive, snapshot_id: SnapshotId) -> SnapshotNotFound:
     listing = f"etcd-dr snapshot list --cluster {archive.cluster}"
-    return SnapshotNotFound(what, subject=str(snapshot_id), next_step=f"See what there is: {listing}")
+    return SnapshotNotFound(
+        what, subject=str(snapshot_id), next_step=hint("List the available snapshots:", ShellCommand(listing))
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,7 +133,7 @@ def delete_snapshot(
     """
     if not force:
         check_deletable(archive, snapshot, catalogue)
-    line = line_of(snapshot, at=archive.context.clock.now(), by=by, reason="on request")
+    line = line_of(snapshot, at=archive.context.clock.now(), by=by, reason="deleted on request")
     return _delete_on_request(archive, line)
 
 
@@ -141,30 +144,38 @@ def check_deletable(archive: Archive, snapshot: Snapshot, catalogue: Catalogue) 
         by = f" by {snapshot.pin.by}" if snapshot.pin else ""
         by += f": {snapshot.pin.reason}" if snapshot.pin and snapshot.pin.reason else ""
         raise UsageError(
-            f"is pinned{by}",
+            f"the snapshot is pinned{by}",
             subject=str(snapshot.id),
-            next_step=f"Take the pin away first: etcd-dr snapshot unpin --cluster {archive.cluster} {snapshot.id}",
+            next_step=hint(
+                "Unpin the snapshot first:",
+                ShellCommand(f"etcd-dr snapshot unpin --cluster {archive.cluster} {snapshot.id}"),
+            ),
         )
     compared = snapshot.manifest.changes
     if compared is not None and not compared.agrees:
         raise UsageError(
-            "shows that a part of the log of changes is wrong, which would be believed without it",
+            "the snapshot identifies an invalid part of the change log, which would be treated as valid if the "
+            "snapshot were deleted",
             subject=str(snapshot.id),
-            next_step="Leave it to retention, which keeps it for as long as that part. To delete it all the same, say --force.",
+            next_step="Let retention remove the snapshot together with that part of the change log. To delete it "
+            "anyway, add --force.",
         )
     newest = catalogue.newest_proven
     if newest is not None and newest.id == snapshot.id:
         raise UsageError(
-            "is the newest proven snapshot, the one that a recovery would use",
+            "this is the newest verified snapshot, which a recovery would use",
             subject=str(snapshot.id),
-            next_step=f"Take and prove a newer one first: etcd-dr snapshot save --cluster {archive.cluster}. "
-            "To delete it all the same, say --force.",
+            next_step=hint(
+                "Take a newer snapshot first:",
+                ShellCommand(f"etcd-dr snapshot save --cluster {archive.cluster}"),
+                "To delete this snapshot anyway, add --force.",
+            ),
         )
 
 
 def delete_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool, by: str = "") -> SnapshotDeletion:
     """Delete every object of the snapshot, after `check_broken`. Raises ObjectLocked, and then nothing was deleted."""
-    reason = f"on request, broken: {check_broken(archive, snapshot_id, force=force)}"
+    reason = f"deleted on request (broken: {check_broken(archive, snapshot_id, force=force)})"
     return _delete_on_request(archive, bare_line(archive, snapshot_id, by=by, reason=reason))
 
 
@@ -177,15 +188,18 @@ def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> s
     fault = _fault(archive, snapshot_id)
     if not fault:
         raise UsageError(
-            "is not broken: its manifest can be read",
+            "the snapshot is not broken: its manifest is readable",
             subject=str(snapshot_id),
-            next_step=f"Delete it like any other: etcd-dr snapshot delete --cluster {archive.cluster} {snapshot_id}",
+            next_step=hint(
+                "Delete the snapshot without --broken:",
+                ShellCommand(f"etcd-dr snapshot delete --cluster {archive.cluster} {snapshot_id}"),
+            ),
         )
     if not force and is_pinned(archive, snapshot_id):
         raise UsageError(
-            "is pinned, though its manifest cannot be read",
+            "the snapshot has an unreadable manifest, but it is pinned",
             subject=str(snapshot_id),
-            next_step="It was pinned to be kept. To remove what is left all the same, add --force.",
+            next_step="To delete the remaining objects despite the pin, add --force.",
         )
     return fault
 
@@ -194,16 +208,18 @@ def _fault(archive: Archive, snapshot_id: SnapshotId) -> str:
     key = archive.layout.manifest(snapshot_id)
     try:
         if archive.store.head(key).size_bytes > MAX_MANIFEST_BYTES:
-            return "it is too large to be a manifest"
+            return "the manifest is too large"
         manifest = archive.read(Manifest, key).record
     except ManifestVersionUnknown:
         raise
     except ManifestInvalid as error:
-        return f"it {error.message}"
+        return error.message
     except ObjectMissing as error:
-        raise _not_found("has no manifest: it was never committed, or is gone", archive, snapshot_id) from error
+        raise _not_found(
+            "the snapshot has no manifest: its upload never completed, or it was deleted", archive, snapshot_id
+        ) from error
     is_in_place = manifest.snapshot_id == snapshot_id and manifest.cluster == archive.cluster
-    return "" if is_in_place else "it is that of another snapshot"
+    return "" if is_in_place else "the manifest belongs to another snapshot"
 
 
 def _delete_on_request(archive: Archive, line: RemovedSnapshot) -> SnapshotDeletion:
@@ -211,9 +227,10 @@ def _delete_on_request(archive: Archive, line: RemovedSnapshot) -> SnapshotDelet
     lock = deletion.lock
     if lock is not None:
         raise ObjectLocked(
-            f"{lock.detail}; nothing was deleted",
+            f"{lock.detail}. Nothing was deleted",
             subject=archive.store.url(lock.key),
-            next_step="Wait until the lock ends, or have an administrator of the store remove the hold or the rule.",
+            next_step="Wait until the lock expires, or ask the store's administrator to remove the legal hold or "
+            "the retention rule.",
             context={"locked_until": exact_time_document(lock.until) if lock.until else None},
         )
     archive.emit("snapshot.deleted", level="warning", snapshot_id=line.id, reason=line.reason)
@@ -260,7 +277,7 @@ def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> Lock | 
         except ObjectMissing:
             continue
         if until is not None and until > now:
-            locks.append(Lock(key, until, f"is locked by the store until {until:%Y-%m-%d %H:%M} UTC"))
+            locks.append(Lock(key, until, f"the object is locked until {until:%Y-%m-%d %H:%M} UTC"))
     return max(locks, key=lambda lock: lock.until or now, default=None)
 
 
@@ -365,7 +382,7 @@ def write_line(archive: Archive, line: RemovedSnapshot, *, is_last_try: bool = F
         level="warning",
         snapshot_id=line.id,
         error_code=failure.code if failure else None,
-        reason=str(failure) if failure else "nothing is known to sign with, so it will be reported as vanished",
+        reason=str(failure) if failure else "no signing key is configured, so the snapshot will be reported as missing",
     )
     return True
 
@@ -383,11 +400,12 @@ def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) 
     """
     if not archive.store.signatures.own_key:
         raise UsageError(
-            "has vanished, and only a signed line ends that: nothing is known here to sign with",
+            "cannot acknowledge the missing snapshot: no signing key is configured",
             subject=str(snapshot_id),
-            next_step="Say it where the signing key is, or name the key: --signing-key signing.key",
+            next_step="Run the command on a machine that has the signing key, or specify the key with --signing-key "
+            "FILE.",
         )
-    line = bare_line(archive, snapshot_id, by=by, reason="had vanished; looked into")
+    line = bare_line(archive, snapshot_id, by=by, reason="acknowledged as missing")
     archive.write(archive.layout.removed_line(snapshot_id), line)
     archive.emit("snapshot.vanished_acknowledged", level="warning", snapshot_id=str(snapshot_id))
 

@@ -38,6 +38,7 @@ from etcd_dr.domain.snapshots.retention import (
 )
 from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdDrError, ObjectLocked, SnapshotDamaged, StoreError, StoreUnreachable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import UnfinishedUpload
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes
@@ -138,16 +139,19 @@ def _check_for_losses(archive: Archive, catalogue: Catalogue, plan: RetentionPla
             newest, expected = decision.snapshot, decision.snapshot.manifest.stored_size_bytes
             found = archive.size_of(archive.layout.data(newest.id))
             if found is None:
-                raise _nothing_pruned(archive, newest, "its data is gone from the store")
+                raise _nothing_pruned(archive, newest, "the snapshot data is missing from the store")
             if found != expected:
-                raise _nothing_pruned(archive, newest, f"its data has {found} bytes, the manifest says {expected}")
+                raise _nothing_pruned(archive, newest, f"the snapshot data has {found} bytes, expected {expected}")
 
 
 def _nothing_pruned(archive: Archive, newest: Snapshot, problem: str) -> SnapshotDamaged:
     return SnapshotDamaged(
-        f"was the newest proven snapshot, but {problem}; nothing was pruned",
+        f"nothing was pruned because the newest verified snapshot is now damaged: {problem}",
         subject=str(newest.id),
-        next_step=f"Record what is true of it: etcd-dr snapshot verify --cluster {archive.cluster} {newest.id}",
+        next_step=hint(
+            "Verify the snapshot again to record its current state:",
+            ShellCommand(f"etcd-dr snapshot verify --cluster {archive.cluster} {newest.id}"),
+        ),
     )
 
 
@@ -159,7 +163,7 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
     for decision in plan.removed:
         archive.context.raise_if_cancelled()
         if is_pinned(archive, decision.id):
-            spared.append(SparedSnapshot(decision.id, "was pinned meanwhile"))
+            spared.append(SparedSnapshot(decision.id, "pinned while pruning was in progress"))
             continue
         reason = "; ".join(map(str, decision.reasons))
         try:
@@ -213,23 +217,28 @@ def add_how_to_make_room(
     """Add to the refusal of a full store what makes room in it; `outcome` is what retention has just done about it."""
     prune = f"etcd-dr snapshot prune --cluster {cluster}"
     if policy.is_empty:
-        advice = (
-            f"Nothing says how many snapshots stay, so none is removed. Write below the cluster {cluster} in etcd-dr.yaml, for example: "
-            f"retention: {{keep_hourly: 24, keep_daily: 14}}. See what that would remove: {prune} --keep-hourly 24 --keep-daily 14 --dry-run"
+        advice = hint(
+            f"No retention policy is configured, so no snapshots are removed. Add a policy for cluster {cluster} in "
+            f"etcd-dr.yaml, for example `retention: {{keep_hourly: 24, keep_daily: 14}}`. Preview its effect:",
+            ShellCommand(f"{prune} --keep-hourly 24 --keep-daily 14 --dry-run"),
         )
     elif outcome is None:
-        advice = f"See what the retention policy gives up: {prune} --dry-run. Without --dry-run it is removed."
+        advice = hint(
+            "Preview which snapshots the retention policy removes, then run the command without --dry-run:",
+            ShellCommand(f"{prune} --dry-run"),
+        )
     elif outcome.removed:
         advice = (
-            f"Retention has just removed {count(len(outcome.removed), 'snapshot')}, and that was not enough. A bucket with versioning "
-            "keeps what was deleted until a lifecycle rule removes it."
+            f"Retention just removed {count(len(outcome.removed), 'snapshot')}, but this did not free enough space. "
+            "A versioned bucket keeps deleted objects until a lifecycle rule expires them."
         )
     else:
-        advice = (
-            f"The retention policy gives up none of the {count(len(outcome.plan.kept), 'snapshot')} there. Make the store larger, or let "
-            f"`retention` keep fewer. See why each one stays: {prune} --dry-run"
+        advice = hint(
+            f"The retention policy keeps every snapshot ({len(outcome.plan.kept)} in total). Increase the store's "
+            "capacity, or reduce the `retention` settings. Show why each snapshot is kept:",
+            ShellCommand(f"{prune} --dry-run"),
         )
-    error.next_step = f"{error.next_step}\n{advice}".strip()
+    error.next_step = hint(error.next_step, advice)
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,18 +304,18 @@ def _uploads(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Left
         name = upload.key.removeprefix(top).partition("/")[0]
         if parse_folder_name(name) is not None:
             age = now - upload.begun_at
-            yield Leftover(name, f"upload begun {_ago(age)}, not ended", age > grace, upload=upload)
+            yield Leftover(name, f"unfinished upload, started {_ago(age)}", age > grace, upload=upload)
 
 
 def _folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
     for entry in list_uncommitted(archive):
         is_stale = entry.is_stale(now=now, grace=grace)
         if is_stale and has_hidden_manifest(archive, SnapshotId.parse(entry.name)):
-            reason = "a delete marker hides its manifest. Restore it: etcd-dr snapshot undelete"
+            reason = "a delete marker hides the manifest (use `etcd-dr snapshot undelete` to restore it)"
             yield Leftover(entry.name, reason, is_stale=False)
             continue
         objects = "1 object" if entry.object_count == 1 else f"{entry.object_count} objects"
-        reason = f"{objects} without a manifest, the newest written {_ago(now - entry.newest_object_at)}"
+        reason = f"{objects} without a manifest, last written {_ago(now - entry.newest_object_at)}"
         yield Leftover(entry.name, reason, is_stale)
 
 

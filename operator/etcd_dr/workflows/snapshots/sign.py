@@ -98,7 +98,7 @@ def _unsigned_line(archive: Archive, name: str, *, by: str) -> RemovedSnapshot |
         raise
     except (StoreError, ManifestInvalid):
         pass  # there is none, or none that says anything
-    return bare_line(archive, snapshot_id, by=by, reason="removed before signers were named")
+    return bare_line(archive, snapshot_id, by=by, reason="removed before trusted signers were configured")
 
 
 def examine(snapshot: Snapshot, *, ports: Toolset) -> Examined:
@@ -122,7 +122,7 @@ def _read_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest]:
         body = archive.store.get(stored.key, limit_bytes=MAX_MANIFEST_BYTES)
         digests[name] = Digest.of_sha256(hashlib.sha256(body).digest())
         if name == MANIFEST_NAME and ReadRecord(archive, Manifest, stored.key, body).record != snapshot.manifest:
-            raise ManifestInvalid("was changed while it was looked at", subject=archive.store.url(stored.key))
+            raise ManifestInvalid("the manifest changed during verification", subject=archive.store.url(stored.key))
     return digests
 
 
@@ -132,7 +132,7 @@ def _problem(outcome: VerifyOutcome) -> str:
     if unsound:
         return "; ".join(f"{proof.level}: {proof.detail}" for proof in unsound)
     if outcome.has_damaged_companions and outcome.companions is not None:
-        return f"companions: {outcome.companions.detail}"
+        return f"companion files: {outcome.companions.detail}"
     return ""
 
 

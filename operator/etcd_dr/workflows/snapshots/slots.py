@@ -35,6 +35,7 @@ from etcd_dr.domain.snapshots.schedule import (
     claim_number,
 )
 from etcd_dr.errors import Busy, ManifestInvalid, ObjectExists, ObjectMissing, StoreError, StoreUnreachable
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.operator import Term
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.commit import put_manifest
@@ -108,16 +109,20 @@ class SlotArbiter:
             if claim.holder == term.holder and claim.fencing == term.fencing:
                 return Entered(slot, key, term, self.now())
             if not claim.gives_way_to(holder=term.holder, fencing=term.fencing, watched_seconds=watched):
-                return _waiting(claim.life_seconds - watched, f"{claim.holder} works on it", of=claim.life_seconds)
+                return _waiting(
+                    claim.life_seconds - watched, f"{claim.holder} is taking this snapshot", of=claim.life_seconds
+                )
         return self._claim(slot, term, number + 1, life)
 
     def decide(self, entered: Entered, manifest: Manifest) -> None:
         """Make this the snapshot of its slot. Raises Busy when it has another one, or when the work took days."""
         if self.now() - entered.begun_at > KEPT_FOR.total_seconds() / 2:
             raise Busy(
-                "was worked on for so long that the slot may have been settled and forgotten",
+                "the snapshot took so long that another replica may have completed its schedule slot",
                 subject=self.archive.cluster,
-                next_step="Nothing was kept. See what there is: etcd-dr snapshot list",
+                next_step=hint(
+                    "No snapshot was stored. List the available snapshots:", ShellCommand("etcd-dr snapshot list")
+                ),
             )
         decision = SlotDecision(
             cluster=self.archive.cluster,
@@ -137,16 +142,16 @@ class SlotArbiter:
                 if found.manifest.id == manifest.id:
                     return
                 raise Busy(
-                    f"its slot {exact_time_document(entered.slot)} already has the snapshot {found.manifest.id} of "
-                    f"{found.holder}",
+                    f"{found.holder} already took snapshot {found.manifest.id} for the schedule slot "
+                    f"{exact_time_document(entered.slot)}",
                     subject=self.archive.cluster,
-                    next_step="Nothing needs doing: what this replica stored was removed. See etcd-dr snapshot list",
+                    next_step="No action is required. This replica removed its duplicate upload.",
                 ) from error
             self.archive.emit(
                 "slot.decision_replaced",
                 level="warning",
                 slot=exact_time_document(entered.slot),
-                reason="it was not signed by anybody who is known here",
+                reason="the previous slot decision has no trusted signature",
             )
             self.archive.write(key, decision)
 
@@ -214,7 +219,7 @@ class SlotArbiter:
         try:
             self.archive.store.put(key, canonical_json(claim), if_absent=True)
         except ObjectExists:
-            return Waiting(_SHORTEST_WAIT_SECONDS, "another replica was faster")
+            return Waiting(_SHORTEST_WAIT_SECONDS, "another replica claimed the slot first")
         self.archive.emit(
             "slot.claimed",
             slot=exact_time_document(slot),
@@ -233,12 +238,12 @@ class SlotArbiter:
         decision, manifest, layout = stands.decision, stands.decision.manifest, self.archive.layout
         snapshot_id = manifest.snapshot_id
         if self.archive.size_of(layout.manifest(snapshot_id)) is not None:
-            return Settled(f"snapshot {manifest.id} of {decision.holder}")
+            return Settled(f"{decision.holder} took snapshot {manifest.id}")
         watched = self._watched_seconds(f"decision {manifest.id}")
         if decision.holder != term.holder and watched < _FINISH_AFTER_SECONDS:
             return _waiting(_FINISH_AFTER_SECONDS - watched, f"{decision.holder} is about to commit {manifest.id}")
         if self.archive.size_of(layout.data(snapshot_id)) != manifest.stored_size_bytes:
-            return Settled(f"snapshot {manifest.id} of {decision.holder}, whose data were removed")
+            return Settled(f"{decision.holder} took snapshot {manifest.id}, which has since been removed")
         if stands.is_strange:
             return None
         put_manifest(self.archive, manifest)
@@ -249,7 +254,7 @@ class SlotArbiter:
             slot=exact_time_document(decision.slot),
             begun_by=decision.holder,
         )
-        return Settled(f"snapshot {manifest.id}, which {decision.holder} had decided and not committed")
+        return Settled(f"committed snapshot {manifest.id}, which {decision.holder} had uploaded but not committed")
 
     def _claim_key(self, slot: datetime, number: int) -> str:
         return self.archive.layout.claims_of(slot) + claim_name(number)

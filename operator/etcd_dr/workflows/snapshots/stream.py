@@ -24,6 +24,7 @@ from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.stream import CheckedStream, StreamCheck
 from etcd_dr.errors import ObjectExists, ObjectMissing, SnapshotDamaged, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Phase
 from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.ports.machine import FileSink, whole_file
@@ -125,20 +126,18 @@ class _HashedChunks:
         if self._size_bytes != size_bytes:
             return _other_size(self._size_bytes, size_bytes, found)
         if found != digest:
-            detail = f"the object has {found}, {digest} was written"
+            detail = f"the object has checksum {found}, expected {digest}"
             return StoredAnswer(ProofResult.FAILED, detail, "stored.digest", found)
         return _as_written(size_bytes, digest)
 
 
 def _other_size(found_bytes: int, size_bytes: int, found: Digest | None = None) -> StoredAnswer:
-    detail = f"the object has {found_bytes} bytes, {size_bytes} were written"
+    detail = f"the object has {found_bytes} bytes, expected {size_bytes}"
     return StoredAnswer(ProofResult.FAILED, detail, "stored.size", found)
 
 
 def _as_written(size_bytes: int, digest: Digest) -> StoredAnswer:
-    return StoredAnswer(
-        ProofResult.PASSED, f"{size_bytes} bytes read back with the digest that was written", "", digest
-    )
+    return StoredAnswer(ProofResult.PASSED, f"read back {size_bytes} bytes, checksum matches", "", digest)
 
 
 def read_back(archive: Archive, key: str, *, digest: Digest, size_bytes: int, is_shown: bool = False) -> StoredAnswer:
@@ -158,7 +157,7 @@ def unreadable(error: StoreError) -> StoredAnswer:
     """Return the answer for an object that could not be read."""
     if isinstance(error, ObjectMissing):
         return StoredAnswer(ProofResult.FAILED, "the object is missing", "stored.missing")
-    return StoredAnswer(ProofResult.INCONCLUSIVE, f"the object could not be read: {error.message} ({error.code})")
+    return StoredAnswer(ProofResult.INCONCLUSIVE, f"cannot read the object: {error.message} ({error.code})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -234,7 +233,9 @@ class StoreStream:
         if found.size_bytes != written.size_bytes:
             return _other_size(found.size_bytes, written.size_bytes)
         if found.tag() != written.tag():
-            return StoredAnswer(ProofResult.FAILED, "the object has other bytes than were written", "stored.digest")
+            return StoredAnswer(
+                ProofResult.FAILED, "the content of the object changed after it was written", "stored.digest"
+            )
         return _as_written(found.size_bytes, digest)
 
     def _upload_all(self, blocks: Iterable[bytes]) -> None:
@@ -279,13 +280,15 @@ class Decoded:
             if (digest, self.plain_bytes) == (manifest.plain_digest, manifest.database.size_bytes):
                 return None
             detail = (
-                f"decoded to {self.plain_bytes} bytes with {self.plain_digest}, the manifest says "
-                f"{manifest.database.size_bytes} with {manifest.plain_digest}"
+                f"the decoded snapshot has {self.plain_bytes} bytes and checksum {self.plain_digest}, but the "
+                f"manifest has {manifest.database.size_bytes} bytes and checksum {manifest.plain_digest}"
             )
         return SnapshotDamaged(
             detail,
             subject=self.subject,
-            next_step="This copy cannot be used. Find one that is proven: etcd-dr snapshot list",
+            next_step=hint(
+                "This snapshot is unusable. Choose a verified snapshot:", ShellCommand("etcd-dr snapshot list")
+            ),
         )
 
 

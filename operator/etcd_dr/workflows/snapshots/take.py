@@ -47,6 +47,7 @@ from etcd_dr.errors import (
     SnapshotDamaged,
     StoreError,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Phase
 from etcd_dr.ports.machine import GatheredFiles
 from etcd_dr.workflows import Toolset
@@ -206,7 +207,7 @@ class _Run:
         begun = self.ports.context.clock.monotonic()
         gathered = gather_companions(self.ports.companions, encoder=self.ports.encoder, context=self.ports.context)
         for missing in gathered.missing:
-            self.warnings.append(f"companion {missing.name} is missing: {missing.reason}")
+            self.warnings.append(f"companion file {missing.name} is missing: {missing.reason}")
             self.ports.archive.emit("companions.missing", level="warning", file=missing.name, reason=missing.reason)
         self.phases.append(Phase("gathering companions", self._seconds_since(begun), gathered.total_bytes))
         return gathered
@@ -249,7 +250,7 @@ class _Run:
             else:
                 self.phases += received.phases
                 return received
-        raise AssertionError("the last attempt returns or raises")
+        raise AssertionError("the last attempt must return or raise")
 
     def _attempt(self, candidate: RankedMember, live: LiveCluster, number: int) -> Received:
         observed, context = candidate.observed, self.ports.context
@@ -300,15 +301,18 @@ class _Run:
         version, commands = EtcdVersion.parse(source.status.version), platform_named(self.order.platform)
         for advice in advise(self.misrecorded, owner=source.observed.label, version=version, commands=commands):
             if not advice.is_note:
-                self.warnings.append(f"{advice.summary}. {advice.next_step}")
+                self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 
     def _warn_if_stale(self, received: Received, live: LiveCluster) -> None:
         """Warn if a proxy selected a lagging member. Other sources are checked before they send a snapshot."""
         revision = received.status.current_revision
         if received.source.observed.is_proxy and revision < (live.quorum_revision or 0):
             self.warnings.append(
-                f"the proxy selected a lagging member: the snapshot is at revision {revision}, but the cluster had "
-                f"reached revision {live.quorum_revision}. Take another snapshot: etcd-dr snapshot save"
+                hint(
+                    f"the proxy selected a lagging member: the snapshot is at revision {revision}, but the cluster "
+                    f"had reached revision {live.quorum_revision}. Take another snapshot:",
+                    ShellCommand("etcd-dr snapshot save"),
+                )
             )
 
     def _warn_of_downgrade(self, received: Received) -> None:
@@ -318,7 +322,7 @@ class _Run:
 
             version, commands = EtcdVersion.parse(received.source.status.version), platform_named(self.order.platform)
             found = describe_downgrade(received.status.downgrade_to, running=version, commands=commands)
-            self.warnings.append(f"{found.summary}. {found.next_step}")
+            self.warnings.append(hint(f"{found.summary}.", found.next_step))
 
     def _note_failure(self, candidate: RankedMember, error: EtcdDrError, number: int, seconds: float) -> None:
         observed = candidate.observed
@@ -343,7 +347,7 @@ class _Run:
             f"{len(self.failed)} members failed to serve a snapshot "
             f"({'; '.join(f'{each.member}: {each.reason}' for each in self.failed)})",
             subject=self.ports.archive.cluster,
-            next_step="Nothing was stored. See how the members are: etcd-dr health",
+            next_step=hint("No snapshot was stored. Check the health of the members:", ShellCommand("etcd-dr health")),
             context={f.member: f"{f.reason} ({f.code})" for f in self.failed},
         )
 
@@ -358,7 +362,7 @@ class _Run:
                 raise
         guarantees = ports.store.guarantees()
         if not guarantees.put_if_absent:
-            self.warnings.append(f"the store does not keep writers apart: {guarantees.detail}")
+            self.warnings.append(f"the store does not support conditional writes: {guarantees.detail}")
             self.ports.archive.emit("store.unconditional_commit", level="warning", reason=guarantees.detail)
         snapshot = commit_snapshot(
             ports.archive,
@@ -368,7 +372,7 @@ class _Run:
         )
         self.phases.append(Phase("committing", self._seconds_since(begun)))
         if (closed := closed_secrets(self.key_files)) is not None:
-            self.warnings.append(f"{closed.summary}. {closed.next_step}")
+            self.warnings.append(hint(f"{closed.summary}.", closed.next_step))
             self.ports.archive.emit(
                 "key_files.do_not_open", level="warning", file=closed.files[0], reason=closed.summary
             )
@@ -379,8 +383,9 @@ class _Run:
             self.hooks.changes.settle(snapshot)
         if manifest.changes is not None and not manifest.changes.agrees:
             self.warnings.append(
-                f"the log of changes differs from this snapshot ({manifest.changes.detail}): no moment behind revision "
-                f"{manifest.changes.after} is built from it, and the recording begins anew behind this snapshot"
+                f"the change log does not match this snapshot: {manifest.changes.detail}. The change log will not be "
+                f"used for point-in-time recovery after revision {manifest.changes.after}. Recording restarts from "
+                "this snapshot"
             )
             self.ports.archive.emit(
                 "changes.differ", level="error", snapshot_id=manifest.id, reason=manifest.changes.detail

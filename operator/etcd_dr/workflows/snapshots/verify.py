@@ -156,7 +156,7 @@ class _Verification:
                 return
             self._prove_stored(decoded.stored)
             if decoded.stored.result is not ProofResult.PASSED:
-                reason = "the stored bytes are not those that were written"
+                reason = "the stored data does not match the manifest"
                 self._leave_out(SnapshotDamaged(reason, subject=decoded.subject))
                 return
             file = PlainFile(
@@ -199,7 +199,7 @@ class _Verification:
         if problem is not None:
             proof = _failed(proof, problem.message, ("plain.digest",))
         elif contradictions:
-            detail = f"the manifest contradicts its database: {'; '.join(contradictions)}"
+            detail = f"the database does not match its manifest: {'; '.join(contradictions)}"
             proof = _failed(proof, detail, contradictions)
         self.proofs.append(proof)
         return status if proof.passed else None
@@ -207,12 +207,19 @@ class _Verification:
     def _prove_consistent(self, file: PlainFile, status: DatabaseStatus) -> None:
         ports, source = self.ports, self.manifest.source
         if ports.etcd is None:
-            self.not_made.append(NotMade(ProofLevel.CONSISTENT, "etcd.none", "no live members were named"))
+            self.not_made.append(NotMade(ProofLevel.CONSISTENT, "etcd.none", "no etcd endpoints were specified"))
             return
         with observe_members(ports.etcd, deadline=ports.limits.call_deadline) as live:
             cluster_id = parse_id_text(source.cluster_id)
             if cluster_id is None or cluster_id not in live.cluster_ids:
-                code, reason = "etcd.foreign_cluster", f"no member of cluster {source.cluster_id or 'unknown'} answered"
+                code, reason = (
+                    "etcd.foreign_cluster",
+                    (
+                        f"no member of cluster {source.cluster_id} responded"
+                        if source.cluster_id
+                        else "the snapshot's cluster ID is unknown"
+                    ),
+                )
                 refused = next((m for m in live.members if m.failure is not None and m.failure.is_refusal), None)
                 if refused is not None and refused.failure is not None:
                     does, why = refused.failure.what_it_does, refused.failure.message
@@ -245,14 +252,14 @@ class _Verification:
             bytes=self.manifest.stored_size_bytes,
             duration_seconds=round(outcome.duration_seconds, 3),
             **results,
-            **{level.level.value: f"not made: {level.code}" for level in outcome.not_made},
+            **{level.level.value: f"skipped: {level.code}" for level in outcome.not_made},
         )
 
 
 def _contradictions(status: DatabaseStatus, manifest: Manifest, plain_bytes: int) -> tuple[str, ...]:
     found, written = database_facts(status, size_bytes=plain_bytes), manifest.database
     return tuple(
-        f"manifest.{name}: the file has {getattr(found, name)}, the manifest says {getattr(written, name)}"
+        f"manifest.{name}: the file has {getattr(found, name)}, but the manifest has {getattr(written, name)}"
         for name in _SAME_IN_FILE_AND_MANIFEST
         if getattr(found, name) != getattr(written, name)
     )

@@ -223,7 +223,7 @@ class _Stream:
     def __next__(self) -> bytes:
         self._context.raise_if_cancelled()
         if self.error is None and self._total_bytes > MAX_PLAIN_BYTES:
-            self.error = UnsupportedFormat("is too large to inspect")
+            self.error = UnsupportedFormat("the file is too large to inspect")
         if self.error is not None:
             raise StopIteration
         try:

@@ -49,6 +49,7 @@ from etcd_dr.domain.watched.file_kind import FileFormat
 from etcd_dr.domain.watched.imported_time import ImportedTime, TimeClues, check_taken_at, imported_time
 from etcd_dr.domain.watched.names import EARLIEST
 from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, TimeUnknown, UnsupportedFormat
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.snapshots.commit import (
@@ -246,17 +247,20 @@ class FileImport:
     def _examine(self) -> tuple[Proof, DatabaseStatus]:
         kind = self.plain.kind
         if kind.format is FileFormat.CUT_DATABASE:
-            raise SnapshotDamaged(f"is {kind.description}", subject=self.name, next_step=kind.advice)
+            raise SnapshotDamaged(f"the file is {kind.description}", subject=self.name, next_step=kind.advice)
         proof, status = prove_intact(self.file, trailer_verified=False, context=self.ports.context, with_usage=True)
         if status is None:
             raise SnapshotDamaged(
-                f"is damaged: {proof.detail}",
+                (proof.detail),
                 subject=self.name,
-                next_step="See all findings with: etcd-dr snapshot status FILE. Then look for another copy of it.",
+                next_step=hint(
+                    "Find another copy of the file. To list all problems in this copy, run:",
+                    ShellCommand("etcd-dr snapshot status FILE"),
+                ),
                 context={"findings": len(proof.findings)},
             )
         if self.digests.appended:
-            proof = proof.but(detail=f"{proof.detail}; the import appended one")
+            proof = proof.but(detail=f"{proof.detail}, checksum appended during the import")
         return proof, status
 
     @property
@@ -282,9 +286,9 @@ class FileImport:
             return imported_time(clues, self.catalogue, now=now)
         except TimeUnknown as error:
             error.subject = self.name
-            error.next_step = (
-                f"Say when it was taken, with TIME as in 2020-10-15T15:35:35Z: "
-                f"etcd-dr snapshot import --taken-at TIME {self.words}"
+            error.next_step = hint(
+                "Specify when the snapshot was taken, in a format such as 2020-10-15T15:35:35Z:",
+                ShellCommand(f"etcd-dr snapshot import --taken-at TIME {self.words}"),
             )
             raise
 
@@ -292,18 +296,31 @@ class FileImport:
         said = self.order.taken_at
         if said is not None and abs(said - known.taken_at) >= timedelta(seconds=1):
             yield (
-                f"it stays as taken at {moment(known.taken_at)}; to give it another time, remove it and import it again: "
-                f"etcd-dr snapshot delete {known.id}"
+                hint(
+                    f"the existing snapshot keeps its time of {moment(known.taken_at)}. To change the time, delete "
+                    "the snapshot and import the file again:",
+                    ShellCommand(f"etcd-dr snapshot delete {known.id}"),
+                )
             )
 
     def _doubts(self, status: DatabaseStatus) -> Iterator[str]:
         if self.digests.appended:
-            yield "it had no trailer, so only its structure could be checked; one was appended"
+            yield (
+                "the file has no checksum, so only its structure was verified. A checksum was appended to the "
+                "stored copy"
+            )
         for alarm in status.alarms:
-            yield f"it holds a {alarm.kind} alarm, which a restore brings back: etcdctl alarm disarm"
+            yield hint(
+                f"the snapshot contains a {alarm.kind} alarm, which stays active after a restore. To clear the alarm "
+                "in the restored cluster, run:",
+                ShellCommand("etcdctl alarm disarm"),
+            )
         if self.catalogue.knows_none_of(topology_of(status.members)):
             names = ", ".join(member.name or id_text(member.id) for member in status.members)
-            yield f"none of its members ({names}) is known from this cluster's snapshots: is it the right cluster?"
+            yield (
+                f"the file may belong to a different cluster: none of its members ({names}) appears in this "
+                "cluster's snapshots"
+            )
 
     def store(self, snapshot_id: SnapshotId) -> StoredCopy:
         """Store the database, and return what the store holds now."""
@@ -315,9 +332,9 @@ class FileImport:
             copy = storing.run(self._compared())
             if copy.answer.result is ProofResult.FAILED:
                 raise SnapshotDamaged(
-                    f"the store does not hold what was written: {copy.answer.detail}",
+                    f"the stored data differs from the uploaded data: {copy.answer.detail}",
                     subject=archive.store.url(key),
-                    next_step="Nothing was kept. Check the store's disks and network, then run it again.",
+                    next_step="No snapshot was stored. Check the store's disks and network, then try again.",
                 )
             is_good = True
         finally:
@@ -335,9 +352,10 @@ class FileImport:
         sha256.update(self.digests.appended)
         if Digest.of_sha256(sha256.digest()) != self.digests.whole:
             raise SnapshotDamaged(
-                "changed while it was being imported",
+                "the file changed during the import",
                 subject=self.name,
-                next_step="Import a copy that is not written to; a running member writes to its own all the time.",
+                next_step="Import a copy that no process is writing to. A running member writes to its database "
+                "file continuously.",
             )
         if self.digests.appended:
             yield self.digests.appended

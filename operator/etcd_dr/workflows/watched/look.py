@@ -63,6 +63,7 @@ from etcd_dr.errors import (
     TimeUnknown,
     UnsupportedFormat,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Phase
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.health.observe_members import observe_members
@@ -239,7 +240,7 @@ class _Round:
         self.attempts += 1
         self.bad = [bad for bad in self.bad if bad.token != file.token]
         if not file.size_bytes:
-            return self._put_aside(file, SnapshotDamaged("has 0 bytes"), Content.FAILED_OUTPUT)
+            return self._put_aside(file, SnapshotDamaged("the file is empty"), Content.FAILED_OUTPUT)
         try:
             with self._copied(file) as (path, digest):
                 if not self._was_changed(file):
@@ -394,7 +395,7 @@ class _Round:
         ports, cluster = self.ports, self.ports.archive.cluster
         for snapshot in gone:
             file = snapshot.manifest.watched.name if snapshot.manifest.watched is not None else ""
-            reason = f"the tool that wrote it has removed its file {file}".rstrip()
+            reason = f"the backup tool removed the file {file}".rstrip()
             line = line_of(snapshot, at=ports.context.clock.now(), by=self.order.taken_by, reason=reason)
             try:
                 is_gone = delete_objects(ports.archive, line).is_deleted
@@ -433,9 +434,11 @@ def _record_file(
     ) as plain:
         if not plain.is_streamable:
             raise UnsupportedFormat(
-                "is packed in a way that only its own program undoes, so a recovery could not read it where it lies",
+                "the archive format cannot be streamed, so a recovery cannot read the backup in place",
                 subject=name,
-                next_step="Unpack it, and import the database in it: etcd-dr snapshot import FILE",
+                next_step=hint(
+                    "Extract the archive, then import the database:", ShellCommand("etcd-dr snapshot import FILE")
+                ),
             )
         changed_at = min(watched.found.modified_at, plain.changed_at)
         recording = _Recording(name, name, changed_at, plain, order, catalogue, ports, "watch.proven", watched=watched)
@@ -465,7 +468,7 @@ class _Recording(FileImport):
 
     def store(self, _snapshot_id: SnapshotId) -> StoredCopy:
         size_bytes, digest = self.watched.found.size_bytes, self.watched.digest
-        answer = StoredAnswer(ProofResult.PASSED, f"{size_bytes} bytes read where they lie", digest=digest)
+        answer = StoredAnswer(ProofResult.PASSED, f"read {size_bytes} bytes from the backup location", digest=digest)
         reading = Phase("reading", 0.0, size_bytes)
         return StoredCopy(digest, size_bytes, answer, (reading, reading))
 
@@ -504,7 +507,7 @@ def _raise_if_unrelated(file: FoundFile, content: Content | None) -> None:
 
 
 def _unexpected(error: Exception) -> EtcdDrError:
-    step = "This is a bug in etcd-dr: report it with this file."
+    step = "This is a bug in etcd-dr. Report it, and include the file that caused it."
     return EtcdDrError(f"unexpected {type(error).__name__}: {error}", next_step=step)
 
 
@@ -515,7 +518,7 @@ class _NoDatabase(Exception):
         super().__init__(content)
         self.content = content
         context = {"is_encrypted": True} if content is Content.ENCRYPTED else None
-        self.error = UnsupportedFormat("does not start with an etcd database", context=context)
+        self.error = UnsupportedFormat("the file does not start with an etcd database header", context=context)
 
 
 class _NotCopied(Exception):

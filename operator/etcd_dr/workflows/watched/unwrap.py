@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import stat
 import tarfile
 import zipfile
@@ -27,10 +28,12 @@ from typing import IO
 from etcd_dr import boltdb
 from etcd_dr.domain.database import Damage
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
+from etcd_dr.domain.text import count
 from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, InspectedFile, recognise
 from etcd_dr.domain.watched.names import EARLIEST, NameFacts, read_file_name
 from etcd_dr.domain.watched.padding import check_padding
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import ScratchFile
 from etcd_dr.workflows import Toolset
@@ -80,9 +83,10 @@ def unwrap_file(
         while kind.is_layer:
             if len(layers) == MAX_LAYERS:
                 raise UnsupportedFormat(
-                    f"has more than {MAX_LAYERS} layers: {', '.join(layers)}, …",
+                    f"the file has more than {MAX_LAYERS} layers of compression, encryption or archiving: "
+                    f"{', '.join(layers)}, …",
                     subject=name,
-                    next_step="Unpack the outer ones by hand, and name what comes out.",
+                    next_step="Extract the outer layers manually, and specify the resulting file.",
                 )
             layers.append(kind.format.value)
             with held.pop_all():  # the layer before it goes as soon as this one is whole
@@ -215,16 +219,20 @@ def _readable(name: str, path: Path) -> Iterator[None]:
         yield
     except IsADirectoryError as error:
         raise FileUnreadable(
-            "is a directory",
+            "the path is a directory",
             subject=name,
-            next_step=f"In a stopped member's data directory the database is: {path}/member/snap/db",
+            next_step=f"If this is the data directory of a stopped member, specify {path}/member/snap/db.",
         ) from error
     except OSError as error:
         raise FileUnreadable(
-            f"cannot be read: {error.strerror or error}",
+            f"cannot read the file: {error.strerror or error}",
             subject=name,
-            next_step=f"Check that it is there and who may read it: ls -l {path}. "
-            "A snapshot in the store: etcd-dr snapshot show ID",
+            next_step=hint(
+                "Check that the file exists and is readable:",
+                ShellCommand(f"ls -l {shlex.quote(str(path))}"),
+                "To inspect a snapshot in the store instead, run:",
+                ShellCommand("etcd-dr snapshot show ID"),
+            ),
         ) from error
 
 
@@ -242,9 +250,9 @@ class _Unwrapping:
             # Opening a pipe would wait for a writer, perhaps for ever.
             if not (stat.S_ISREG(mode) or stat.S_ISDIR(mode)):
                 raise FileUnreadable(
-                    "is not a regular file",
+                    "the path is not a regular file",
                     subject=self.name,
-                    next_step="Write what it gives into a file first: cat PIPE > FILE",
+                    next_step=hint("Save the data to a regular file first:", ShellCommand("cat PIPE > FILE")),
                 )
         with _readable(self.name, path), path.open("rb") as file:
             facts = os.fstat(file.fileno())
@@ -252,7 +260,7 @@ class _Unwrapping:
             file.seek(max(0, facts.st_size - TAIL_BYTES))
             kind = recognise(head=head, tail=file.read(TAIL_BYTES), size_bytes=facts.st_size)
             if kind.is_database and boltdb.padded_end(path) is not None:
-                kind = FileKind(FileFormat.PADDED, "an etcd snapshot with something added behind it")
+                kind = FileKind(FileFormat.PADDED, "an etcd snapshot with trailing padding")
             return kind, facts.st_size, datetime.fromtimestamp(facts.st_mtime, UTC)
 
     def undo(self, path: Path, kind: FileKind, scratch: ScratchFile) -> _Packed:
@@ -265,7 +273,7 @@ class _Unwrapping:
             end = path.stat().st_size if found is None else found
             self._cut_out(path, kind.start, end, scratch)
             return _Packed(stage=_lies_at(layer.value, kind.start, end - kind.start))
-        with self.ports.context.phase(f"undoing {layer.value}", total_bytes=path.stat().st_size):
+        with self.ports.context.phase(f"decoding {layer.value}", total_bytes=path.stat().st_size):
             self.ports.decoder.decode(
                 read_chunks(path, name=self.name, context=self.ports.context),
                 scratch.append,
@@ -278,7 +286,7 @@ class _Unwrapping:
 
     def _cut_out(self, path: Path, start: int, end: int, scratch: ScratchFile) -> None:
         offset = 0
-        with self.ports.context.phase("leaving out what was added", total_bytes=path.stat().st_size):
+        with self.ports.context.phase("removing extra bytes", total_bytes=path.stat().st_size):
             for chunk in read_chunks(path, name=self.name, context=self.ports.context):
                 scratch.append(chunk[max(0, start - offset) : max(0, end - offset)])
                 offset += len(chunk)
@@ -291,27 +299,31 @@ class _Unwrapping:
                     files = _zipped(held.enter_context(zipfile.ZipFile(path)), path)
                 else:
                     files = _tarred(held.enter_context(tarfile.open(path, "r:")))
-                packed = self._only_file(files, kind)
+                packed = self._only_file(files, layer)
                 if (file := packed.open()) is None:
                     raise UnsupportedFormat(
-                        f"is a {kind} that is {'encrypted' if packed.is_locked else 'packed in a rare way'}",
+                        f"the {kind} "
+                        f"{'is encrypted' if packed.is_locked else 'uses an unsupported compression method'}",
                         subject=self.name,
-                        next_step="Unpack it with another program, and name the database in it: 7z x FILE",
+                        next_step=hint(
+                            "Extract the archive with another program, then specify the database file:",
+                            ShellCommand("7z x FILE"),
+                        ),
                         context={"is_encrypted": True} if packed.is_locked else None,
                     )
-                with self.ports.context.phase(f"undoing {layer.value}", total_bytes=packed.size_bytes), file:
+                with self.ports.context.phase(f"decoding {layer.value}", total_bytes=packed.size_bytes), file:
                     # It ends with the size that was announced, and zip's CRC-32.
                     for chunk in self.ports.context.follow(_chunks(file)):
                         scratch.append(chunk)
         except (zipfile.BadZipFile, tarfile.TarError, zlib.error, EOFError, NotImplementedError) as error:
             raise SnapshotDamaged(
-                f"the {kind} is broken: {error}",
+                f"the {kind} is corrupt: {error}",
                 subject=self.name,
-                next_step="Fetch it again where it came from, and compare the sizes.",
+                next_step="Download or copy the file from its source again, and compare the file sizes.",
             ) from error
         return packed
 
-    def _only_file(self, files: Sequence[_Packed], kind: str) -> _Packed:
+    def _only_file(self, files: Sequence[_Packed], layer: FileFormat) -> _Packed:
         """Return the archive's only file, or among several the only one that is a database, else that may hold one."""
         chosen = files
         if 1 < len(files) <= _MOST_FILES:
@@ -320,15 +332,20 @@ class _Unwrapping:
             chosen = databases or [each for each, found in kinds if found is not None and found.is_layer]
         if len(chosen) != 1:
             raise UnsupportedFormat(
-                f"is a {kind} with {len(files)} files, where exactly one database is expected",
+                f"the {layer.value} archive contains {count(len(files), 'file')}, but must contain exactly one etcd "
+                "database",
                 subject=self.name,
-                next_step=f"Unpack it, and name the database in it: {'unzip' if 'zip' in kind else 'tar --extract --file'} FILE",
+                next_step=hint(
+                    "Extract the archive, then specify the database file:",
+                    ShellCommand("unzip FILE" if layer is FileFormat.ZIP else "tar --extract --file FILE"),
+                ),
             )
         if chosen[0].size_bytes > self.limit_bytes:
             raise SnapshotDamaged(
-                f"says that it unpacks to {chosen[0].size_bytes} bytes, more than the {self.limit_bytes} that it may have",
+                f"the archive declares an extracted size of {chosen[0].size_bytes} bytes, which exceeds the limit of "
+                f"{self.limit_bytes} bytes",
                 subject=self.name,
-                next_step="Do not trust it. An etcd database has a few GB at most.",
+                next_step="Do not trust this file. An etcd database is a few GB at most.",
                 context={"limit_bytes": self.limit_bytes},
             )
         return chosen[0]
@@ -336,9 +353,9 @@ class _Unwrapping:
     def not_a_database(self, facts: NameFacts, kind: FileKind, layers: list[str]) -> UnsupportedFormat:
         inside = f" (inside {', '.join(layers)})" if layers else ""
         if facts.unusable:
-            return UnsupportedFormat(f"is {facts.unusable}{inside}", subject=self.name, next_step=facts.advice)
+            return UnsupportedFormat(f"the file is {facts.unusable}{inside}", subject=self.name, next_step=facts.advice)
         return UnsupportedFormat(
-            f"is {kind.description}{inside}",
+            f"the file is {kind.description}{inside}",
             subject=self.name,
             next_step=kind.advice,
             context={"is_encrypted": True} if kind.is_encrypted else None,
@@ -370,7 +387,7 @@ def inspect_file(
         )
         if plain.kind.format is FileFormat.CUT_DATABASE:
             # Every page may be there and only the trailer cut into: whole it is not.
-            cut = Damage("file.cut", "end of file", f"this is {plain.kind.description}")
+            cut = Damage("file.cut", "end of file", f"the file is {plain.kind.description}")
             examination = replace(examination, findings=(*examination.findings, cut))
         padding = check_padding(plain.stages, str(path)) if examination.is_intact else None
         return InspectedFile(
