@@ -150,7 +150,9 @@ def _page(
         "verified": proven_word(snapshot),
     }
     yield [facts(told.items()), proof_table(snapshot.proofs)]
-    yield from (*lines, *(hint_block(run.paste.completed(warning), label="warning: ") for warning in warnings))
+    yield from lines
+    for warning in warnings:
+        yield hint_block(run.paste.completed(warning), label="warning: ")
 
 
 @contextmanager
