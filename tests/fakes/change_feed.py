@@ -76,7 +76,7 @@ class FakeChangeFeed:
             with self._cluster.changed:
                 self._cluster.changed.wait_for(self._has_news)
                 if self._is_cancelled:
-                    raise Cancelled("the watch was cancelled", subject=self.endpoint)
+                    raise Cancelled("the watch was canceled", subject=self.endpoint)
                 self._need_leader()
                 changes = self._take()
             yield changes
@@ -100,7 +100,9 @@ class FakeChangeFeed:
 
     def _need_leader(self) -> None:
         if not self._cluster.leader_id(self._member):
-            raise MemberTimeout("Watch: no leader", subject=self.endpoint, context={"reason": "no-quorum"})
+            raise MemberTimeout(
+                "Watch request failed: etcdserver: no leader", subject=self.endpoint, context={"reason": "no-quorum"}
+            )
 
     def _unavailable(self, reason: str, revision: int) -> RevisionUnavailable:
         context = {"reason": reason, "revision": revision}

@@ -70,7 +70,9 @@ class FakeDecoder:
 
     def decompress(self, chunks: Iterator[bytes], *, stage: StageFacts, subject: str) -> Iterator[bytes]:
         if stage.name != "zstd":
-            raise UnsupportedFormat("went through an unknown stage", subject=subject)
+            raise UnsupportedFormat(
+                "the file uses an encoding that this version of etcd-dr does not support", subject=subject
+            )
         yield _unpacked(b"".join(chunks), subject)
 
     def decode(
@@ -84,26 +86,32 @@ class FakeDecoder:
     ) -> None:
         names = [stage.name for stage in stages]
         if set(names) - {"zstd", "age"}:
-            raise UnsupportedFormat("went through an unknown stage", subject=subject)
+            raise UnsupportedFormat(
+                "the file uses an encoding that this version of etcd-dr does not support", subject=subject
+            )
         if "age" in names and not self._identities:
-            raise IdentityMissing("is encrypted and no identity is configured", subject=subject)
+            raise IdentityMissing(
+                "the file is encrypted, but no age identity (private key) is configured", subject=subject
+            )
         body = b"".join(chunks)
         if "age" in names:
             body = self._decrypted(body, subject)
         if "zstd" in names:
             body = _unpacked(body, subject)
         if len(body) > limit_bytes:
-            raise SnapshotDamaged(f"unpacks to more than {limit_bytes} bytes", subject=subject)
+            raise SnapshotDamaged(f"the decoded data exceeds the size limit of {limit_bytes} bytes", subject=subject)
         if body:
             write(body)
 
     def _decrypted(self, body: bytes, subject: str) -> bytes:
         header, newline, inside = body.partition(b"\n")
         if not header.startswith(_HEADER) or not newline or not inside.endswith(_END):
-            raise SnapshotDamaged("the age envelope is broken", subject=subject)
+            raise SnapshotDamaged("the age data is damaged", subject=subject)
         recipients = header.removeprefix(_HEADER).decode(errors="replace").split(",")
         if not set(recipients) & set(self._identities):
-            raise DecryptionFailed(f"is encrypted to {', '.join(recipients)}", subject=subject)
+            raise DecryptionFailed(
+                f"no age identity matches: the file is encrypted to {', '.join(recipients)}", subject=subject
+            )
         return inside.removesuffix(_END).translate(_INVERTED)
 
 
@@ -112,7 +120,10 @@ def _unpacked(body: bytes, subject: str) -> bytes:
     try:
         plain = unpacker.decompress(body)
     except zlib.error as error:
-        raise SnapshotDamaged("the zstd envelope is broken", subject=subject) from error
+        raise SnapshotDamaged("the zstd data is damaged", subject=subject) from error
     if not unpacker.eof or unpacker.unused_data:
-        raise SnapshotDamaged("the zstd envelope does not end where it should", subject=subject)
+        raise SnapshotDamaged(
+            "the zstd data is damaged: unexpected end of file, or unexpected data after the end of the stream",
+            subject=subject,
+        )
     return plain

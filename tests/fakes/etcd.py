@@ -341,7 +341,7 @@ class FakeEtcdConnector:
 
     def connect(self, endpoint: str) -> FakeEtcdMember:
         if not endpoint.startswith(("http://", "https://")):
-            raise ConfigError("is not an endpoint", subject=endpoint)
+            raise ConfigError("invalid endpoint URL", subject=endpoint)
         return FakeEtcdMember(self.cluster, endpoint)
 
 
@@ -378,7 +378,7 @@ class FakeConnection:
             raise AccessDenied("etcdserver: permission denied", subject=self.endpoint)
         if self._pinned_member_id not in (None, member.id):
             raise MemberUnreachable(
-                "another member responds", subject=self.endpoint, context={"reason": "wrong-member"}
+                "the endpoint routes to another member", subject=self.endpoint, context={"reason": "wrong-member"}
             )
         if method in member.errors:
             raise member.errors[method]
@@ -526,7 +526,7 @@ class FakeSnapshotStream:
 
     def _stop_if_cancelled(self) -> None:
         if self._cancelled.is_set():
-            raise Cancelled("the snapshot stream was cancelled", subject=self._endpoint)
+            raise Cancelled("the snapshot stream was canceled", subject=self._endpoint)
 
     def _messages(self, member: FakeMember) -> Iterator[SnapshotChunk]:
         fault, data = member.stream_fault, member.database
@@ -556,7 +556,7 @@ class FakeSnapshotStream:
                 member.stream_fault = None
             else:
                 member.stop()
-            raise MemberUnreachable("the connection broke off", subject=self._endpoint)
+            raise MemberUnreachable("the connection was lost during the snapshot transfer", subject=self._endpoint)
         if isinstance(fault, EmptyMessagesAfter):
             for _ in range(_EMPTY_MESSAGES_BEFORE_TIMEOUT):
                 self._cluster.advance(_EMPTY_MESSAGE_SECONDS)
@@ -603,7 +603,7 @@ def _spoiled(chunk: SnapshotChunk, fault: StreamFault | None, *, offset: int, is
 
 
 def _timed_out(endpoint: str, deadline: float) -> MemberTimeout:
-    return MemberTimeout(f"no answer within {deadline:g} s", subject=endpoint)
+    return MemberTimeout(f"the request timed out after {deadline:g} s", subject=endpoint)
 
 
 def _made_up_hash(revision: int, compact_revision: int) -> int:

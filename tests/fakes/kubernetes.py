@@ -148,16 +148,23 @@ class FakeApiServer:
         if not trial.has_pod:
             if not trial.has_account:
                 trial.has_account = works
-                return PodTrial("a new namespace has no account yet")
+                return PodTrial(
+                    "waiting for kube-controller-manager to create the default service account in the test namespace"
+                )
             if self._cluster.policy:
                 return PodTrial("", refused=self._cluster.policy)
             trial.has_pod = True
         if works and not trial.ran:
             trial.node, trial.ran = trial.node or next(iter(self._cluster.nodes)), True
-            return PodTrial("a new pod has no node yet")
+            return PodTrial("waiting for kube-scheduler to schedule the test pod")
         if trial.ran:
             return PodTrial("", node=trial.node)
-        return PodTrial("a new pod does not run yet" if trial.node else "a new pod has no node yet", node=trial.node)
+        return PodTrial(
+            f"waiting for the kubelet on {trial.node} to start the test pod"
+            if trial.node
+            else "waiting for kube-scheduler to schedule the test pod",
+            node=trial.node,
+        )
 
     def _do(self, call: str, work: Callable[[], T]) -> T:
         self._cluster.asked.append(f"{self._url} {call}")

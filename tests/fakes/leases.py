@@ -33,7 +33,11 @@ class FakeLeaseApi:
         with self._mutex:
             stored = self.records.get(record.cluster)
             if record.version != (stored.version if stored else ""):
-                raise ResourceConflict("was changed", subject=record.cluster, next_step="Read it again.")
+                raise ResourceConflict(
+                    "the object has been modified",
+                    subject=record.cluster,
+                    next_step="Get the latest version of the object and retry the change.",
+                )
             self.writes += 1
             self.records[record.cluster] = after = replace(record, version=str(self.writes))
             return after
@@ -57,7 +61,7 @@ class FakeLeases:
     def put(self, record: LeaseRecord) -> LeaseRecord:
         self._begin()
         if record.cluster in self.refused_names:
-            raise ApiDenied("an admission rule says no", subject=record.cluster)
+            raise ApiDenied("an admission policy denied the request", subject=record.cluster)
         stored = self._api.put(record)
         if self.loses_answers:
             self.loses_answers -= 1
@@ -73,4 +77,4 @@ class FakeLeases:
             raise self._silence()
 
     def _silence(self) -> ApiUnreachable:
-        return ApiUnreachable("no answer", subject="fake api", next_step="Wait.")
+        return ApiUnreachable("the request timed out", subject="fake api", next_step="Wait.")

@@ -26,7 +26,7 @@ class FakeScratchFile:
         self._file.seek(0, 2)
         self._size_bytes += self._file.write(data[:room])
         if room < len(data):
-            raise LocalStorageFull("no room is left", subject=str(self.path.parent), next_step="Free some space.")
+            raise LocalStorageFull("not enough disk space", subject=str(self.path.parent), next_step="Free disk space.")
 
     def read_at(self, offset: int, count_bytes: int) -> bytes:
         with self.path.open("rb") as file:

@@ -33,7 +33,7 @@ from etcd_dr.errors import EtcdError, Failure
 from fakes.clock import MORNING
 from fakes.etcd import FakeCluster, FakeMember
 
-_NO_PAGE = Failure("http.404", "answers with status 404")
+_NO_PAGE = Failure("http.404", "the request returned HTTP 404")
 
 
 class FakeMemberProbe:

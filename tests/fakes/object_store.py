@@ -171,7 +171,7 @@ class FakeObjectStore:
 
     def guarantees(self) -> StoreGuarantees:
         self._begin("guarantees")
-        seen = "two puts of one key had one winner" if self._put_if_absent else "a second put of one key was accepted"
+        seen = "conditional writes are supported" if self._put_if_absent else "the store ignores If-None-Match"
         can_write = not self.faults.has_no_probe
         return StoreGuarantees(self._put_if_absent, self._object_lock, seen, can_write=can_write)
 
@@ -212,9 +212,9 @@ class FakeObjectStore:
         body = self._held(key).body
         if len(body) > limit_bytes:
             raise StoreError(
-                f"holds {len(body)} bytes where at most {limit_bytes} are expected",
+                f"the object is too large ({len(body)} bytes, expected at most {limit_bytes})",
                 subject=self.url(key),
-                next_step="This is not an object that etcd-dr wrote; look at it with the store's own tools.",
+                next_step="This object was not written by etcd-dr. Inspect it with your storage provider's tools.",
             )
         return body
 
@@ -253,9 +253,11 @@ class FakeObjectStore:
                 held.legal_hold or (held.locked_until is not None and held.locked_until > self._now())
             ):
                 raise ObjectLocked(
-                    "is under a legal hold" if held.legal_hold else f"is locked until {held.locked_until}",
+                    "the object is under a legal hold"
+                    if held.legal_hold
+                    else f"the object is locked until {held.locked_until}",
                     subject=self.url(key),
-                    next_step="Wait for the retention to end.",
+                    next_step="Wait for the retention period to expire.",
                     context={"legal_hold": held.legal_hold},
                 )
             if held is not None:
@@ -301,13 +303,17 @@ class FakeObjectStore:
 
     def _exists(self, key: str) -> ObjectExists:
         return ObjectExists(
-            "exists already", subject=self.url(key), next_step="Find out who wrote it before anything else."
+            "the object already exists and was not overwritten",
+            subject=self.url(key),
+            next_step="Find out which client wrote this object before you continue.",
         )
 
     def _held(self, key: str) -> _Held:
         held = self._objects.get(key)
         if held is None:
-            raise ObjectMissing("does not exist", subject=self.url(key), next_step="List what there is.")
+            raise ObjectMissing(
+                "the object does not exist", subject=self.url(key), next_step="List the existing objects."
+            )
         return held
 
     def _facts(self, key: str) -> StoreEntry:
@@ -340,7 +346,11 @@ class FakeObjectStore:
         capacity = self.faults.capacity_bytes
         used = sum(len(h.body) for h in self._objects.values()) + sum(len(u.body) for u in self._uploads.values())
         if capacity is not None and used + count_bytes > capacity:
-            raise StoreFull("no room is left", subject=self.url(key), next_step="Free some space or raise the quota.")
+            raise StoreFull(
+                "the store is full or its quota is exceeded",
+                subject=self.url(key),
+                next_step="Increase the quota of the bucket or its owner, or free storage space.",
+            )
 
     def _chunks(self, key: str, body: bytes) -> Iterator[bytes]:
         breaks_at = self.faults.read_breaks_after_bytes
@@ -399,5 +409,7 @@ class _FakeUpload:
     def _need_open(self) -> None:
         if self.token not in self._store._uploads:
             raise StoreError(
-                "this upload is no longer open", subject=self._store.url(self.key), next_step="Begin another one."
+                "the upload was already completed or aborted",
+                subject=self._store.url(self.key),
+                next_step="Start a new upload.",
             )

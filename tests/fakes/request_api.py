@@ -110,7 +110,7 @@ class FakeRequestApi:
         self._answer()
         with self._mutex:
             if self._find(request).uid != request.uid:
-                raise ResourceConflict("another object has its name", subject=request.name)
+                raise ResourceConflict("the UID in the precondition does not match the object", subject=request.name)
             gone = self._kept.pop((request.kind, request.name))
             self._tell(gone, is_deleted=True)
 
@@ -154,11 +154,11 @@ class FakeRequestApi:
 
     def _same_version(self, request: Request) -> None:
         if self._find(request).version != request.version:
-            raise ResourceConflict("it was written since", subject=request.name)
+            raise ResourceConflict("the object has been modified", subject=request.name)
 
     def _changes(self, kind: RequestKind, since: int) -> Iterator[RequestChange]:
         if since < self._floor:
-            raise HistoryExpired("too old", subject=kind.value)
+            raise HistoryExpired("too old resource version", subject=kind.value)
         for of, change in tuple(self._history):
             if of is kind and int(change.version) > since:
                 self._answer()

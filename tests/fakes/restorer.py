@@ -27,22 +27,24 @@ class FakeRestorer:
     def version_for(self, server: EtcdVersion | None, *, must_bump: bool = False) -> EtcdVersion:
         chosen = choose_version(self.versions, server, must_bump=must_bump)
         if chosen is None:
-            raise ToolMissing("no etcdutl of that minor was found", subject="etcdutl", next_step="Get one.")
+            raise ToolMissing(
+                "cannot find etcdutl for this etcd version", subject="etcdutl", next_step="Install etcdutl."
+            )
         return chosen
 
     def restore(self, order: RestoreOrder, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
         self.version_for(server, must_bump=order.bump_revision > 0)
         if not order.source.is_file():
-            raise FileUnreadable("is not a file that can be read", subject=str(order.source))
+            raise FileUnreadable("the snapshot is not a readable file", subject=str(order.source))
         if order.data_dir.is_dir() and any(order.data_dir.iterdir()):
-            raise UsageError("exists already", subject=str(order.data_dir))
+            raise UsageError("the data directory already exists", subject=str(order.data_dir))
         if cancellation.is_cancelled:
-            raise Cancelled(f"stopped: {cancellation.reason}")
+            raise Cancelled(f"the operation was canceled ({cancellation.reason})")
         failure = self.failures.pop(0) if self.failures else None
         if failure is not None:
             raise failure
         if order.source.read_bytes() == DAMAGED:
-            raise SnapshotDamaged("its database cannot be read", subject=str(order.source))
+            raise SnapshotDamaged("the database is unreadable", subject=str(order.source))
         self._make(order)
 
     def _make(self, order: RestoreOrder) -> None:

@@ -91,7 +91,7 @@ class FakeStream:
     def __iter__(self) -> Iterator[SnapshotChunk]:
         for at in range(0, len(self._body), 1024):
             if self._is_cancelled:
-                raise Cancelled("the stream was cancelled")
+                raise Cancelled("the stream was canceled")
             yield SnapshotChunk(self._body[at : at + 1024], None)
 
     def cancel(self) -> None:
@@ -137,7 +137,7 @@ class FakeNode:
         event = ServiceEvent(state, message, datetime(2026, 8, 20, 11, tzinfo=UTC))
         self.reports = (ServiceReport("etcd", state, None, events=(event,)), *self.reports[1:])
         for call in _OF_ETCD:
-            self.fail(call, MemberTimeout(f"{call}: no answer in time"))
+            self.fail(call, MemberTimeout(f"{call} request timed out"))
 
     def serve(self) -> None:
         """Let etcd be healthy, with data."""
@@ -159,7 +159,9 @@ class FakeNode:
             self.stop_etcd("Preparing", "Running pre state")
 
     def refusal(self, call: str, reason: str, detail: str) -> EtcdError:
-        return EtcdError(f"{call}: {detail}", subject=self.address, context={"reason": reason, "detail": detail})
+        return EtcdError(
+            f"{call} request failed: {detail}", subject=self.address, context={"reason": reason, "detail": detail}
+        )
 
     def _ask(self, call: str, *, is_sensitive: bool = False) -> None:
         self.asked.append(call)
@@ -171,12 +173,16 @@ class FakeNode:
         allowed = (TalosRole.ADMIN,) if is_sensitive else ROLES_FOR.get(name, _READERS)
         if not set(allowed) & set(self.roles):
             needed = str(missing_role(name, self.roles, is_sensitive=is_sensitive))
-            raise AccessDenied(f"{name} needs the role {needed}", subject=self.address, context={"needed_role": needed})
+            raise AccessDenied(
+                f"{name} request is not authorized: it requires the role {needed}",
+                subject=self.address,
+                context={"needed_role": needed},
+            )
 
     def _may_be_cut_off(self, call: str) -> None:
         if call in self.cut_off:
             self.cut_off.remove(call)
-            raise EtcdError(f"{call}: etcdserver: request timed out", subject=self.address)
+            raise EtcdError(f"{call} request failed: etcdserver: request timed out", subject=self.address)
 
     def version(self, *, deadline: float) -> TalosVersion:
         self._ask("Version")
@@ -269,7 +275,7 @@ class FakeNode:
                 self.stop_etcd("Failed", f"error recovering from the snapshot: {failure}")
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
-        assert labels, "a reset without labels would wipe the whole disk"
+        assert labels, "a reset without partition labels would wipe the entire disk"
         self._ask("Reset")
         if self.mode == "container":
             raise self.refusal("Reset", "refused", f'failed to reset: volume "{labels[0]}" is not located')
@@ -360,7 +366,7 @@ class FakeFleet:
             node.is_off = address in off
             node.status = replace(node.status, leader_id=0) if node.status is not None else None
             for call in ("EtcdMemberList", "EtcdAlarmList"):
-                node.fail(call, MemberTimeout(f"{call}: no answer in time"))
+                node.fail(call, MemberTimeout(f"{call} request timed out"))
 
 
 @dataclass(frozen=True)
