@@ -85,6 +85,8 @@ _FAULTS = {
     "WRONG_VERSION": "not-tls",
 }
 """What OpenSSL says of a handshake that was not ended by its own judgement; the first that is found counts."""
+EXPIRY_FAULTS = frozenset({"expired", "client-expired"})
+"""The results of `fault_of` for an expired server or client certificate."""
 # RFC 9113, 3.4: the client's greeting, followed by an empty SETTINGS frame. etcd tells protocols apart by it.
 _HTTP2_GREETING = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
 # How long a refusal of our certificate may take to arrive: a round trip, and a busy server's check of it.

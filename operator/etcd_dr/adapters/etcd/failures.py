@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 import grpc
 
 from etcd_dr.adapters.connections import (
+    EXPIRY_FAULTS,
     ClientIdentity,
     Endpoint,
     Reason,
@@ -194,7 +195,11 @@ def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float)
             "Check that the endpoint is the client URL of an etcd member, not a proxy or a metrics port:",
             ShellCommand(f"etcdctl --endpoints {endpoint} endpoint status"),
         )
-    context = {"call": call, "grpc_status": code.name, "detail": detail} | ({"reason": reason} if reason else {})
+    context: dict[str, str | bool] = {"call": call, "grpc_status": code.name, "detail": detail}
+    if reason:
+        context["reason"] = reason
+    if kind is TlsRefused and "expired" in detail:  # gRPC reports the cause only as text
+        context["certificate_expired"] = True
     return kind(f"{call} request failed: {message}", subject=endpoint, next_step=next_step, context=context)
 
 
@@ -341,6 +346,8 @@ def explain_connection(
             evidence["reason"], message, next_step = _about_ours(
                 reason, material.identity if material is not None else None, now=now
             )
+    if {reason.name, evidence["reason"]} & EXPIRY_FAULTS:
+        evidence["certificate_expired"] = True
     return kind(message, subject=endpoint.url, next_step=next_step, context=evidence)
 
 

@@ -255,7 +255,7 @@ def _etcd_druid(look: _Look) -> Iterator[Owner]:
         found, (pause, wake) = look.read(resource, namespace, name), _annotated(namespace, resource, name, wanted)
         yield Owner(
             "etcd-druid",
-            f"etcd-druid Etcd resource {namespace}/{name}",
+            f"the etcd-druid resource Etcd {namespace}/{name}",
             "rejects all changes to the StatefulSet and reverts its pod template",
             pause=(pause,),
             wake=(wake,),
@@ -271,7 +271,7 @@ def _etcd_operator(look: _Look) -> Iterator[Owner]:
         scale = _kubectl(namespace, "scale", "deployment", deployment)
         yield Owner(
             "etcd-operator",
-            f"etcd-operator (EtcdCluster {look.report.namespace}/{name})",
+            f"the etcd-operator for EtcdCluster {look.report.namespace}/{name}",
             "overwrites the StatefulSet on every reconciliation, and can add and remove members",
             pause=(f"{scale} --replicas=0",),
             wake=(f"{scale} --replicas=1",),

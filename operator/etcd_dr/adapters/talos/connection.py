@@ -28,7 +28,7 @@ from grpclib.const import Status
 from grpclib.encoding.proto import ProtoCodec
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 
-from etcd_dr.adapters.connections import HUNG_UP, fault_of, why_not
+from etcd_dr.adapters.connections import EXPIRY_FAULTS, HUNG_UP, fault_of, why_not
 from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
 from etcd_dr.adapters.talos.proto import common_pb2
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext, own_certificate, tls_context
@@ -180,12 +180,10 @@ def _from_tls(error: ssl.SSLError, call: str, address: str) -> TlsRefused:
     said = str(getattr(error, "verify_message", "") or error.reason or error)
     reason = fault if (fault := fault_of(error)) in _TLS else "authority"
     what, next_step = _TLS[reason]
-    return TlsRefused(
-        f"{call} request failed: {what} ({said})",
-        subject=address,
-        next_step=next_step,
-        context={"call": call, "reason": reason, "detail": said[:_DETAIL_LIMIT]},
-    )
+    context: dict[str, str | bool] = {"call": call, "reason": reason, "detail": said[:_DETAIL_LIMIT]}
+    if reason in EXPIRY_FAULTS:
+        context["certificate_expired"] = True
+    return TlsRefused(f"{call} request failed: {what} ({said})", subject=address, next_step=next_step, context=context)
 
 
 class RawChunk:
@@ -287,7 +285,7 @@ class NodeConnection:
                         "If you have no valid talosconfig, see `etcd-dr docs talos`. In a pod, the certificate is "
                         "renewed automatically as long as the cluster is working.",
                     ),
-                    context={"call": call, "reason": "client-expired"},
+                    context={"call": call, "reason": "client-expired", "certificate_expired": True},
                 )
         return translate(
             error, call=call, address=str(self), seconds=seconds, roles=self.own.roles, is_sensitive=is_sensitive
