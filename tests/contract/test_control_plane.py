@@ -37,6 +37,7 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.plan import aside_name
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.errors import Cancelled, ConfigError, FileUnreadable, NodeFault, NodeUnreachable
+from etcd_dr.hints import hint_commands
 from etcd_dr.ports.control_plane import ControlPlane, Node
 from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.wiring.members import open_control_plane
@@ -672,9 +673,10 @@ class TestStaticPod(RealProcessContract, FarDataContract):
                 undo.callback(program.rename(rig.files / "crictl").rename, program)
 
             assert node.look().is_running is True
-            with pytest.raises(NodeFault, match="etcd still runs") as raised:
+            with pytest.raises(NodeFault, match="etcd is still running") as raised:
                 node.stop_etcd(deadline=12)
-            subprocess.run(raised.value.next_step.rpartition(": ")[2].split(), check=True)
+            [command] = hint_commands(raised.value.next_step)
+            subprocess.run(command.split(), check=True)
             node.stop_etcd()
 
         assert not rig.etcd_runs()

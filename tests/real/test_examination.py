@@ -160,7 +160,7 @@ def test_unit_with_a_config_file(node: NodeOfFiles) -> None:
     broken = node.examine_unit()
 
     assert (sound.etcd.member_name, sound.etcd.data_dir, sound.files) == ("a1", str(node.data), ())
-    assert sound.etcd.ignored == (f"--data-dir={node.directory}/other (in force: {node.data})",)
+    assert sound.etcd.ignored == (f"--data-dir={node.directory}/other (effective value: {node.data})",)
     assert (broken.etcd, broken.is_running) == (None, True)
     assert (broken.config_fault.path, broken.config_fault.is_missing) == (str(config), True)
 

@@ -108,10 +108,10 @@ def test_only_what_differs_is_sent_and_a_resume_goes_on_with_the_job(claim: Clai
 
 
 FAILURES = {
-    "the store refuses": ("bucket.objects.clear", "answers 404 NoSuchKey"),
-    "the store is not reached": ("bucket.stop", "gets nothing from the store at 127.0.0.1:.*refused"),
+    "the store refuses": ("bucket.objects.clear", "returned HTTP 404 NoSuchKey"),
+    "the store is not reached": ("bucket.stop", "cannot download from the store at 127.0.0.1:.*refused"),
     "the object is cut": ("holds b\\'x\\' 1", "age envelope is broken"),
-    "another release": ("format=2", "the image has etcd-dr .*, which cannot fetch for"),
+    "another release": ("format=2", "the image contains etcd-dr .*, which cannot download snapshots for"),
 }
 
 

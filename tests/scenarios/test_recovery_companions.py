@@ -124,7 +124,7 @@ def test_file_that_is_asked_for_takes_the_place_of_the_nodes_own_until_an_abort(
     assert own[SA] == f"{SA} of cp3".encode()
     assert own[f"{SA}.{aside_name(plan.recovery_id)}"] == b"of a node that was built anew"
 
-    assert [told for told in world.abort().warnings if "had lost stay there" in told]
+    assert [told for told in world.abort().warnings if "restored from the snapshot remain on the nodes" in told]
     assert (own[SA], world.plane.node("cp2").files[CA]) == (b"of a node that was built anew", f"{CA} of cp2".encode())
 
 
@@ -215,4 +215,4 @@ def test_refused_login_is_told_with_the_day_of_its_password(secured: RecoveryWor
     told = secured.fail(plan.model_copy(update={"steps": tuple(steps)})).message
 
     assert f"{secured.snapshot.taken_at:%Y-%m-%d %H:%M}" in told
-    assert "Configure the one that root had then" in told
+    assert "Configure the password that root had at that time" in told

@@ -236,7 +236,7 @@ def test_node_that_vanishes_stops_the_run_after_its_phase_and_resume_goes_on(wor
 
     assert isinstance(failed.__cause__, NodeUnreachable)
     assert failed.context["is_verified"] is False
-    assert "lose" not in failed.next_step
+    assert "discards" not in failed.next_step
     assert all(command(verb, world) in failed.next_step for verb in ("resume", "abort"))
     assert [node.data is not None for node in world.plane.nodes] == [True, False, True]
     assert world.is_locked
@@ -273,7 +273,7 @@ def test_restore_that_fails_is_told_once_and_made_up_for(world: RecoveryWorld) -
     failed = str(world.fail())
 
     assert "signal 9" in failed
-    assert "more of this phase" not in failed
+    assert "in this phase also failed" not in failed
     assert world.restorer.orders == []
     world.resume()
     assert world.is_recovered()
@@ -303,7 +303,7 @@ def test_store_that_vanishes_half_way_gets_what_it_lacks_later(world: RecoveryWo
     assert "accept-cluster-id" in failed.message
     assert failed.context["is_verified"] is True
     assert "--without-store" in failed.next_step
-    assert "lose" in failed.next_step  # what an abort would do now
+    assert "discards" in failed.next_step  # what an abort would do now
     assert world.is_recovered()
     assert outcome.lag == 0
     assert [entry.number for entry in world.journal] == list(range(1, len(outcome.report.timeline) + 1))

@@ -27,7 +27,6 @@ from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryState, parse_plan_file
 from etcd_dr.domain.recovery.plan import Plan, SourceChoice
-from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
 from etcd_dr.errors import (
     EtcdDrError,
     EtcdError,
@@ -42,6 +41,7 @@ from etcd_dr.workflows.recovery.cluster_steps import await_members
 from etcd_dr.workflows.recovery.journal import Recorder
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from etcd_dr.workflows.recovery.status import read_recovery
+from etcd_dr.workflows.recovery.talos_steps import RECREATE_CONTAINER
 from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts, Work
 from fakes.etcd import FakeCluster, FakeMember
 from fakes.etcd_admin import FakeAdminConnector
@@ -209,9 +209,9 @@ PREFLIGHTS: dict[str, tuple[str, Told]] = {
         "cp1.mode=container; plan_too reboot=True",
         fault("container", next_step="docker restart talos-1"),
     ),
-    "init would ignore the snapshot": ("be_of_type init", fault("is a machine of type init")),
+    "init would ignore the snapshot": ("be_of_type init", fault("has machine type init")),
     "a full disk has room once it is wiped": ("fill_disk; plan_too wipe=True", {f"boot_id of {ONE}": "0a1b2c3d"}),
-    "and none where it is not": ("fill_disk", fault("1024 bytes free on /var", free_bytes=1024)),
+    "and none where it is not": ("fill_disk", fault("on /var: the recovery requires", free_bytes=1024)),
 }
 
 
@@ -230,7 +230,7 @@ WIPES: dict[str, tuple[str, int, Told]] = {
     "another boot id confirms it": ("", 1, {"was_reset": True, "boot_id": "0a1b2c3e"}),
     "an empty node is let be": ("cp1.lose_data", 0, {"boot_id": "0a1b2c3e"}),
     "an answer may be lost": ("refuse cp1 Reset unreachable; after 10 cp1.lose_data", 1, {"seconds": 10}),
-    "a node that does not reboot": ("refuse cp1 Reset unreachable", 1, late("it did not reboot", seconds=60)),
+    "a node that does not reboot": ("refuse cp1 Reset unreachable", 1, late("the node has not rebooted", seconds=60)),
     "data on another partition": ("cp1.data_partition=ETCD", 1, late("etcd is Running")),
 }
 
@@ -273,15 +273,18 @@ BOOTSTRAPS: dict[str, tuple[str, Told]] = {
     "the bootstrap is not answered": (f"refuse cp1 Bootstrap unreachable; {MENDED}", {"uploads": 3}),
     "a directory that is not empty yet": (f"refuse cp1 Bootstrap already-exists; {MENDED}", {"uploads": 3}),
     "a reboot makes it forget": ("cp1.reboots_before_restoring=1", {"uploads": 2}),
-    "again and again": ("cp1.reboots_before_restoring=4", fault("something undid it each time")),
+    "again and again": ("cp1.reboots_before_restoring=4", fault("the bootstrap did not persist")),
     "the restore fails in Talos' words": (
         "cp1.restore_fails_with='no space'",
         fault("no space", service_state="Failed"),
     ),
     "its remains are wiped": (REMAINS, {"uploads": 1, "wiped_again": 1}),
-    "but not in a container": (f"{REMAINS}; cp1.mode=container", fault("remains", next_step=REPLACE_CONTAINER)),
-    "another node has data": ("cp3.serve", fault("no other node may be bootstrapped beside it")),
-    "another member serves": ("status cp1 member_id=7", {"error": VerificationFailed, "message": "serves as member 7"}),
+    "but not in a container": (f"{REMAINS}; cp1.mode=container", fault("leftover data", next_step=RECREATE_CONTAINER)),
+    "another node has data": ("cp3.serve", fault("cannot bootstrap another node")),
+    "another member serves": (
+        "status cp1 member_id=7",
+        {"error": VerificationFailed, "message": "is running member 7"},
+    ),
 }
 
 
@@ -299,7 +302,7 @@ def test_bootstrap(world: TalosWorld, orders: str, told: Told) -> None:
 
 ALL = "talos-1 a0, talos-2 a1, talos-3 a2"
 RESET = f"-n {TWO} reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL,ETCD"
-STUCK = fault("stays a learner", reason="learner-stuck", member_id="a1")
+STUCK = fault("is still a learner", reason="learner-stuck", member_id="a1")
 JOINS: dict[str, tuple[str, Told]] = {
     "a slow promotion": ("after 180 'learner cp2 is_learner=False'", {"seconds": 180, "listed": ALL, "members": ALL}),
     "it votes before Talos has looked again": ("learner cp2 is_learner=False", {"seconds": 0}),
@@ -312,7 +315,7 @@ JOINS: dict[str, tuple[str, Told]] = {
         "publish cp2 VOLUME_STATUSES ETCD type=partition",
         STUCK | {"next_step": RESET},
     ),
-    "but not a container": ("cp2.mode=container", STUCK | {"next_step": f"a1; {REPLACE_CONTAINER}; then resume"}),
+    "but not a container": ("cp2.mode=container", STUCK | {"next_step": f"a1\n{RECREATE_CONTAINER}\nThen resume"}),
     "a node that gave up is told at once": ("cp2.stop_etcd Failed 'no cluster'", fault("no cluster", seconds=0)),
 }
 
@@ -360,7 +363,7 @@ def test_alarm_is_taken_back(world: TalosWorld, orders: str, told: Told) -> None
     assert bool(world.cp1.alarms) is ("error" in told)
 
 
-@pytest.mark.parametrize(("size_gb", "told"), [(1, {"skipped": "came with room"}), (2, {"after_bytes": 1 << 20})])
+@pytest.mark.parametrize(("size_gb", "told"), [(1, {"skipped": "within its quota"}), (2, {"after_bytes": 1 << 20})])
 def test_database_that_the_log_made_nearly_full_is_defragmented(world: TalosWorld, size_gb: int, told: Told) -> None:
     """No alarm tells it: the first write would raise that."""
     world.plan = world.plan.model_copy(update={"source": SourceChoice(kind="snapshot", name="S", revision=1)})
@@ -425,7 +428,7 @@ def test_nodes_whose_lists_differ_are_two_clusters(world: TalosWorld) -> None:
     with pytest.raises(StepFailed, match="the member lists differ") as caught:
         world.run("talos-repair")
 
-    assert "Wipe none of them" in caught.value.next_step
+    assert "Do not wipe any node" in caught.value.next_step
 
 
 def test_etcd_beside_talos_is_asked_on_the_nodes_that_serve(world: TalosWorld) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.domain.nodes.distributions import K3S, Server, server_started_by, server_with, with_settings
+from etcd_dr.hints import hint_commands
 
 
 @pytest.mark.parametrize(
@@ -82,7 +83,7 @@ def test_first_server_without_data_is_not_started(tmp_path: Path) -> None:
     """It would begin an empty cluster, where nothing names the one to join."""
     settings = tmp_path / "config.yaml"
     server = Server(replace(K3S, told_in=f"{tmp_path} {tmp_path}/none*", unit="$0.service"))
-    command = server.join_anew(has_data=False).rpartition(": ")[2].replace("systemctl start", "echo")
+    [command] = hint_commands(server.join_anew(has_data=False).replace("systemctl start", "echo"))
     said = []
 
     for text in ("cluster-init: true\n", '"server": https://cp1:6443\n'):

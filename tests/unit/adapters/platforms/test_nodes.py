@@ -116,7 +116,7 @@ def test_restart_of_the_kubelet_that_hangs_is_told_before_the_time_is_over(tmp_p
     node = NodeOfFiles(tmp_path, "env", f"PATH=BIN:{os.environ['PATH']}", "sh")
     node.answers("systemctl", "case $1 in show) echo active ;; restart) exec sleep 600 ;; esac")
 
-    with pytest.raises(NodeFault, match="not restarted in time"):
+    with pytest.raises(NodeFault, match="timed out waiting for the kubelet to restart"):
         node.node().restart_kubelet(deadline=3)
 
 

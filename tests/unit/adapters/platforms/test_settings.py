@@ -82,7 +82,7 @@ def test_joining_ends_what_was_for_the_first_start(
 
 def test_flag_that_no_other_flag_ends_is_a_problem() -> None:
     """An empty --discovery-endpoints counts as one address."""
-    assert "remove it" in EtcdSettings(["--discovery-endpoints=http://d", "--discovery-token=t"], {}).problem
+    assert "must be removed" in EtcdSettings(["--discovery-endpoints=http://d", "--discovery-token=t"], {}).problem
 
 
 def test_config_file_is_changed_to_join() -> None:
@@ -173,9 +173,9 @@ def test_ignored_settings_are_those_that_differ_from_what_is_in_force() -> None:
     settings = replace(EtcdSettings(flags.split(), variables), config=ConfigFile.parse("/e", text))
 
     assert set(settings.ignored) == {
-        "--data-dir=/flag (in force: m1.etcd)",
-        "--cert-file=/b (in force: /a)",
-        "ETCD_QUOTA_BACKEND_BYTES=9 (in force: 8)",
+        "--data-dir=/flag (effective value: m1.etcd)",
+        "--cert-file=/b (effective value: /a)",
+        "ETCD_QUOTA_BACKEND_BYTES=9 (effective value: 8)",
     }
     assert EtcdSettings(["--data-dir=/flag"], variables).ignored == ()
 
@@ -241,9 +241,9 @@ def test_config_file_is_read_as_etcd_3_5_reads_it_under_the_names_of_flags(text:
     [
         (b"name: m1\nlogger: zap\n\tdata-dir = x\n", 3, "line 3"),
         (b"name: a\npeer-transport-security:\n\tcert-file: x", 3, "line 3"),
-        (b"just words", None, "no settings"),
-        (b"- name: m1", None, "no settings"),
-        (b"\xff\xfe\x00\xd8", None, "not YAML"),
+        (b"just words", None, "not a YAML mapping"),
+        (b"- name: m1", None, "not a YAML mapping"),
+        (b"\xff\xfe\x00\xd8", None, "not a text file"),
     ],
 )
 def test_what_is_no_config_has_no_settings(text: bytes, line: int | None, word: str) -> None:

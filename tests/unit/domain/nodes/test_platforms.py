@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import subprocess
+
 import pytest
 
 from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.hints import hint_commands
 from fakes.health_round import judged
 
 TALOS_HAS_NO = ("etcdctl", "journalctl", "crictl", "kubeadm", "systemctl")
@@ -67,3 +70,25 @@ def test_talos_promotes_no_learner_by_hand_and_goes_back_with_talosctl() -> None
     assert talos.downgrade("enable 3.5") == "talosctl -n NODE etcd downgrade enable 3.5"
     assert talos.downgrade("cancel") == "talosctl -n NODE etcd downgrade cancel"
     assert not any(word in talos.run_release("3.5") for word in TALOS_HAS_NO)
+
+
+@pytest.mark.parametrize("name", ["talos", "static-pod", "systemd", "local", "pods", "k3s", "rke2", ""])
+def test_advice_is_a_complete_hint_with_valid_commands(name: str) -> None:
+    platform = platform_named(name)
+    hints = [
+        platform.add_member(),
+        platform.join_anew(),
+        platform.promote("beef"),
+        platform.renew("server"),
+        platform.renew("client"),
+        platform.renew_all,
+        platform.renew_raft_snapshots(),
+        platform.run_release("3.5.26"),
+    ]
+    commands = [platform.see_the_process(), platform.start_etcd, platform.stop_etcd, platform.restart_etcd]
+    commands += [command for text in hints for command in hint_commands(text)]
+
+    syntax_check = subprocess.run(["sh", "-n"], input="\n".join(commands), capture_output=True, text=True, check=False)
+
+    assert [text for text in hints if not text[0].isupper()] == []
+    assert (syntax_check.returncode, syntax_check.stderr) == (0, "")

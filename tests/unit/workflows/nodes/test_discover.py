@@ -141,7 +141,9 @@ def test_only_the_host_is_taken_from_a_stored_member():
 def test_snapshot_of_other_nodes_is_not_restored_onto_this_cluster():
     network = Network(1, HEALTHY)
 
-    with pytest.raises(ConfigError, match=r"taken on 192\.0\.2\.7, 192\.0\.2\.8, but the etcd found from here"):
+    with pytest.raises(
+        ConfigError, match=r"taken on 192\.0\.2\.7, 192\.0\.2\.8, but the detected etcd cluster runs on"
+    ):
         discover_for_recovery(network, endpoints=(), stored=members("78"), confirm=network.confirm)
     assert network.logins == []
 

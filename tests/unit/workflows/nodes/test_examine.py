@@ -49,7 +49,10 @@ def test_node_is_named_by_name_or_address_and_an_unknown_one_is_refused() -> Non
     with pytest.raises(UsageError) as raised:
         choose_named(NODES, ["cp1", "cp9"])
 
-    assert (raised.value.subject, raised.value.next_step) == ("cp9", "Known are: cp1, cp2, cp3")
+    assert (raised.value.subject, raised.value.next_step) == (
+        "cp9",
+        "Specify one of the configured nodes: cp1, cp2, cp3",
+    )
 
 
 def test_silent_member_leads_to_its_node_by_address_or_name() -> None:

@@ -91,7 +91,7 @@ def test_the_one_that_has_not_ended_is_meant() -> None:
     assert only_unfinished(journal_of("finished"), None) is None
     assert only_unfinished(journal_of("finished", "finished"), None) is None
     assert only_unfinished(journal_of("finished", "finished"), None, lock=ALICE) == "r1"
-    with pytest.raises(RecoveryError, match="no recovery is known"):
+    with pytest.raises(RecoveryError, match="no recoveries found"):
         only_unfinished(journal_of(), None)
-    with pytest.raises(RecoveryError, match="2 have not ended: r2"):
+    with pytest.raises(RecoveryError, match="2 of 3 recoveries are unfinished: r2"):
         only_unfinished(journal_of("finished", "intent", "intent"), None)
