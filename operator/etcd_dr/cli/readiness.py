@@ -7,6 +7,7 @@ kit holds what must be at hand outside the cluster.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import timedelta
@@ -19,7 +20,7 @@ from etcd_dr.adapters.manual import Manual
 from etcd_dr.adapters.packed_program import find_program
 from etcd_dr.adapters.signatures import named_signer, trusted_signers
 from etcd_dr.cli.config import retention_words
-from etcd_dr.cli.output import STYLE_OF, Cell, Output, Page, document_text, facts, table
+from etcd_dr.cli.output import STYLE_OF, Cell, HintBlock, Output, Page, document_text, facts, hint_block, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Place, Run, open_place
 from etcd_dr.cli.snapshots.verify import drill_documents, drill_table
@@ -30,7 +31,7 @@ from etcd_dr.domain.documents import as_document, chosen_document, judgement_doc
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.readiness.kit import CONFIG_NAME, NODES_CHECK, KitCheck, KitFacts, KitFile, KitResult, worst
-from etcd_dr.domain.readiness.objectives import ObjectivesReport
+from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus
 from etcd_dr.domain.readiness.report import (
     Month,
     MonthlyReport,
@@ -41,11 +42,12 @@ from etcd_dr.domain.readiness.report import (
 )
 from etcd_dr.domain.readiness.report_rules import judge_month
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
-from etcd_dr.domain.readiness.verdict import Readiness, ReadinessFacts, judge_readiness
+from etcd_dr.domain.readiness.verdict import Readiness, ReadinessFacts, Weight, judge_readiness
 from etcd_dr.domain.signatures import SIGNERS_NAME, principal
 from etcd_dr.domain.snapshots.keys import needed_keys
 from etcd_dr.domain.text import ago, duration, long_duration, moment
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, MemberUnreachable, NodeError, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.web.rendering import render_report
 from etcd_dr.wiring.members import node_access, tripwire_terms
 from etcd_dr.wiring.recovery import kit_ports
@@ -56,12 +58,28 @@ from etcd_dr.workflows.readiness.terms import StoreReading, read_store, readines
 from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 
 _VERDICTS = {
-    KitResult.PASSED: (0, "a recovery could begin with this kit"),
-    KitResult.WARNING: (1, "a recovery could begin with this kit, but see the warnings"),
-    KitResult.FAILED: (2, "a recovery could not begin with this kit"),
+    KitResult.PASSED: (0, "This kit is ready for a recovery."),
+    KitResult.WARNING: (1, "This kit can be used for a recovery, but review the warnings."),
+    KitResult.FAILED: (2, "This kit cannot be used for a recovery."),
 }
 """The exit status of a check, and what it means."""
 
+_STATUS_WORDS = {
+    ObjectiveStatus.UNSET: "not set",
+    ObjectiveStatus.MET: "met",
+    ObjectiveStatus.AT_RISK: "at risk",
+    ObjectiveStatus.BROKEN: "missed",
+    ObjectiveStatus.UNKNOWN: "unknown",
+}
+_WEIGHT_WORDS = {
+    Weight.NOTE: "NOTE",
+    Weight.RESERVATION: "WARNING",
+    Weight.DOUBT: "UNKNOWN",
+    Weight.OBSTACLE: "BLOCKER",
+}
+_RESULT_WORDS = {KitResult.FAILED: "FAILED", KitResult.LEFT_OUT: "skipped"}
+_CHECK_TITLES = {"log of changes": "change log"}
+"""Display names of the checks whose name in the JSON output is not the standard term."""
 Facts = Iterator[tuple[Cell, Cell]]
 
 
@@ -72,8 +90,8 @@ def objectives(run: Run, options: Objectives) -> int:
 
     def page() -> Page:
         for name, each in (("RPO", report.rpo), ("RTO", report.rto)):
-            headline = (f"{name} {each.status.value}", STYLE_OF[each.status])
-            yield [facts([(headline, each.reason), *_next_step(run, each.next_step)]), ""]
+            headline = (f"{name} {_STATUS_WORDS[each.status]}", STYLE_OF[each.status])
+            yield [facts([(headline, each.reason)]), _next_step(run, each.next_step), ""]
         yield facts(_figures(report))
         if report.history is not None:
             yield ["", facts(_history(report.history))]
@@ -84,36 +102,41 @@ def objectives(run: Run, options: Objectives) -> int:
     return report.status.exit_status
 
 
-def _next_step(run: Run, text: str) -> Facts:
-    if text:
-        yield "", (f"next: {run.paste.completed(text)}", "whole")
+def _next_step(run: Run, text: str) -> HintBlock:
+    return hint_block(run.paste.completed(text), label="  next: ")
 
 
 def _figures(report: ObjectivesReport) -> Facts:
     rpo, rto = report.rpo, report.rto
     if rpo.taken_at is not None:
-        yield "newest proven", f"{rpo.snapshot_id}, taken {moment(rpo.taken_at)}"
+        yield "newest verified snapshot", f"{rpo.snapshot_id}, taken {moment(rpo.taken_at)}"
     if rpo.covered_until is not None:
-        yield "changes", f"all until {moment(rpo.covered_until)} are in the store"
+        yield "change log", f"recorded up to {moment(rpo.covered_until)}"
     elif rpo.projected is not None:
-        yield "before the next one", f"{long_duration(rpo.projected)} would be lost"
+        yield "projected data loss", f"{long_duration(rpo.projected)} just before the next snapshot"
     if rpo.schedule_takes is not None and rpo.covered_until is None:
-        slow = ", which is more than the objective" if rpo.schedule_is_too_slow else ""
-        yield "by the schedule", f"at most {long_duration(rpo.schedule_takes)} when every run succeeds{slow}"
+        slow = ", which exceeds the objective" if rpo.schedule_is_too_slow else ""
+        yield "data loss by schedule", f"at most {long_duration(rpo.schedule_takes)} if every run succeeds{slow}"
     if rto.measured is not None and rto.drilled_at is not None:
-        yield "drill measured", f"{long_duration(rto.measured)} with {rto.snapshot_id}, {moment(rto.drilled_at)}"
+        yield (
+            "restore time in drill",
+            f"{long_duration(rto.measured)} (snapshot {rto.snapshot_id}, {moment(rto.drilled_at)})",
+        )
 
 
 def _history(history: RpoHistory) -> Facts:
     left = history.budget_left
     yield "since", moment(history.since)
     if history.share is not None and left is not None:
-        yield "RPO kept", f"{history.share:.3%} of the time; the objective is {history.share_wanted:.3%}"
-        yield "RPO missed", f"{long_duration(history.missed)} of {long_duration(history.allowed)} that were allowed"
-        yield "budget", f"{left:.0%} of the budget is left" if left > 0 else ("the budget is spent", "bad")
-    yield "worst", f"{long_duration(history.worst)} would have been lost"
+        yield "RPO met", f"{history.share:.3%} of the time (objective: {history.share_wanted:.3%})"
+        yield "RPO missed", f"for {long_duration(history.missed)} (allowed: {long_duration(history.allowed)})"
+        yield "error budget", f"{left:.0%} remaining" if left > 0 else ("exhausted", "bad")
+    yield "worst case", f"{long_duration(history.worst)} of writes would have been lost"
     if history.unknown:
-        yield "not known", f"{long_duration(history.unknown)}: retention has removed snapshots of that time"
+        yield (
+            "no data",
+            f"for {long_duration(history.unknown)}, because retention deleted the snapshots from that period",
+        )
 
 
 def readiness(run: Run) -> int:
@@ -136,8 +159,8 @@ def readiness(run: Run) -> int:
         if readiness.source is not None:
             yield ["", facts(_readiness_figures(readiness))]
         for each in readiness.reasons:
-            weight = (each.weight.value.upper(), STYLE_OF[each.weight])
-            yield ["", facts([(weight, each.summary), ("", each.code), *_next_step(run, each.next_step)])]
+            weight = (_WEIGHT_WORDS[each.weight], STYLE_OF[each.weight])
+            yield ["", facts([(weight, each.summary)]), f"  code: {each.code}", _next_step(run, each.next_step)]
 
     run.answer(judgement_document(readiness), page)
     return readiness.answer.exit_status
@@ -173,17 +196,19 @@ def _readiness_figures(readiness: Readiness) -> Facts:
     source, rpo, estimate = readiness.source, readiness.rpo, readiness.estimate
     yield "as of", moment(readiness.as_of) if readiness.as_of else "never"
     if rpo is not None and rpo.age is not None:
-        worst = f", {duration(rpo.projected)} just before the next snapshot is proven" if rpo.projected else ""
+        worst = (
+            f" now, and {duration(rpo.projected)} just before the next snapshot is verified" if rpo.projected else ""
+        )
         if rpo.covered_until is not None:
-            worst = f": all changes until {moment(rpo.covered_until)} are in the store"
-        yield "would lose", f"at most {duration(rpo.age)}{worst}"
+            worst = f" (changes are recorded up to {moment(rpo.covered_until)})"
+        yield "data loss", f"at most {duration(rpo.age)}{worst}"
     if estimate is not None:
-        told = "typical rates, never drilled here"
+        told = "estimated from typical rates; no drill has measured it"
         if estimate.drilled_at:
-            told = f"drilled {ago(estimate.drilled_at, now=readiness.judged_at)}"
-        yield "would take", f"about {duration(timedelta(seconds=estimate.seconds))} beside people's time ({told})"
+            told = f"based on a drill {ago(estimate.drilled_at, now=readiness.judged_at)}"
+        yield "recovery time", f"about {duration(timedelta(seconds=estimate.seconds))}, excluding manual steps ({told})"
     if source is not None:
-        yield "from", f"{source.id} ({source.level})"
+        yield "snapshot", f"{source.id} ({source.level})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,7 +282,7 @@ def _write(run: Run, place: Place, month: Month, directory: Path, *, overwrite: 
         ".json": document_text(Output.JSON, report_document(report, origin)).encode(),
         ".html": render_report(report, origin, file=f"{name}.html").encode(),
     }
-    with translated(directory, next_step="Name another directory with --to."):
+    with translated(directory, next_step="Specify another directory with --to."):
         make_directory(directory)
     files = write_report(
         name,
@@ -282,7 +307,7 @@ def _signer(place: Place) -> ReportSigner | None:
 
 def _name_signer(path: Path, signer: ReportSigner) -> None:
     """Add our key to the file that `ssh-keygen` asks; the keys of earlier reports stay in it."""
-    with translated(path, next_step="Name another directory with --to."):
+    with translated(path, next_step="Specify another directory with --to."):
         before = path.read_text(encoding="utf-8") if path.exists() else ""
         after = with_signer(before, signer)
         if after != before:
@@ -314,12 +339,25 @@ def _tell_written(
             page_file = str(directory / each.files[-1].name)
             yield ["", facts([(each.report.cluster, answer), ("", each.report.summary), ("", page_file)])]
         for name, error in refused:
-            yield ["", f"no report of {name}: {error}", f"  next: {run.paste.completed(error.next_step)}"]
+            yield [
+                "",
+                f"cannot create the report for {name}: {error}",
+                hint_block(run.paste.completed(error.next_step), label="  next: "),
+            ]
         if written and signer is None:
-            yield ["", "not signed: there is no signing key. How to have one: etcd-dr docs report"]
+            yield ["", "Not signed, because no signing key is configured. See `etcd-dr docs report`."]
         elif signer is not None:
-            yield ["", f"signed by {signer.name}; beside each file is its signature, and {SIGNERS_NAME} for the check."]
-            yield ["Give the auditor this public key once, in another way than the reports:", (signer.key, "whole")]
+            yield [
+                "",
+                (
+                    f"Signed by {signer.name}. Each file has a .sig file next to it. Use {SIGNERS_NAME} to verify "
+                    "the signatures."
+                ),
+            ]
+            yield [
+                "Send this public key to the auditor once, over a different channel than the reports:",
+                (signer.key, "whole"),
+            ]
 
     run.answer(document, page)
 
@@ -331,7 +369,7 @@ def create(run: Run, options: commands.KitCreate) -> None:
         kit = _kit_facts(place)
         configuration = shareable_yaml(place.target, cluster=place.cluster, signers=kit.signers)
     if program is not None:
-        run.note(f"packing {program.archive.name}")
+        run.note(f"adding {program.archive.name} to the kit")
     script = Manual.moment_script() if kit.covered_until is not None else b""
     written = make_kit(
         kit, configuration, options.directory.absolute(), sink=PartFiles(), program=program, script=script
@@ -346,18 +384,26 @@ def create(run: Run, options: commands.KitCreate) -> None:
     rows: list[tuple[str, str]] = [
         ("cluster", kit.cluster),
         *(("written", str(path)) for path in written),
-        *(("also needed", f"{file.path} ({file.setting})") for file in kit.files),
-        *(("and the key of", recipient) for recipient in kit.recipients),
-        *(("for older ones", each.summary) for each in kit.other_keys),
-        *(("for new ones", recipient) for recipient in kit.next_recipients),
+        *(("required file", f"{file.path} ({file.setting})") for file in kit.files),
+        *(("required key", recipient) for recipient in kit.recipients),
+        *(("older snapshots", each.summary) for each in kit.other_keys),
+        *(("key for new snapshots", recipient) for recipient in kit.next_recipients),
         *(("trusted signer", f"{signer.name} ({signer.key})") for signer in kit.signers),
     ]
 
     def page() -> Page:
         yield facts(rows)
         if program is None:
-            yield "etcd-dr itself is not in it. For machines without a network, name the archive of a release: --archive FILE"
-        yield f"test it where it would be used: etcd-dr kit check {options.directory}"
+            yield (
+                "The kit does not include etcd-dr itself. For machines without network access, specify a release "
+                "archive with --archive FILE."
+            )
+        yield hint_block(
+            hint(
+                "Test the kit on the machine that you would recover from:",
+                ShellCommand(f"etcd-dr kit check {shlex.quote(str(options.directory))}"),
+            )
+        )
 
     run.answer(document, page)
 
@@ -404,13 +450,13 @@ def check(run: Run, options: commands.KitCheck) -> int:
     result = worst(checks)
     status, verdict = _VERDICTS[result]
     if result is KitResult.WARNING and any(each.name == NODES_CHECK and each.result is result for each in checks):
-        verdict = "it is unknown whether this kit can recover the cluster, because node access was not checked"
+        verdict = "It is unknown whether this kit can recover the cluster, because node access was not checked."
 
     def page() -> Page:
         rows = (
             (
-                each.name,
-                (each.result.upper() if each.result is KitResult.FAILED else each.result, STYLE_OF[each.result]),
+                _check_title(each),
+                (_RESULT_WORDS.get(each.result, each.result), STYLE_OF[each.result]),
                 each.detail,
             )
             for each in checks
@@ -418,11 +464,15 @@ def check(run: Run, options: commands.KitCheck) -> int:
         yield table(("CHECK", "RESULT", "DETAIL"), rows)
         for each in checks:
             if each.next_step and each.result is not KitResult.PASSED:
-                yield f"next ({each.name}): {each.next_step}"
+                yield hint_block(each.next_step, label=f"next ({_check_title(each)}): ")
         yield verdict
 
     run.answer({"directory": str(kit), "result": result.value, "checks": as_document(checks)}, page)
     return status
+
+
+def _check_title(check: KitCheck) -> str:
+    return _CHECK_TITLES.get(check.name, check.name)
 
 
 def _kit_checks(run: Run, kit: Path) -> Iterator[KitCheck]:

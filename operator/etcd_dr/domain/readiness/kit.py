@@ -11,6 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
+from itertools import groupby
+from textwrap import indent
 
 from etcd_dr.domain.changes.recording import KnownChanges, judge_changes
 from etcd_dr.domain.cluster import LEFT_BY_34, EtcdVersion, restore_by_hand, restore_tool
@@ -23,14 +25,15 @@ from etcd_dr.domain.snapshots.judgement import Judgement
 from etcd_dr.domain.snapshots.keys import KeysAtHand, NeededKey, missing_for_the_next, needed_keys
 from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options, plugin_of
 from etcd_dr.domain.snapshots.retention import Stay
-from etcd_dr.domain.text import count, long_duration, moment
+from etcd_dr.domain.text import count, for_count, long_duration, moment
 from etcd_dr.errors import EtcdDrError
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 CONFIG_NAME, PAGE_NAME, SUMS_NAME, FACTS_NAME = "etcd-dr.yaml", "RECOVER.md", "SHA256SUMS", "kit.json"
 SCRIPT_NAME = "moment.py"
 NODES_CHECK = "nodes"
 """The name of the check that is a warning if node access could not be checked."""
-MAKE_ANEW = "Make the kit anew: etcd-dr kit create DIRECTORY"
+MAKE_ANEW = hint("Create the kit again:", ShellCommand("etcd-dr kit create DIRECTORY"))
 _BUMP = 1_000_000_000
 """Above what a cluster writes in years: nobody knows how old a kit is when it is needed."""
 
@@ -134,7 +137,11 @@ def key_file_check(newest: Snapshot, closed: ClosedSecrets | None) -> KitCheck |
     if closed is not None:
         return warned("encrypted Secrets", closed.summary, closed.next_step)
     is_tried = bool(newest.manifest.key_files)
-    return passed("encrypted Secrets", f"the API server's key file opens those of {newest.id}") if is_tried else None
+    return (
+        passed("encrypted Secrets", f"the API server's EncryptionConfiguration decrypts the Secrets in {newest.id}")
+        if is_tried
+        else None
+    )
 
 
 def signer_check(catalogue: Catalogue) -> KitCheck:
@@ -144,14 +151,29 @@ def signer_check(catalogue: Catalogue) -> KitCheck:
     if catalogue.is_signed_unasked:
         return warned(
             "signers",
-            "the snapshots are signed, and the kit names nobody whose signatures count: it would restore anybody's",
-            "Name the public key in trust.signers, then make the kit anew: etcd-dr kit create DIRECTORY",
+            "the snapshots are signed, but the kit lists no trusted signer, so it would accept a snapshot from anyone",
+            hint(
+                "Add the public key to trust.signers, then create the kit again:",
+                ShellCommand("etcd-dr kit create DIRECTORY"),
+            ),
         )
-    anew = "If the key was changed, make the kit anew: etcd-dr kit create DIRECTORY. Else see who signed each: etcd-dr snapshot list"
+    anew = hint(
+        "If the signing key was changed, create the kit again:",
+        ShellCommand("etcd-dr kit create DIRECTORY"),
+        "Otherwise, check who signed each snapshot:",
+        ShellCommand("etcd-dr snapshot list"),
+    )
     if newest is None:
-        return failed("signers", f"none of {count(len(others), 'snapshot')} is signed by whom it trusts", anew)
+        return failed(
+            "signers",
+            f"no snapshot has a signature that the kit trusts ({count(len(others), 'snapshot')} checked)",
+            anew,
+        )
     if later := [each for each in others if each.taken_at > newest.taken_at]:
-        what = f"{count(len(later), 'snapshot')} after the newest that can be used, {newest.id}, not signed by whom it trusts"
+        what = (
+            f"the newest usable snapshot is {newest.id}; {count(len(later), 'newer snapshot')} "
+            f"{for_count(len(later), 'has', 'have')} no signature that the kit trusts"
+        )
         return warned("signers", what, anew)
     return passed("signers", f"{newest.id} is {newest.vouching.summary}")
 
@@ -160,15 +182,18 @@ def log_check(known: KnownChanges, problem: EtcdDrError | None, *, proven_at: da
     """Judge the log of changes by its end, and by whether a key opens it. Without it a recovery
     begins with the newest snapshot."""
     if problem is not None:
-        return warned("log of changes", f"the newest changes cannot be read: {problem}", problem.next_step)
+        return warned("log of changes", f"cannot read the newest changes: {problem}", problem.next_step)
     against = [each for each in judge_changes(known, proven_at=proven_at) if each.severity is not Severity.INFO]
     if against:
         return warned("log of changes", "; ".join(each.summary for each in against), against[0].next_step)
     if known.newest is None or known.age is None:
-        return left_out("log of changes", "it has just begun")
-    gaps = f", but for {count(len(known.times) - 1, 'gap')}" if len(known.times) > 1 else ""
-    times = f"every moment from {moment(known.times[0].since)} until {long_duration(known.age)} ago can be had{gaps}"
-    return passed("log of changes", f"{times}, and a key at hand opens the newest changes")
+        return left_out("log of changes", "continuous recording has just started")
+    gaps = f", except for {count(len(known.times) - 1, 'gap')}" if len(known.times) > 1 else ""
+    times = (
+        f"point-in-time recovery is possible from {moment(known.times[0].since)} until {long_duration(known.age)} "
+        f"ago{gaps}"
+    )
+    return passed("log of changes", f"{times}; the newest changes are readable with the available keys")
 
 
 def other_keys_check(
@@ -192,20 +217,22 @@ def other_keys_check(
         judged = left_out if needed[0].is_at_hand is None else warned
         return judged("all snapshots", "; ".join(words), needed[0].next_step)
     if following := missing_for_the_next(snapshots, keys):
-        what = f"new snapshots will need the key of {' or '.join(sorted(following))}, which is not at hand"
-        return warned("all snapshots", what, "Put that key beside the kit, too.")
+        what = (
+            f"new snapshots will require the private key for {' or '.join(sorted(following))}, which is not available"
+        )
+        return warned("all snapshots", what, "Store that private key with the kit as well.")
     if len(snapshots) < 2 or not keys.recipients or not any(each.locks for each in snapshots):
         return None
-    return passed("all snapshots", f"the keys at hand open all {len(snapshots)} snapshots")
+    return passed("all snapshots", f"the available keys can decrypt all {len(snapshots)} snapshots")
 
 
 def topology_check(then: Sequence[str], now: Sequence[str]) -> KitCheck:
     """Compare the members (by their peer URLs) that the kit's page names with those of the newest snapshot."""
     gone, new = sorted(set(then) - set(now)), sorted(set(now) - set(then))
     if not gone and not new:
-        return passed("members", f"the {len(now)} members are those that the page names")
-    changes = [f"{what}: {', '.join(urls)}" for what, urls in (("gone", gone), ("new", new)) if urls]
-    return warned("members", f"the members have changed since the kit was made; {'; '.join(changes)}", MAKE_ANEW)
+        return passed("members", f"{PAGE_NAME} lists the current {count(len(now), 'member')}")
+    changes = [f"{what}: {', '.join(urls)}" for what, urls in (("removed", gone), ("added", new)) if urls]
+    return warned("members", f"the members have changed since the kit was created ({'; '.join(changes)})", MAKE_ANEW)
 
 
 def recovery_page(facts: KitFacts) -> str:
@@ -225,116 +252,168 @@ def recovery_page(facts: KitFacts) -> str:
 
 
 def _beginning(facts: KitFacts) -> Iterator[str]:
-    yield f"# Recovering etcd of {facts.cluster}"
-    yield f"\nMade {facts.made_at:%Y-%m-%d %H:%M} UTC by {facts.made_by} with etcd-dr {facts.tool_version}."
-    yield f"Snapshots: {facts.store_said}"
-    yield "\nThis directory holds no secrets. It needs no Kubernetes API and no operator: the store, the keys below and a"
-    yield "way to the nodes are enough. Test it now and then, on the machine that would be used: `etcd-dr kit check .`"
+    yield f"# Recover the etcd cluster {facts.cluster}"
+    yield f"\nCreated {facts.made_at:%Y-%m-%d %H:%M} UTC by {facts.made_by} with etcd-dr {facts.tool_version}."
+    yield f"Snapshot store: {facts.store_said}"
+    yield (
+        "\nThis break-glass kit contains no secrets. A recovery requires access to the store, the keys listed "
+        "below, and access to"
+    )
+    yield (
+        "the nodes. It does not require the Kubernetes API or the operator.\n\nTest the kit regularly on the "
+        "machine that you would recover from: `etcd-dr kit check .`"
+    )
 
 
 def _needed(facts: KitFacts) -> Iterator[str]:
-    yield "\n## 1. What you need\n"
+    yield "\n## 1. Prerequisites\n"
     if facts.is_encrypted:
-        yield "- One private key (age identity) that belongs to one of these recipients:"
+        yield "- The age identity (private key) for one of these recipients:"
         yield from (f"  - `{recipient}`" for recipient in facts.recipients)
         if plugins := sorted({plugin_of(recipient) for recipient in facts.recipients} - {""}):
             beside = "".join(f" and `age-plugin-{name}`" for name in plugins if name != "pq")
-            yield f"- `age` 1.3 or newer{beside}, on PATH: not every key of these works without."
+            yield f"- `age` 1.3 or later{beside} on PATH. At least one of these keys does not work otherwise."
     else:
-        yield "- No key: the newest snapshot is stored in clear."
+        yield "- No key is required, because the newest snapshot is unencrypted."
     for each in facts.other_keys:
         newest = f"{each.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
         keys = " or ".join(f"`{_code(recipient)}`" for recipient in each.recipients)
-        yield f"- For {each.snapshot_count} of {each.total} snapshots, the newest of {newest}, the key of {keys} instead."
+        yield (
+            f"- The private key for {keys}, to decrypt {each.snapshot_count} of the {count(each.total, 'snapshot')} "
+            f"(most recent: {newest})."
+        )
     if facts.next_recipients:
         keys = " or ".join(f"`{recipient}`" for recipient in facts.next_recipients)
-        yield f"- For snapshots taken after this page was made, the key of {keys}."
+        yield f"- The private key for {keys}, to decrypt snapshots taken after this kit was created."
     for file in facts.files:
         yield f"- `{_code(file.path)}` ({file.setting})"
-    yield "- Credentials of the store that may list, read, write and delete there: a recovery keeps its lock and its journal in"
-    yield "  it. Where it can only be read, `recover run` and `recover resume` take `--without-store`."
+    yield (
+        "- Store credentials with list, read, write and delete permissions. A recovery keeps its lock and its "
+        "journal in the store."
+    )
+    yield "  If you have only read access, add `--without-store` to `recover run` and `recover resume`."
     if facts.archive is None:
-        yield f"- etcd-dr {facts.tool_version} or newer."
+        yield f"- etcd-dr {facts.tool_version} or later."
     else:
-        yield f"- `{facts.archive.name}` from this directory, on a machine without etcd-dr: it needs neither Python nor a network."
+        yield (
+            f"- `{facts.archive.name}` from this directory, if etcd-dr is not installed. It does not require Python "
+            "or network access."
+        )
     if facts.server is not None and facts.server.token_file not in {file.path for file in facts.files}:
-        yield f"- The server token of {facts.server.distribution.name}, `{facts.server.token_file}` on a server. Without it a snapshot restores nothing."
+        yield (
+            f"- The {facts.server.distribution.name} server token (`{facts.server.token_file}` on a server). You "
+            "cannot restore a snapshot without it."
+        )
     yield from _tools(facts)
 
 
 def _tools(facts: KitFacts) -> Iterator[str]:
     version = facts.server_version
     if version is None:
-        yield "- etcd and etcdutl of the cluster's minor version: <https://github.com/etcd-io/etcd/releases>"
+        yield "- etcd and etcdutl for the cluster's minor version: <https://github.com/etcd-io/etcd/releases>"
         return
     line = ".".join(version.split(".")[:2])
     programs = "etcd and etcdctl" if line == "3.4" else "etcd and etcdutl"
     if facts.archive is not None and line in facts.archive.etcd_minors:
-        yield f"- {programs} {line} (the cluster ran {version}): `{facts.archive.name}` has them, too."
+        yield f"- {programs} {line} (the cluster ran {version}). Both are included in `{facts.archive.name}`."
         return
-    yield f"- {programs} {line}, the newest there is (the cluster ran {version}), on PATH or under tools.directories:"
+    yield (
+        f"- The latest patch release of {programs} {line} (the cluster ran {version}), on PATH or in "
+        "`tools.directories`:"
+    )
     yield f"  <https://github.com/etcd-io/etcd/releases/tag/v{version}>"
 
 
 def _steps(facts: KitFacts) -> Iterator[str]:
     command = f"etcd-dr --config {CONFIG_NAME}"
     key = " --identity /PATH/TO/KEY" if facts.is_encrypted else ""
-    yield "\n## 2. What to do"
-    yield "\nIn this directory. Every command says what it would do before it does it; nothing is deleted on the way."
+    yield "\n## 2. Recover the cluster"
+    yield (
+        "\nRun these commands in this directory. Each command shows its plan before it changes anything. No data is "
+        "deleted."
+    )
     yield "\n```sh"
     if facts.archive is not None:
-        yield f"tar -xf {facts.archive.name} -C /opt   # as root, where etcd-dr is not installed"
+        yield f"tar -xf {facts.archive.name} -C /opt   # as root, if etcd-dr is not installed"
         yield f"export PATH=/opt/{facts.archive.directory}/bin:$PATH"
-    yield f"etcd-dr kit check .{key}              # is everything there?"
-    yield f"{command} recover assess{key}      # what is lost, and every way back with what it costs"
-    yield f"{command} recover run{key}         # leads through it, and asks before it changes anything"
+    yield f"etcd-dr kit check .{key}              # check the prerequisites"
+    yield (
+        f"{command} recover assess{key}      # show the damage, the recovery methods and the data that each would lose"
+    )
+    yield f"{command} recover run{key}         # run a guided recovery; prompts before it changes anything"
     if facts.covered_until is not None:
-        yield f"{command} snapshot list            # names the time of which every moment can be had, to the second"
-        yield f"{command} recover run --at 'YYYY-MM-DD HH:MM:SS'{key}   # the cluster as it was then, in UTC"
-    yield f"{command} recover status           # where it stands"
-    yield f"{command} recover resume ID{key}   # goes on after an interruption, from any machine"
-    yield f"{command} recover abort ID{key}    # takes back what was done"
+        yield f"{command} snapshot list            # show the point-in-time recovery window"
+        yield f"{command} recover run --at 'YYYY-MM-DD HH:MM:SS'{key}   # restore to a point in time (UTC)"
+    yield f"{command} recover status           # show the progress of a recovery"
+    yield f"{command} recover resume ID{key}   # resume an interrupted recovery from any machine"
+    yield f"{command} recover abort ID{key}    # undo the completed steps"
     yield "```"
     if facts.covered_until is not None:
-        yield "\nEvery change between snapshots is recorded: without `--at`, a recovery goes to the last second that is in the store."
-        yield "After a deletion by mistake, name the second before it."
-    yield "\nDo not start, wipe or reinstall a node by hand before `recover assess` has been read: a member that is only"
-    yield "down loses nothing, and one whose data is gone may be replaced while the others live."
+        yield (
+            "\nAll changes between snapshots are recorded. Without `--at`, a recovery restores to the last second "
+            "that is in the store."
+        )
+        yield "To undo an accidental deletion, specify the second before the deletion."
+    yield (
+        "\nDo not start, wipe or reinstall a node manually until you have read the output of `recover assess`. A "
+        "member that is only"
+    )
+    yield "down has lost no data. A member that has lost its data can be replaced while the other members are running."
 
 
 def _members(facts: KitFacts) -> Iterator[str]:
-    yield "\n## 3. The members\n"
+    yield "\n## 3. Cluster members\n"
     if facts.nodes:
         yield f"Nodes: {', '.join(facts.nodes)}\n"
     if not facts.topology:
-        yield "No snapshot was proven yet when this page was made; make it again after the first one."
+        yield (
+            "There was no verified snapshot when this kit was created. Create the kit again after the first "
+            "snapshot is verified."
+        )
         return
     yield f"As of snapshot {facts.snapshot_id}:"
-    yield "\n| member | id | peer URLs | client URLs |"
+    yield "\n| Member | ID | Peer URLs | Client URLs |"
     yield "| --- | --- | --- | --- |"
     for member in sorted(facts.topology, key=_label):
         cells = (_label(member), member.id, " ".join(member.peer_urls), " ".join(member.client_urls))
         yield f"| {' | '.join(map(_cell, cells))} |"
     if facts.companions:
-        yield f"\nBeside the database {len(facts.companions)} files are kept (PKI, manifests, as configured):"
+        yield (
+            f"\nThe snapshot includes {count(len(facts.companions), 'companion file')} (PKI and manifests, as "
+            "configured). To download the companion files, run:"
+        )
         yield f"`etcd-dr --config {CONFIG_NAME} snapshot fetch latest-verified --companions ./files --identity KEY`"
 
 
 def _steps_of(server: Server) -> Iterator[str]:
     name = server.distribution.name
-    yield f"\n### How {name} restores it"
-    yield "\n`recover run` leads through these steps, with the names of the nodes filled in."
+    yield f"\n### Restore procedure for {name}"
+    yield "\n`recover run` guides you through these steps and fills in the node names."
     for number, step in enumerate(server.restore_steps(), start=1):
-        task, _, command = step.partition(": ")
-        yield f"\n{number}. {task[:1].upper()}{task[1:]}:\n\n   ```sh\n   {command}\n   ```"
+        yield f"\n{number}. {_list_item(step)}"
+
+
+def _list_item(step: str) -> str:
+    """Return a hint as the Markdown body of a numbered list item, with its commands in code blocks."""
+    blocks: list[str] = []
+    for is_command, parts in groupby(hint_parts(step), key=lambda part: isinstance(part, ShellCommand)):
+        lines = [part.text if isinstance(part, ShellCommand) else part for part in parts]
+        blocks.append("\n".join(["```sh", *lines, "```"] if is_command else lines))
+    return indent("\n\n".join(blocks), "   ").lstrip()
 
 
 def _by_hand(facts: KitFacts) -> Iterator[str]:
-    yield "\n## 4. Without etcd-dr"
+    yield "\n## 4. Restore without etcd-dr"
     if facts.signers:
-        yield "\nFirst see who signed what you fetch (section 5): whoever can write to the store can put a snapshot there."
-    yield "\nFetch `data` from the newest folder of `snapshots/` that has a `manifest.json` (its `stages` say how `data` was"
-    yield "made), then:"
+        yield (
+            "\nVerify the snapshot's signature first (section 5). Anyone with write access to the store can add a "
+            "snapshot to it."
+        )
+    yield (
+        "\nDownload `data` from the newest folder in `snapshots/` that contains a `manifest.json`. The `stages` "
+        "field of the manifest"
+    )
+    yield "lists how `data` was compressed and encrypted. Then run:"
     yield "\n```sh"
     decrypt = "age -d -i /PATH/TO/KEY data | zstd -d" if facts.is_encrypted else "zstd -d < data"
     yield f"{decrypt} > etcd.db"
@@ -346,19 +425,31 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
     if restore_tool(server) == "etcdctl":
         yield f"\n{LEFT_BY_34}."
     if facts.covered_until is not None:
-        yield "\nThat is the state of the snapshot. What came later, up to any revision, is put behind it before the restore. Fetch the newest"
-        yield "folder of `changes/` whose name is not later than the snapshot's, as `STRETCH`:"
+        yield (
+            "\nThese commands restore the state at the time of the snapshot. To restore to a later revision, apply "
+            "the change log before you"
+        )
+        yield (
+            "restore. Download the newest folder in `changes/` whose name does not sort after the snapshot's name, "
+            "and save it as `STRETCH`:"
+        )
         yield "\n```sh\nmkdir plain"
         decrypt = " | age -d -i /PATH/TO/KEY" if facts.is_encrypted else ""
         yield f'for SEGMENT in STRETCH/*; do tail -n +2 "$SEGMENT"{decrypt} | zstd -d > "plain/${{SEGMENT##*/}}"; done'
-        yield f"python3 {SCRIPT_NAME} etcd.db REVISION then.db plain/*      # Python 3.11 or newer; `then.db` is restored instead\n```"
+        yield (
+            f"python3 {SCRIPT_NAME} etcd.db REVISION then.db plain/*      # requires Python 3.11 or later; restore "
+            "then.db instead of etcd.db\n```"
+        )
     if own is None:
-        yield "\nStop every kube-apiserver first, move the old data directories aside (never delete them), start all members"
-        yield "together, and restart the API servers, controllers and kubelets afterwards."
+        yield (
+            "\nBefore you restore, stop every kube-apiserver and move the old data directories aside. Do not delete "
+            "them. After the restore,"
+        )
+        yield "start all members at the same time. Then restart the API servers, controllers and kubelets."
 
 
 def _on_each_member(facts: KitFacts, program: str, bump: Sequence[str]) -> Iterator[str]:
-    yield "# on each member, with its own name and URL, and with ONE new token for all of them:"
+    yield "# Run on each member with its own name and URL. Use the SAME new token on all members."
     first = next(iter(membership_options(facts.topology, "NEW-TOKEN").values()))
     options = (*first, " ".join((*bump, "--data-dir NEW-DIRECTORY")))
     yield " \\\n  ".join((f"{program} snapshot restore etcd.db", *options))
@@ -374,15 +465,24 @@ _OWN_RESTORES = {
         *_RAISED,
         "talosctl -e NODE -n NODE bootstrap --recover-from=./raised.db",
         "```",
-        "\nThe last command is for one control plane node, once etcd is wiped on all of them; the others join by themselves. `etcd-dr docs talos`",
-        "has every step. Print it now, and keep it here.",
+        (
+            "\nWipe etcd on all control-plane nodes, then run the last command against one of them. The other nodes "
+            "join automatically."
+        ),
+        "See `etcd-dr docs talos` for the full procedure. Print that page now and keep it with this kit.",
     ),
     "k3s": (
         *_RAISED,
         f"{Server(K3S).restore('raised.db')}   # on RKE2: rke2",
         "```",
-        "\nThe last command is for one server, while all of them are stopped; the others join it anew. `etcd-dr docs watching` has every step.",
-        "Print it now, and keep it here. Without the server token nothing is restored.",
+        (
+            "\nStop all servers, then run the last command on one of them. The other servers must then join the "
+            "cluster again. You cannot restore"
+        ),
+        (
+            "without the server token. See `etcd-dr docs watching` for the full procedure. Print that page now and "
+            "keep it with this kit."
+        ),
     ),
 }
 """What restores with a command of its own, and raises no revisions: so the file has them raised."""
@@ -396,16 +496,25 @@ def allowed_signers(signers: Sequence[Signer]) -> str:
 def _signers(facts: KitFacts) -> Iterator[str]:
     if not facts.signers:
         return
-    yield "\n## 5. Whom to trust"
-    yield "\netcd-dr uses a snapshot only if one of these keys signed it, and says so of each: `snapshot list`."
-    yield "\n| signer | key |"
+    yield "\n## 5. Trusted signers"
+    yield (
+        "\netcd-dr uses a snapshot only if one of these keys signed it. `snapshot list` shows the signature status "
+        "of each snapshot."
+    )
+    yield "\n| Signer | Public key |"
     yield "| --- | --- |"
     for signer in facts.signers:
         yield f"| {principal(signer.name)} | `{signer.key}` |"
-    yield "\nA recovery signs its plan and its journal with `--signing-key FILE`, the private half of one of them. Without it, another machine"
-    yield "resumes that recovery with `--trust-unsigned ID` alone."
-    yield f"\nA snapshot that none of them signed is used with `--trust-unsigned ID` alone. `{SIGNERS_NAME}` has the same keys for the stock"
-    yield "`ssh-keygen`, which checks a manifest without etcd-dr (`ID` is the name of its folder):"
+    yield (
+        "\nTo sign the plan and the journal of a recovery, specify the private key of one of these signers with "
+        "`--signing-key FILE`."
+    )
+    yield "To resume an unsigned recovery from another machine, you must specify `--trust-unsigned ID`."
+    yield (
+        "\nTo use a snapshot that has no trusted signature, you must specify `--trust-unsigned "
+        f"ID`.\n\n`{SIGNERS_NAME}` contains the same keys in OpenSSH format."
+    )
+    yield "To verify a manifest without etcd-dr, use `ssh-keygen`. Replace `ID` with the name of the snapshot's folder:"
     yield "\n```sh"
     yield """printf %s "$(sed -E 's/,"signature":"[^"]*"\\}$/}/' manifest.json)" > signed"""
     yield "{ echo '-----BEGIN SSH SIGNATURE-----'"
@@ -413,7 +522,7 @@ def _signers(facts: KitFacts) -> Iterator[str]:
     yield "  echo '-----END SSH SIGNATURE-----'; } > signature"
     yield f"ssh-keygen -Y verify -f {SIGNERS_NAME} -I {principal(facts.signers[0].name)} \\"
     yield f"  -n '{NAMESPACE}{facts.cluster}/snapshots/ID/manifest.json' -s signature < signed"
-    yield "sha256sum data   # is the manifest's stored_digest"
+    yield "sha256sum data   # must match stored_digest in the manifest"
     yield "```"
 
 

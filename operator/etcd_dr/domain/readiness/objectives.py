@@ -28,7 +28,8 @@ from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.judgement import SEE_THE_OTHER_TOOL
 from etcd_dr.domain.snapshots.proof import RECOVERY_PHASES, DrillRecord
 from etcd_dr.domain.snapshots.retention import RetentionPolicy
-from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, exceeding_duration, long_duration, time_since
+from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, exceeding_duration, for_count, long_duration, time_since
+from etcd_dr.hints import ShellCommand, hint
 
 AT_RISK_SHARE = 0.8
 """From this share of an objective on it is at risk, where nothing better foretells a breach."""
@@ -36,12 +37,16 @@ RECORD_CHANGES = "changes: {enabled: true}"
 """What brings the loss down to seconds, as a line of a cluster's configuration."""
 
 _RECENT = 5
-_SNAPSHOT_NOW = "Take one now: etcd-dr snapshot save"
-_SNAPSHOT_IN_TIME = "Take one before that: etcd-dr snapshot save; if it is so every day, make schedule.cron closer"
-_SCHEDULE_DOES_NOT = "; then see why the schedule does not: etcd-dr health"
-_LOG_DOES_NOT = "Take a snapshot now: etcd-dr snapshot save; then see why changes are not recorded: etcd-dr health"
-_RECORD_OFTEN = "Make changes.interval shorter than objectives.rpo"
-_DRILL_NOW = "Rehearse, and see what each phase takes: etcd-dr drill run"
+_SNAPSHOT_NOW = hint("Take a snapshot now:", ShellCommand("etcd-dr snapshot save"))
+_SNAPSHOT_IN_TIME = hint(
+    "Take a snapshot before the RPO is exceeded:",
+    ShellCommand("etcd-dr snapshot save"),
+    "If this happens every day, set a more frequent schedule in schedule.cron.",
+)
+_SCHEDULE_DOES_NOT = hint("Then find out why the schedule does not take snapshots:", ShellCommand("etcd-dr health"))
+_LOG_DOES_NOT = hint(_SNAPSHOT_NOW, "Then find out why changes are not being recorded:", ShellCommand("etcd-dr health"))
+_RECORD_OFTEN = "Set changes.interval to a value shorter than objectives.rpo."
+_DRILL_NOW = hint("Run a drill to measure how long each phase takes:", ShellCommand("etcd-dr drill run"))
 _PHASES_WITHOUT_FETCHING = frozenset(RECOVERY_PHASES) - {"fetching"}
 
 
@@ -125,8 +130,8 @@ def judge_rpo(
         status = ObjectiveStatus.AT_RISK if is_new else ObjectiveStatus.BROKEN
         return judged(
             ObjectiveStatus.UNSET if objective is None else status,
-            "no snapshot is proven, so everything would be lost",
-            ahead.step(_SNAPSHOT_NOW + (_SCHEDULE_DOES_NOT if schedule_takes is not None and not is_new else "")),
+            "there is no verified snapshot, so all data would be lost",
+            ahead.step(hint(_SNAPSHOT_NOW, _SCHEDULE_DOES_NOT if schedule_takes is not None and not is_new else "")),
         )
     judged = partial(judged, snapshot_id=str(newest.id), taken_at=newest.taken_at)
     age = time_since(newest.taken_at, now=now)
@@ -134,7 +139,9 @@ def judge_rpo(
         status = ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN
         words = ahead_words(newest.taken_at, now=now)
         return judged(
-            status, f"how much would be lost is not known: the newest proven snapshot is of {words}", COMPARE_CLOCKS
+            status,
+            f"cannot determine the potential data loss, because the newest verified snapshot is dated {words}",
+            COMPARE_CLOCKS,
         )
     ready_at = max(ahead.next_start_at, now) + takes if ahead.next_start_at is not None else None
     until, log = newest.taken_at, None
@@ -162,18 +169,24 @@ def _step(status: ObjectiveStatus, ahead: Outlook, log: KnownChanges | None) -> 
         return _RECORD_OFTEN if log.goes_on and not is_broken else _LOG_DOES_NOT
     if not is_broken and not ahead.failures:
         return ahead.step(_SNAPSHOT_IN_TIME)
-    return ahead.step(_SNAPSHOT_NOW + (_SCHEDULE_DOES_NOT if ahead.longest_gap is not None else ""))
+    return ahead.step(hint(_SNAPSHOT_NOW, _SCHEDULE_DOES_NOT if ahead.longest_gap is not None else ""))
 
 
 def _recorded_status(changes: KnownChanges, age: timedelta, objective: timedelta) -> tuple[ObjectiveStatus, str]:
     text, interval = _loss_words(age, objective), changes.terms.interval
     if interval > objective:
         every = exceeding_duration(interval, objective)
-        return ObjectiveStatus.AT_RISK, f"{text}, and changes go into the store every {every}"
+        return ObjectiveStatus.AT_RISK, f"{text}, and changes are uploaded to the store only every {every}"
     if age <= objective:
         return ObjectiveStatus.MET, text
     if age <= objective + changes.idle_for:
-        return ObjectiveStatus.MET, f"{text}. An idle cluster looks the same: its log is continued once a minute"
+        return (
+            ObjectiveStatus.MET,
+            (
+                f"{text}, but the cluster may just be idle; the change log of an idle cluster is updated only once a "
+                "minute"
+            ),
+        )
     return ObjectiveStatus.BROKEN, text
 
 
@@ -185,7 +198,7 @@ def _snapshot_takes(catalogue: Catalogue) -> timedelta:
 
 
 def _loss_words(age: timedelta, objective: timedelta) -> str:
-    return f"{exceeding_duration(age, objective)} of writes would be lost; the objective is {long_duration(objective)}"
+    return f"{exceeding_duration(age, objective)} of writes would be lost (RPO: {long_duration(objective)})"
 
 
 def _rpo_status(
@@ -198,9 +211,13 @@ def _rpo_status(
         return ObjectiveStatus.BROKEN, text
     if projected is not None and projected > objective:
         then = exceeding_duration(projected, objective)
-        return ObjectiveStatus.AT_RISK, f"{text}, and {then} would be lost just before the next one is proven"
+        return ObjectiveStatus.AT_RISK, f"{text}, rising to {then} before the next snapshot is verified"
     if age >= AT_RISK_SHARE * objective and (projected is None or failures):
-        why = f"the last {failures} runs failed" if failures else "no run is planned"
+        why = (
+            f"the last {for_count(failures, 'scheduled run', f'{failures} scheduled runs')} failed"
+            if failures
+            else "no snapshot is scheduled"
+        )
         return ObjectiveStatus.AT_RISK, f"{text}, and {why}"
     return ObjectiveStatus.MET, text
 
@@ -236,8 +253,8 @@ def judge_rto(catalogue: Catalogue, objective: timedelta | None) -> RtoStatus:
     if newest is None:
         return RtoStatus(
             ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.BROKEN,
-            "no snapshot is proven, so nothing could be restored",
-            "Take a snapshot, and see whether it can be proven: etcd-dr snapshot save",
+            "there is no verified snapshot to restore",
+            hint("Take a snapshot and check that it passes verification:", ShellCommand("etcd-dr snapshot save")),
             objective=objective,
         )
     drilled = _telling_drill(catalogue)
@@ -273,16 +290,16 @@ def _rto_status(
 ) -> tuple[ObjectiveStatus, str]:
     text = f"a restore would take about {long_duration(expected)}"
     if growth > 1.05:
-        text += f" with a database that has grown by {growth - 1:.0%} since the drill"
+        text += f" now that the database has grown by {growth - 1:.0%} since the drill"
     if basis is RtoBasis.DRILL_WITHOUT_FETCHING:
-        text += ", of which the fetching is an estimate"
+        text += ", including an estimated download time"
     if objective is None:
         return ObjectiveStatus.UNSET, text
-    text += f"; the objective is {long_duration(objective)}"
+    text += f" (RTO: {long_duration(objective)})"
     if expected > objective:
         return ObjectiveStatus.BROKEN, text
     if has_failed:
-        return ObjectiveStatus.AT_RISK, f"{text}, and a later drill failed"
+        return ObjectiveStatus.AT_RISK, f"{text}, but a more recent drill failed"
     return (ObjectiveStatus.AT_RISK if expected >= AT_RISK_SHARE * objective else ObjectiveStatus.MET), text
 
 
@@ -293,7 +310,8 @@ def _estimated(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
     expected = timedelta(seconds=round(seconds, 3))
     return RtoStatus(
         ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN,
-        f"no drill has measured it; by typical rates a restore would take about {long_duration(expected)}",
+        "no drill has measured the restore time; at typical rates, a restore would take about "
+        f"{long_duration(expected)}",
         _DRILL_NOW,
         objective=objective,
         expected=expected,

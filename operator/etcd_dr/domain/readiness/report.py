@@ -32,7 +32,7 @@ from etcd_dr.domain.signatures import SIGNERS_NAME, fingerprint
 from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine
 from etcd_dr.domain.snapshots.proof import Proof, ProofResult
 from etcd_dr.domain.snapshots.retention import RetentionPolicy
-from etcd_dr.domain.text import count, long_duration
+from etcd_dr.domain.text import count, for_count, long_duration
 from etcd_dr.domain.watched.files import WatchLedger
 
 _NOTHING = timedelta(0)
@@ -116,10 +116,10 @@ class Month:
         said, current = text.strip(), cls.of(now, time_zone)
         year, number = _numbers(said, current)
         if not (1 <= number <= 12 and 2000 <= year <= 9998):
-            raise ValueError(f"{text[:40]!r} is no month: write it as {current.previous}")
+            raise ValueError(f"invalid month {text[:40]!r}: use the format YYYY-MM, such as {current.previous}")
         month = cls(year, number, time_zone)
         if month.begin > now:
-            raise ValueError(f"{month.name} has not begun yet; the last month that is over is {current.previous}")
+            raise ValueError(f"{month.name} has not started yet; the last complete month is {current.previous}")
         return month
 
 
@@ -339,32 +339,38 @@ class MonthlyReport:
     def summary(self) -> str:
         """The answer in one sentence."""
         if not self.taken:
-            why = f": no trusted signer signed the {len(self.unsigned)} that are there" if self.unsigned else ""
-            why = ": nothing in the store is as old as this month" if self.history is None else why
-            is_unknown = self.answer is Answer.UNKNOWN
-            return (
-                f"There is no evidence of backups{why}." if is_unknown else f"No backup was taken; {self._gap_words}."
+            why = (
+                (
+                    ", because the "
+                    f"{for_count(len(self.unsigned), 'only backup found has', f'{len(self.unsigned)} backups found have')} "
+                    "no trusted signature"
+                )
+                if self.unsigned
+                else ""
             )
-        told = "Backups were taken, proven and restored"
+            why = ", because the store has no records that go back to this month" if self.history is None else why
+            is_unknown = self.answer is Answer.UNKNOWN
+            return f"There is no evidence of backups{why}." if is_unknown else f"No backup was taken. {self._gap_words}"
+        told = "Backups were taken, verified and restored"
         if not self.proven:
-            told = "Backups were taken, and none of them is proven"
+            told = "Backups were taken, but none was verified"
         elif not self.passed:
-            drilled = "no drill could restore one" if self.drills else "none was restored in a drill"
-            told = f"Backups were taken and proven, and {drilled}"
+            drilled = "no drill restored one successfully" if self.drills else "none was restored in a drill"
+            told = f"Backups were taken and verified, but {drilled}"
         drills = [f"{self.passed} of {count(len(self.drills), 'drill')} passed"] if self.drills else []
-        numbers = ", ".join([f"{self.taken} taken", f"{self.proven} proven", *drills])
-        return f"{told}: {numbers}; {self._gap_words}."
+        numbers = ", ".join([f"{self.taken} taken", f"{self.proven} verified", *drills])
+        return f"{told}: {numbers}. {self._gap_words}"
 
     @property
     def _gap_words(self) -> str:
         if self.history is None:
-            return "whether there were gaps is not known"
+            return "It is unknown whether there were gaps in coverage."
         unknown, gaps = sum((gap.length for gap in self.unknown), _NOTHING), self.gaps
         longest = long_duration(max((gap.length for gap in gaps), default=_NOTHING))
-        words = f"one gap, {longest} long" if gaps else "no gap"
+        words = f"There was one gap in coverage, lasting {longest}." if gaps else "No gaps in coverage were found."
         if len(gaps) > 1:
-            words = f"{len(gaps)} gaps, the longest {longest}"
-        return f"{words}, and no evidence for {long_duration(unknown)}" if unknown else words
+            words = f"There were {len(gaps)} gaps in coverage. The longest lasted {longest}."
+        return f"{words} Evidence is missing for {long_duration(unknown)}." if unknown else words
 
     @property
     def remarks(self) -> tuple[str, ...]:
@@ -378,32 +384,40 @@ class MonthlyReport:
             return f"{self.month.local(moment):%Y-%m-%d %H:%M}"
 
         if self.until < self.month.end:
-            yield f"The month is not over: this report ends on {when(self.until)}."
+            yield f"The month is not over. This report covers the period up to {when(self.until)}."
         if since is None and self.taken:
-            yield "The backups of this month were brought into the store later. What could have been restored at that time is not known."
+            yield (
+                "This month's backups were added to the store later. It is unknown what could have been restored at "
+                "the time."
+            )
         elif since is None:
-            yield "Nothing in the store is as old as this month, so nothing is said of it."
+            yield "The store has no records that go back to this month, so the month cannot be assessed."
         elif since > self.month.begin:
-            yield f"Backups of this cluster are known since {when(since)}; the time before that is left out."
+            yield (
+                f"Backup records for this cluster start on {when(since)}. This report does not cover the time before "
+                "that."
+            )
         if since is not None and lines_since > since + _SLACK and not self.terms.policy.is_empty:
             before = f"before {when(lines_since)} " if self.lines_since is not None else ""
             yield (
-                f"What was removed from the store {before}left no record there, so there may have been more backups than are "
-                "counted here. Time that they may have covered is shown as “no evidence”, not as a gap."
+                f"Backups that were deleted from the store {before}left no record, so there may have been more "
+                "backups than this report counts. Periods that they may have covered are shown as “no "
+                "evidence”, not as gaps."
             )
         if self.unsigned:
             has, are = ("has", "It is") if len(self.unsigned) == 1 else ("have", "They are")
             backups = count(len(self.unsigned), "backup")
-            yield f"{backups} of this month {has} no signature of a trusted signer. {are} no evidence, and not counted."
+            yield f"{backups} from this month {has} no trusted signature. {are} not counted as evidence."
         if self.taken and not self.signers:
             yield (
-                "The signatures of the backups were not checked, because no trusted signer is named: whoever can write to the backup "
-                "store could have made what is counted here."
+                "Backup signatures were not checked, because no trusted signer is configured. Anyone with write "
+                "access to the store could have created the backups that this report counts."
             )
         if self.vanished:
             yield (
-                f"{count(len(self.vanished), 'backup')} of this month vanished: signed records name them, they are not in the store, "
-                "and no record says who removed them."
+                f"{count(len(self.vanished), 'backup')} from this month "
+                f"{for_count(len(self.vanished), 'is', 'are')} missing from the store. Signed records refer to "
+                f"{for_count(len(self.vanished), 'it', 'them')}, but there is no record of a deletion."
             )
 
 

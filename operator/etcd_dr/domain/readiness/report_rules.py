@@ -70,7 +70,7 @@ class _Taken:
             RestorePoint.of(removed.taken_at, removed.finished_at),
             max(passed, key=lambda level: level.rank, default=None),
             was_proven(line),
-            f"{failed[0]}: the last check failed; removed since" if failed else "",
+            f"failed its last verification at level {failed[0]}, and was later deleted" if failed else "",
             line.vouching.signer if line.vouching.standing is Standing.SIGNED else "",
             line,
         )
@@ -128,7 +128,7 @@ def judge_month(facts: MonthFacts, terms: ReportTerms) -> MonthlyReport:
         damaged=tuple(OddSnapshot(each.snapshot_id, each.damage) for each in taken if each.damage),
         unsigned=tuple(_unsigned(facts)),
         vanished=tuple(
-            OddSnapshot(each.snapshot_id, f"named by {each.named_by}")
+            OddSnapshot(each.snapshot_id, f"referenced by {each.named_by}")
             for each in catalogue.vanished
             if _is_of(month, each.snapshot_id)
         ),
@@ -219,7 +219,7 @@ def _unsigned(facts: MonthFacts) -> Iterator[OddSnapshot]:
     vanished = {each.snapshot_id for each in facts.catalogue.vanished}
     for each in facts.removed:
         if not counts(each) and each.removed.id not in vanished and each.removed.taken_at in facts.month:
-            yield OddSnapshot(each.removed.id, "removed since")
+            yield OddSnapshot(each.removed.id, "later deleted")
 
 
 def _drills(facts: MonthFacts, terms: ReportTerms) -> tuple[Drill, ...]:

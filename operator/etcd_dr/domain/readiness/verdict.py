@@ -52,12 +52,13 @@ from etcd_dr.domain.snapshots.manifest import CompanionsFacts, recipients_of
 from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.retention import RetentionPolicy, expected_stay
 from etcd_dr.domain.snapshots.tripwire import TripwireTerms, fall_between_snapshots, open_trip, undo_step
-from etcd_dr.domain.text import hours
+from etcd_dr.domain.text import count, hours
 from etcd_dr.domain.watched.files import WatchLedger
 from etcd_dr.domain.watched.judgement import judge_files
 from etcd_dr.errors import Failure
+from etcd_dr.hints import ShellCommand, hint
 
-_SEE = "See each with its proofs: etcd-dr snapshot list"
+_SEE = hint("List the snapshots and their verification results:", ShellCommand("etcd-dr snapshot list"))
 _HALF = 50.0
 
 
@@ -204,14 +205,14 @@ _OBJECTIVES = {ObjectiveStatus.BROKEN: _reservation, ObjectiveStatus.AT_RISK: _n
 def _store(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     failure, read_at = facts.store_failure, facts.read_at
     if failure is not None:
-        since = f" since {read_at:%Y-%m-%d %H:%M:%S} UTC" if read_at else ""
-        summary = f"the store has not been read{since}: {failure.message}"
+        since = f" (last read {read_at:%Y-%m-%d %H:%M:%S} UTC)" if read_at else ""
+        summary = f"cannot read the store{since}: {failure.message}"
         yield _doubt("store.unreachable", summary, failure.next_step or _SEE)
     elif read_at is None:
-        yield _doubt("store.not_asked", "the store has not been read yet", "Look again in a moment.")
+        yield _doubt("store.not_asked", "the store has not been read yet", "Check again in a moment.")
     elif facts.now - read_at > facts.terms.reading_max_age:
-        summary = f"the store was last read {hours(facts.now - read_at)} ago, so what it holds now is not known"
-        yield _doubt("store.reading_old", summary, f"{_SEE}; and see in its log what the operator does.")
+        summary = f"the store was last read {hours(facts.now - read_at)} ago, so its current contents are unknown"
+        yield _doubt("store.reading_old", summary, hint(_SEE, "Also check the operator's log."))
 
 
 @_rule
@@ -241,8 +242,12 @@ def _quorum(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if facts.quorum is not None and facts.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
         yield _reservation(
             "quorum.lost",
-            f"quorum is lost now: {facts.quorum.reason}",
-            "See every way back with its loss; a survivor may have more than the store: etcd-dr recover assess",
+            f"quorum is lost: {facts.quorum.reason}",
+            hint(
+                "A surviving member may have newer data than the store. List the recovery methods and the data that "
+                "each would lose:",
+                ShellCommand("etcd-dr recover assess"),
+            ),
         )
 
 
@@ -263,9 +268,9 @@ def _mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if trip is not None:
         yield _reservation(
             "data.mass_deletion",
-            f"{trip.fall.percent:.0f} % of all keys vanished at {trip.fall.at:%Y-%m-%d %H:%M} UTC, so the newest snapshot may "
-            f"lack them; {trip.snapshot_id} has them",
-            f"Before anything else is restored, {undo_step(trip.fall)}",
+            f"{trip.fall.percent:.0f}% of all keys were deleted at {trip.fall.at:%Y-%m-%d %H:%M} UTC and may be "
+            f"missing from the newest snapshot; snapshot {trip.snapshot_id} contains them",
+            hint("Review the deletion before you restore anything else.", undo_step(trip.fall)),
         )
         return
     fall = fall_between_snapshots(facts.stored, facts.tripwire) if facts.tripwire is not None else None
@@ -275,8 +280,13 @@ def _mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if before.manifest.reason == newest.manifest.reason == "on-demand":
         yield _reservation(
             "data.mass_deletion",
-            f"the newest snapshot has {fall.keys_after} keys, and the one before it had {fall.keys_before}",
-            f"If that was not meant, keep the older one: etcd-dr snapshot pin {before.id}; then {undo_step(fall)}",
+            f"the newest snapshot has {count(fall.keys_after, 'key')}, down from {fall.keys_before} in the previous "
+            "snapshot",
+            hint(
+                "If the deletion was unintentional, pin the previous snapshot:",
+                ShellCommand(f"etcd-dr snapshot pin {before.id}"),
+                undo_step(fall),
+            ),
         )
 
 
@@ -297,14 +307,20 @@ def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
     if gap is None and is_watched and not is_stale:
         summary = "the backup schedule is not known yet, so a daily schedule is assumed"
         yield _note(
-            "schedule.none", summary, "Its files will tell. To say it now, give the cluster a schedule in etcd-dr.yaml"
+            "schedule.none",
+            summary,
+            "The schedule will be inferred from the backup files. To set it now, add a schedule for the cluster in "
+            "etcd-dr.yaml.",
         )
     elif gap is None and not is_watched:
-        so_far = f", {hours(judged.age)} so far" if judged.age is not None else ""
+        so_far = f" ({hours(judged.age)} so far)" if judged.age is not None else ""
         yield _reservation(
             "schedule.none",
-            f"no schedule takes snapshots: what would be lost grows{so_far}",
-            "Give the cluster a schedule in etcd-dr.yaml, or take one: etcd-dr snapshot save",
+            f"no snapshot schedule is configured, so the potential data loss keeps growing{so_far}",
+            hint(
+                "Add a schedule for the cluster in etcd-dr.yaml, or take a snapshot now:",
+                ShellCommand("etcd-dr snapshot save"),
+            ),
         )
     elif is_stale:
         yield _reservation("snapshot.stale", judged.summary, judged.next_step)
@@ -323,11 +339,11 @@ def _files_and_changes(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 @_rule
 def _failing(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if facts.failures:
-        runs = "run" if facts.failures == 1 else f"{facts.failures} runs"
+        runs = "scheduled snapshot" if facts.failures == 1 else f"{facts.failures} scheduled snapshots"
         yield _reservation(
             "snapshot.failing",
-            f"the last {runs} of the schedule failed, so the next snapshot may not come",
-            "See what fails by taking one by hand: etcd-dr snapshot save",
+            f"the last {runs} failed, so the next snapshot may also fail",
+            hint("Take a snapshot manually to see the error:", ShellCommand("etcd-dr snapshot save")),
         )
 
 
@@ -340,7 +356,9 @@ def _node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readiness
         yield weighed(
             "nodes.not_checked",
             "access to the nodes was not checked, so it is unknown whether a restore can start",
-            "Check it on the machine that you would restore from: etcd-dr restore --dry-run",
+            hint(
+                "Check access from the machine that you would restore from:", ShellCommand("etcd-dr restore --dry-run")
+            ),
         )
         return
     nodes_by_cause: dict[str, list[str]] = {}
@@ -372,7 +390,10 @@ def _drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReaso
         yield _judged(judged)
     elif recovered is not None and (drilled_at is None or recovered.at > drilled_at):
         since = hours(facts.now - recovered.at)
-        summary = f"the cluster was recovered from snapshot {recovered.snapshot_id} {since} ago, which proves more than a drill"
+        summary = (
+            f"the cluster was recovered from snapshot {recovered.snapshot_id} {since} ago, which counts as a "
+            "successful drill"
+        )
         yield _note("recovery.proven", summary)
 
 
@@ -389,9 +410,12 @@ def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readin
     if source.manifest.is_encrypted and not was_opened and not has_key:
         yield _reservation(
             "key.never_tried",
-            "the store has no record of a decrypted snapshot, so it is unknown whether the private key is available. "
-            "A kit check or a dry run tests the key but does not record the result",
-            "To record a test, run this on a machine that has the private key: etcd-dr snapshot verify --identity KEYFILE",
+            "no snapshot decryption is on record, so it is unknown whether the private key is available",
+            hint(
+                "A kit check or a dry run tests the key but does not record the result. To record a test, run this "
+                "command on a machine that has the private key:",
+                ShellCommand("etcd-dr snapshot verify --identity KEYFILE"),
+            ),
         )
 
 
@@ -412,8 +436,13 @@ def _keys_not_at_hand(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if following := missing_for_the_next(stored.snapshots, keys):
         yield _reservation(
             "key.next_not_at_hand",
-            f"the next snapshot will need the key of {' or '.join(sorted(following))}, which is not at hand",
-            "Take one and open it where that key is: etcd-dr snapshot save; etcd-dr drill run --identity KEYFILE",
+            f"the next snapshot will require the private key for {' or '.join(sorted(following))}, which is not "
+            "available",
+            hint(
+                "Take a snapshot, then run a drill on a machine that has that private key:",
+                ShellCommand("etcd-dr snapshot save"),
+                ShellCommand("etcd-dr drill run --identity KEYFILE"),
+            ),
         )
 
 
@@ -425,30 +454,44 @@ def _companions(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessRe
     if kept is not None and kept.missing:
         names = ", ".join(entry.name for entry in kept.missing[:3])
         more = f" and {len(kept.missing) - 3} more" if len(kept.missing) > 3 else ""
-        summary = f"files that a recovery needs beside the database are missing: {names}{more}"
-        yield _reservation("companions.missing", summary, f"See which and why: etcd-dr snapshot show {source.id}")
+        summary = f"companion files that a recovery requires are missing from the snapshot: {names}{more}"
+        yield _reservation(
+            "companions.missing",
+            summary,
+            hint("Show which files are missing and why:", ShellCommand(f"etcd-dr snapshot show {source.id}")),
+        )
     elif kept is None and facts.terms.keeps_companions:
-        summary = "the snapshot holds none of the files beside the database that the configuration asks for"
-        yield _reservation("companions.missing", summary, "Take one that does: etcd-dr snapshot save")
+        summary = "the snapshot includes none of the configured companion files"
+        yield _reservation(
+            "companions.missing",
+            summary,
+            hint("Take a new snapshot that includes them:", ShellCommand("etcd-dr snapshot save")),
+        )
     elif kept is None and server is None:
         yield _note(
             "companions.not_kept",
-            "certificates and manifests of the nodes are not kept with the snapshots; a recovery on new machines "
-            "needs them from elsewhere",
-            "" if facts.terms.is_watched else "Keep them too: companions in etcd-dr.yaml",
+            "the nodes' certificates and manifests are not stored with the snapshots, so a recovery on new machines "
+            "needs another copy of them",
+            ""
+            if facts.terms.is_watched
+            else "To store them with each snapshot, configure `companions` in etcd-dr.yaml.",
         )
 
 
 def _server_token(server: Server, kept: CompanionsFacts | None, *, is_watched: bool) -> ReadinessReason:
     """k3s and RKE2 keep all certificates in the database, closed with the token. Of another tool's
     files the token is compared."""
-    code, file, steps = "restore.server_token", server.token_file, "Every step of such a restore: etcd-dr docs watching"
-    told = f"it is restored by {server.distribution.name} itself"
+    code, file, steps = (
+        "restore.server_token",
+        server.token_file,
+        "See `etcd-dr docs watching` for the restore procedure.",
+    )
+    told = f"a restore uses the {server.distribution.name} restore command and requires the server token"
     if is_watched or any(entry.name.endswith(file) for entry in (kept.files if kept else ())):
-        return _note(code, f"{told}, with the server token", steps)
+        return _note(code, (told), steps)
     return _reservation(
         code,
-        f"{told}, and only with the server token, of which no copy lies beside the snapshots",
+        f"{told}, but the token is not stored with the snapshots",
         f"Add {file} to companions.files in etcd-dr.yaml, and keep a copy outside of the cluster. {steps}",
     )
 
@@ -464,8 +507,15 @@ def _pins(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     for each in facts.stored.snapshots:
         if each.pin is not None and each.is_damaged:
             reason = each.pin.reason or "no reason given"
-            summary = f"{each.id} is damaged ({each.damage}), and was pinned by {each.pin.by}: {reason}"
-            yield _note("pin.damaged", summary, "Pin another of that time, if there is one: etcd-dr snapshot list")
+            summary = f"snapshot {each.id} is damaged ({each.damage}); it was pinned by {each.pin.by}: {reason}"
+            yield _note(
+                "pin.damaged",
+                summary,
+                hint(
+                    "Pin another snapshot from the same period, if there is one. List the snapshots:",
+                    ShellCommand("etcd-dr snapshot list"),
+                ),
+            )
 
 
 @_rule
@@ -479,25 +529,33 @@ def _level(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
     if source.level is not None and source.level.rank < ProofLevel.CONSISTENT.rank:
         yield _note(
             "snapshot.not_compared",
-            "its pages are whole, but its content was not compared with live members",
-            "Compare it while they still hold that revision: etcd-dr snapshot verify --level consistent",
+            "the snapshot passed the integrity check, but its contents were not compared with the live members",
+            hint(
+                "Compare the snapshot with the members before they compact its revision:",
+                ShellCommand("etcd-dr snapshot verify --level consistent"),
+            ),
         )
     if sum(s.is_proven and facts.stored.counts(s) for s in facts.stored.snapshots) == 1:
-        yield _note("snapshot.only_one", "it is the only proven one: there is no second choice")
+        yield _note("snapshot.only_one", "there is only one verified snapshot, so there is no fallback")
 
 
 @_rule
 def _signatures(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     yield from map(_judged, judge_signatures(facts.stored))
     if not facts.terms.trusts_signers and facts.source is not None:
-        next_step = (
-            "Make a key that signs snapshots, and add it to trust.signers: etcd-dr keygen --signing --to signing.key"
+        next_step = hint(
+            "Generate a signing key, then add its public key to trust.signers:",
+            ShellCommand("etcd-dr keygen --signing --to signing.key"),
         )
         if facts.stored.is_signed_unasked:
-            next_step = "They are signed: name the public key that signs them in trust.signers, or with --signer FILE"
+            next_step = (
+                "The snapshots are already signed. Add the signer's public key to trust.signers, or specify it with "
+                "--signer FILE."
+            )
         yield _note(
             "signature.not_asked",
-            "nobody is named who signs snapshots (trust.signers): who can write to the store can plant one that is restored",
+            "no trusted signer is configured (trust.signers), so anyone with write access to the store can add a "
+            "forged snapshot that a recovery would restore",
             next_step,
         )
 
@@ -515,8 +573,8 @@ class Recoverable(StrEnum):
 
     @property
     def words(self) -> str:
-        """As it is read aloud: `yes`, `yes, but`, `unknown`, `no`."""
-        return "yes, but" if self is Recoverable.YES_BUT else self.value
+        """The answer for display: `yes`, `yes, with warnings`, `unknown` or `no`."""
+        return "yes, with warnings" if self is Recoverable.YES_BUT else self.value
 
     @property
     def exit_status(self) -> int:

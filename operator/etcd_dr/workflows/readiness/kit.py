@@ -57,6 +57,7 @@ from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, NeededKey
 from etcd_dr.domain.snapshots.retention import RetentionPolicy, Stay, expected_stay
 from etcd_dr.domain.text import count
 from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotDamaged, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import (
     FileSink,
@@ -163,7 +164,10 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
     except EtcdDrError as error:
         return error
     return SnapshotDamaged(
-        "is empty", subject=str(snapshot.id), next_step="Choose another: etcd-dr snapshot list", context={"key": key}
+        "the snapshot is empty",
+        subject=str(snapshot.id),
+        next_step=hint("Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
+        context={"key": key},
     )
 
 
@@ -172,10 +176,10 @@ def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator
     yield _sums_check(directory)
     missing = [f"{path} ({key})" for key, path in needed if not _can_read(path)]
     if missing:
-        next_step = f"Bring them to this machine, or name others in {CONFIG_NAME}."
-        yield failed("files", f"cannot be read: {', '.join(missing)}", next_step)
+        next_step = f"Copy these files to this machine, or correct their paths in {CONFIG_NAME}."
+        yield failed("files", f"cannot read {', '.join(missing)}", next_step)
     else:
-        yield passed("files", f"all {len(needed)} files that {CONFIG_NAME} names can be read")
+        yield passed("files", f"all files that {CONFIG_NAME} refers to are readable ({count(len(needed), 'file')})")
 
 
 def _sums_check(directory: Path) -> KitCheck:
@@ -185,12 +189,12 @@ def _sums_check(directory: Path) -> KitCheck:
         names = [CONFIG_NAME, PAGE_NAME, FACTS_NAME, *([SIGNERS_NAME] if SIGNERS_NAME in wanted else [])]
         found = {name: hashlib.sha256(_head(directory / name)).hexdigest() for name in names}
     except (OSError, ValueError) as error:
-        return failed("kit", f"{directory} is no whole kit: {error}"[:300], MAKE_ANEW)
+        return failed("kit", f"the kit in {directory} is incomplete: {error}"[:300], MAKE_ANEW)
     changed = sorted(name for name, digest in found.items() if wanted.get(name) != digest)
     if changed:
-        words = f"changed since the kit was made: {', '.join(changed)}"
-        return warned("kit", words, f"If that was meant, all is well. {MAKE_ANEW}")
-    return passed("kit", "its files are as they were written")
+        words = f"modified since the kit was created: {', '.join(changed)}"
+        return warned("kit", words, hint("If the change was intentional, you can ignore this warning.", MAKE_ANEW))
+    return passed("kit", "the kit's files match their checksums")
 
 
 def _head(path: Path, most_bytes: int = _MOST_BYTES) -> bytes:
@@ -262,16 +266,16 @@ def _snapshot_checks(
 ) -> Iterator[KitCheck]:
     now, proven = ports.context.clock.now(), sum(snapshot.is_proven for snapshot in catalogue.everything)
     found = count(len(catalogue.everything), "snapshot")
-    holds = f"{ports.archive.store.url(ports.archive.layout.root)} has {found}, {proven} of them proven"
+    holds = f"{ports.archive.store.url(ports.archive.layout.root)} has {found} ({proven} verified)"
     if catalogue.is_signed_unasked or (ports.archive.store.signatures.are_asked_for and catalogue.everything):
         yield signer_check(catalogue)
     if newest is None and catalogue.unsigned:
         yield passed("store", holds)
-        yield left_out("key", "there is no snapshot that may be opened")
+        yield left_out("key", "there is no trusted snapshot to test the key with")
         return
     if newest is None:
-        yield failed("store", holds, "Take and prove one: etcd-dr snapshot save")
-        yield left_out("key", "there is no proven snapshot to open")
+        yield failed("store", holds, hint("Take and verify a snapshot:", ShellCommand("etcd-dr snapshot save")))
+        yield left_out("key", "there is no verified snapshot to test the key with")
         return
     yield passed("store", holds)
     yield judged_check("newest snapshot", judge_newest(catalogue.snapshots[-1], newest))
@@ -320,7 +324,7 @@ def _log_checks(
 ) -> Iterator[KitCheck]:
     """Say until when every moment can be had, and open the newest segment as a recovery would; nothing where none are recorded."""
     if isinstance(log, EtcdDrError):
-        said = f"it cannot be listed, so a recovery would begin from the newest snapshot: {log}"
+        said = f"cannot list the change log, so a recovery would restore only the newest snapshot: {log}"
         yield warned("log of changes", said, log.next_step)
     if not isinstance(log, ChangeLog):
         return
@@ -349,9 +353,14 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
             name, since = held.recovery_id, f"{held.since:%Y-%m-%d %H:%M} UTC"
             yield warned(
                 "other recoveries",
-                f"{held.by} recovers this cluster since {since} (recovery {name}), and until that has ended no other can begin",
-                f"If nobody is at it, see how far it is: etcd-dr recover status {name}; then end it: "
-                f"etcd-dr recover resume {name}, or: etcd-dr recover abort {name}",
+                f"recovery {name}, started by {held.by} at {since}, is unfinished and blocks other recoveries",
+                hint(
+                    "Check the progress of that recovery:",
+                    ShellCommand(f"etcd-dr recover status {name}"),
+                    "If no one is working on it, either resume it or abort it:",
+                    ShellCommand(f"etcd-dr recover resume {name}"),
+                    ShellCommand(f"etcd-dr recover abort {name}"),
+                ),
             )
     try:
         seen = archive.store.guarantees()
@@ -359,13 +368,13 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
     except StoreError as error:
         problem = str(error)
     if not problem:
-        yield passed("lock", "a recovery can keep its lock and its journal in the store")
+        yield passed("lock", "a recovery can write its lock and its journal to the store")
         return
     yield warned(
         "lock",
-        f"the store cannot be written: {problem}",
-        "With these credentials a recovery needs --without-store, and keeps nobody else out. Keep some that may write beside the "
-        "kit: etcd-dr docs security",
+        f"cannot write to the store: {problem}",
+        "With these credentials, a recovery requires --without-store and cannot prevent a concurrent recovery. Keep "
+        "credentials with write access next to the kit. See `etcd-dr docs security`.",
     )
 
 
@@ -380,8 +389,10 @@ def _told(directory: Path, key: str) -> Any:
 def _tool_checks(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -> Iterator[KitCheck]:
     """Look for etcd's programs on this machine. `is_in_kit`: the kit's archive brings them."""
     server = EtcdVersion.parse(newest.manifest.source.etcd_version or "") if newest else None
-    wanted = f"for the cluster's {server}" if server else "(the cluster's version is not known)"
-    unpack = f"Run etcd-dr from the kit's archive, as {PAGE_NAME} says: it brings them."
+    wanted = f"for etcd {server}" if server else "(the cluster's etcd version is unknown)"
+    unpack = (
+        f"The kit's archive includes the etcd binaries. Run etcd-dr from that archive, as described in {PAGE_NAME}."
+    )
     for name, programs in (("restore tool", ports.restorer), ("etcd for drills", ports.host)):
         try:
             yield passed(name, f"{programs.version_for(server)} {wanted}")
@@ -391,7 +402,9 @@ def _tool_checks(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -
             yield _fault(name, error) if is_needed else warned(name, error.message, step)
 
 
-_WITH_ARCHIVE = "Make the kit anew, with the archive of a release: etcd-dr kit create DIRECTORY --archive FILE"
+_WITH_ARCHIVE = hint(
+    "Create the kit again with a release archive:", ShellCommand("etcd-dr kit create DIRECTORY --archive FILE")
+)
 
 
 def _archive_check(directory: Path, newest: Snapshot | None, ports: KitPorts) -> KitCheck:
@@ -400,7 +413,7 @@ def _archive_check(directory: Path, newest: Snapshot | None, ports: KitPorts) ->
         told = _told(directory, "archive")
         archive = KitArchive(Path(told["name"]).name, (), int(told["unpacked_bytes"]))
     except (ValueError, KeyError, TypeError):  # made without one, maybe by an earlier version
-        what = "the kit has no etcd-dr in it, for a machine where none is installed"
+        what = "the kit does not include etcd-dr, so etcd-dr must already be installed on the recovery machine"
         return left_out("archive", what, _WITH_ARCHIVE)
     try:
         _compare_sum(directory / archive.name)
@@ -416,33 +429,39 @@ def _compare_sum(file: Path) -> None:
             digest = hashlib.file_digest(opened, "sha256").hexdigest()
         listed = file.with_name(SUMS_NAME).read_text(encoding="ascii").splitlines()
     except (OSError, ValueError) as error:
-        raise FileUnreadable(f"cannot be read: {error}", subject=file.name, next_step=_WITH_ARCHIVE) from error
+        raise FileUnreadable(
+            f"cannot read the archive or its checksum: {error}", subject=file.name, next_step=_WITH_ARCHIVE
+        ) from error
     if f"{digest}  {file.name}" not in listed:
-        raise FileUnreadable(f"is damaged: {SUMS_NAME} has another sum", subject=file.name, next_step=_WITH_ARCHIVE)
+        raise FileUnreadable(
+            f"the archive is damaged: its checksum does not match {SUMS_NAME}",
+            subject=file.name,
+            next_step=_WITH_ARCHIVE,
+        )
 
 
 def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitCheck:
     """Judge whether a program that starts fits what is in the store."""
-    found = f"etcd-dr {program.version} starts here"
+    found = f"etcd-dr {program.version} runs on this machine"
     if newest is None:
         return passed("archive", found)
     ours, theirs = EtcdVersion.parse(program.version), EtcdVersion.parse(newest.manifest.tool_version)
     if ours is not None and theirs is not None and ours < theirs:
-        what = f"it has etcd-dr {ours}, and {theirs} takes the snapshots: it may not know what they hold"
+        what = f"the archive contains etcd-dr {ours}, which may not fully support snapshots taken by etcd-dr {theirs}"
         return warned("archive", what, _WITH_ARCHIVE)
     server = EtcdVersion.parse(newest.manifest.source.etcd_version or "")
     try:
         tool = program.restorer.version_for(server)
     except EtcdDrError as error:
-        return warned("archive", f"{found}, but it cannot restore: {error.message}", _WITH_ARCHIVE)
-    return passed("archive", f"{found}, and restores the cluster's {server} with {tool}")
+        return warned("archive", f"{found}, but cannot restore a snapshot: {error.message}", _WITH_ARCHIVE)
+    return passed("archive", f"{found} and can restore etcd {server} with {tool}")
 
 
 def _node_checks(ports: KitPorts) -> Iterator[KitCheck]:
     server = ports.terms.server
     if server is not None and server.token_file:
         name = server.distribution.name
-        yield left_out(NODES_CHECK, f"{name} restores its etcd itself: {PAGE_NAME} has the steps")
+        yield left_out(NODES_CHECK, f"{name} uses its own restore command; see {PAGE_NAME} for the steps")
         return
     nodes = ports.check_nodes()
     if not nodes:
@@ -455,7 +474,7 @@ def _node_checks(ports: KitPorts) -> Iterator[KitCheck]:
         if node.failure is not None:
             yield failed(f"node {node.name}", node.failure.message, node.failure.next_step)
         else:
-            yield passed(f"node {node.name}", f"reached: {node.place}")
+            yield passed(f"node {node.name}", f"reachable ({node.place})")
 
 
 def _fault(name: str, error: EtcdDrError) -> KitCheck:

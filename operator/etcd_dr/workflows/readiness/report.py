@@ -153,7 +153,7 @@ def _unreadable(listed: Iterable[ListedLine], read: Iterable[RemovalLine]) -> It
     for each in listed:
         if str(each.snapshot_id) not in known:
             yield UnreadableEntry(
-                str(each.snapshot_id), ManifestInvalid.code, "the record of its removal cannot be read"
+                str(each.snapshot_id), ManifestInvalid.code, "cannot read the snapshot's deletion record"
             )
 
 
@@ -179,9 +179,10 @@ def write_report(
     there = [file for file in (*pages, *(f"{page}.sig" for page in pages)) if (directory / file).exists()]
     if there and not overwrite:
         raise FileExists(
-            "exists already, and a report is never replaced unasked",
+            "the report file already exists",
             subject=str(directory / there[0]),
-            next_step="To replace it, add --overwrite. To keep both, name another directory with --to.",
+            next_step="To replace the report, add --overwrite. To keep both reports, specify another directory with "
+            "--to.",
         )
     for file, body in files.items():
         with whole_file(sink, directory / file, overwrite=overwrite) as part:
