@@ -21,29 +21,29 @@ PAGE = REFERENCE / "findings.md"
 RELEASES_PAGE = REFERENCE / "etcd-releases.md"
 _INTRODUCTION = """# Findings
 
-Everything that `etcd-dr health`, `etcd-dr doctor` and the operator can find, by code. Codes are stable: notifications,
-metrics and JSON go by them. A finding itself has the evidence and a command to paste; `etcd-dr doctor --explain CODE`
-says here and now what a row says, and which question finds it. How a round is made: [health](health.md),
-[doctor](health.md#doctor). Severities and exit statuses: [health](health.md#exit-status).
+This page lists every finding that `etcd-dr health`, `etcd-dr doctor` and the operator report, by code. Codes are stable,
+so you can use them in notifications, metrics and JSON output. Each reported finding includes its evidence and a hint.
+`etcd-dr doctor --explain CODE` prints the description of a code and the check that detects it.
 
-Where a code has several severities, the usual one comes first.
+For how the checks work, see [health](health.md) and [doctor](health.md#doctor). For severities and exit statuses, see
+[health](health.md#exit-status). If a code has several severities, the usual one is listed first.
 
-<!-- Made from the rules by `python -m tools.findings_page`. -->
+<!-- Generated from the rules by `python -m tools.findings_page`. -->
 """
 
-_RELEASES = """# Which etcd comes with Kubernetes, Talos, k3s and RKE2
+_RELEASES = """# etcd versions in Kubernetes, Talos, k3s and RKE2
 
-`etcd-dr upgrade check --to 1.34` goes by this list ([upgrades](../upgrades.md)).
+`etcd-dr upgrade check --to 1.34` uses this table to find the target etcd version. See [upgrades](../upgrades.md).
 
-<!-- Made from domain/upgrades/releases.py by `python -m tools.findings_page`. -->
+<!-- Generated from domain/upgrades/releases.py by `python -m tools.findings_page`. -->
 """
 
 
 def codes_table(codes: Iterable[Code]) -> str:
     """Return a Markdown table for docs/reference/findings.md. Pages that are named by command become links."""
     rows = [f"| `{code.name}` | {code.severity} | {code.symptom} | {code.remedy} |" for code in codes]
-    table = "\n".join(["| code | severity | what it means | what to do |", "| --- | --- | --- | --- |", *rows])
-    return re.sub(r"etcd-dr docs ([\w/-]+)", r"[\1](\1.md)", table)
+    table = "\n".join(["| Code | Severity | Meaning | Action |", "| --- | --- | --- | --- |", *rows])
+    return re.sub(r"`?etcd-dr docs ([\w/-]+)`?", r"[\1](\1.md)", table)
 
 
 def page() -> str:
@@ -52,15 +52,33 @@ def page() -> str:
     both = hosts.keys() & talos.keys()
     former = {code.name for code in FORMER}
     sections = {
-        "Cluster": ("What etcd's members and the store say. The doctor says the same of the store.", cluster.keys()),
-        "Every control plane": ("What the doctor finds however nodes are reached.", both - cluster.keys()),
-        "Nodes over ssh": ("kubeadm's static pods, and systemd's units.", hosts.keys() - talos.keys() - cluster.keys()),
-        "Talos nodes": ("What Talos' machine API says.", talos.keys() - hosts.keys() - cluster.keys()),
+        "Cluster": (
+            (
+                "Findings about the etcd members and the store. `etcd-dr doctor` reports the same findings about "
+                "the store."
+            ),
+            cluster.keys(),
+        ),
+        "All control planes": ("Findings that `etcd-dr doctor` reports on every platform.", both - cluster.keys()),
+        "Nodes over SSH": (
+            "Findings about kubeadm static pods and systemd units.",
+            hosts.keys() - talos.keys() - cluster.keys(),
+        ),
+        "Talos nodes": ("Findings from the Talos machine API.", talos.keys() - hosts.keys() - cluster.keys()),
         "Upgrades": (
-            "What `upgrade check` finds beside codes of the other sections ([upgrades](upgrades.md)).",
+            (
+                "Findings that `etcd-dr upgrade check` reports in addition to the codes above. See "
+                "[upgrades](upgrades.md)."
+            ),
             codes_of(UpgradeSurvey).keys() - cluster.keys() - hosts.keys() - talos.keys(),
         ),
-        "Former codes": ("Once the doctor's own on Talos, which has a health round's findings now.", former),
+        "Former codes": (
+            (
+                "Codes that earlier releases of `etcd-dr doctor` reported on Talos. The cluster findings have "
+                "replaced them."
+            ),
+            former,
+        ),
     }
     parts = [_INTRODUCTION]
     for title, (said, names) in sections.items():
@@ -72,7 +90,7 @@ def page() -> str:
 def releases_page() -> str:
     """Return the page that says which etcd a distribution brings."""
     rows = "\n".join(f"| {release} | {etcd} |" for release, etcd in releases())
-    return f"{_RELEASES}\n| release | brings etcd |\n| --- | --- |\n{rows}\n"
+    return f"{_RELEASES}\n| Release | etcd version |\n| --- | --- |\n{rows}\n"
 
 
 if __name__ == "__main__":

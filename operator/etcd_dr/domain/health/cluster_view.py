@@ -290,7 +290,7 @@ def status_of(endpoint: EndpointObservation) -> MemberStatus:
     """Return what a member says of itself. Raises ValueError where it did not answer."""
     status = endpoint.latest_status
     if status is None:
-        raise ValueError(f"{endpoint.endpoint} did not answer")
+        raise ValueError(f"{endpoint.endpoint} did not respond")
     return status
 
 

@@ -28,14 +28,21 @@ from enum import StrEnum
 
 from etcd_dr.domain.cluster import EtcdVersion, Member, id_text
 from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.hints import ShellCommand, hint
 
 _ANY_PLATFORM = Platform()
 _SWITCHED = re.compile(r"\b([0-9a-f]{1,16}) switched to configuration voters=\(([\d ]*)\)(?: learners=\(([\d ]*)\))?")
 _HAS_SETTLED = re.compile(r"starting a new election|became leader|elected leader|ready to serve client requests")
-_CORRECTED_AT_A_START = "etcd 3.6 corrects that when a member starts. See whether it did: etcd-dr snapshot save"
-_JOIN_ANEW = (
-    "It cannot be promoted any more. While the quorum is held, remove it by its id, move its data directory aside, add it again as a "
-    "learner, and promote that one: etcd-dr members"
+_CORRECTED_AT_A_START = hint(
+    "etcd 3.6 corrects this when a member starts. To check whether it has, take a new snapshot:",
+    ShellCommand("etcd-dr snapshot save"),
+)
+_WAIT_FOR_EACH = hint("After each restart, wait until the member is healthy:", ShellCommand("etcd-dr health"))
+_CHECK_AGAIN = hint("Then take a new snapshot to check the result:", ShellCommand("etcd-dr snapshot save"))
+_JOIN_ANEW = hint(
+    "These members can no longer be promoted. While the cluster has quorum, replace each one: remove it by ID, move "
+    "its data directory aside, add it again as a learner, and promote it. List the members:",
+    ShellCommand("etcd-dr members"),
 )
 
 
@@ -195,7 +202,7 @@ def correct_members(members: Iterable[Member], misrecorded: Iterable[Misrecorded
 
 @dataclass(frozen=True, slots=True)
 class MembershipAdvice:
-    """What one kind of wrong record means, and what to do about it; both are sentences without a full stop.
+    """What one kind of wrong record means, and what to do about it. `next_step` is a hint.
 
     `is_note`: it does no harm before an upgrade that is far off, as on 3.4: each snapshot would warn of it for years.
     """
@@ -238,41 +245,59 @@ def _clear_removed(minor: tuple[int, int], commands: Platform) -> str:
     """
     remove = commands.remove_member("ID")
     if minor >= (3, 7):
-        return (
-            f"While the quorum is held, remove each by the id that is named here: {remove}. Where it is lost, go back to etcd 3.6 first, "
-            "which does not count them: etcd-dr upgrade back --to 3.6"
+        return hint(
+            "If the cluster has quorum, remove each of these members by ID:",
+            ShellCommand(remove),
+            "If quorum is lost, first roll back to etcd 3.6, which does not count them as voting members:",
+            ShellCommand("etcd-dr upgrade back --to 3.6"),
         )
     if minor == (3, 6):
-        return (
-            "Do not remove them yet: from `member remove` every member of etcd 3.6 ends, and none starts again. Take a snapshot (etcd-dr "
-            f"snapshot save). Then let every member write a new raft snapshot, which has them: {commands.renew_raft_snapshots()}. Only when "
-            f"all have done so, remove each by the id that is named here: {remove}"
+        return hint(
+            "Do not remove these members yet. On etcd 3.6, `member remove` would crash every member and prevent it "
+            "from starting again. Take a snapshot first:",
+            ShellCommand("etcd-dr snapshot save"),
+            "Next, make every member write a new raft snapshot, which will include the stale members.",
+            commands.renew_raft_snapshots(),
+            "Only after all members have done so, remove each stale member by ID:",
+            ShellCommand(remove),
         )
-    return (
-        f"Before an upgrade to etcd 3.6, start each member once with {_repairing(commands)}, one after the other: it clears "
-        "its own database. Where such a release runs already, a restart does. Wait for each until it serves: etcd-dr health. "
-        f"Who is on the cluster's list even then, as after a time on 3.6, is removed by id while all run 3.5: {remove}. Then look again: "
-        "etcd-dr snapshot save"
+    return hint(
+        f"Before you upgrade to etcd 3.6, restart each member with {_repairing(commands)}, one member at a time. "
+        "These releases remove stale members from the database at startup. If a member already runs one of them, a "
+        "restart is enough.",
+        _WAIT_FOR_EACH,
+        "If a stale member is still in the cluster's member list, which can happen after running 3.6, remove it by "
+        "ID while all members run 3.5:",
+        ShellCommand(remove),
+        _CHECK_AGAIN,
     )
 
 
 def _repairing(commands: Platform) -> str:
-    return f"etcd 3.5.26 or a newer 3.5{commands.releases_with('3.5.26')}"
+    return f"etcd 3.5.26 or a later 3.5 release{commands.releases_with('3.5.26')}"
 
 
 def _restart_twice(commands: Platform) -> str:
-    return (
-        f"Before an upgrade to etcd 3.6, start each member with {_repairing(commands)}, one after the other; wait for each until it "
-        "serves: etcd-dr health. When all run it, restart those named here once more: a database is put right about a member when that one "
-        "starts, and only by such a release. Then look again: etcd-dr snapshot save"
+    return hint(
+        f"Before you upgrade to etcd 3.6, restart each member with {_repairing(commands)}, one member at a time.",
+        _WAIT_FOR_EACH,
+        "After all members run that release, restart the affected members once more. A database corrects its record "
+        "of a member only when that member starts, and only on these releases.",
+        _CHECK_AGAIN,
     )
 
 
 _MEANINGS = {
-    Misrecorded.REMOVED: "the database of {owner} still lists members that are not in the cluster: {names}. etcd 3.6 "
-    "takes them for members again, and with 3.7 they count as voters, which can end the quorum",
-    Misrecorded.LEARNER: "the member list calls voters what never votes: {names}. Their address was changed while they were learners, "
-    "and raft still counts them as such",
-    Misrecorded.VOTER: "the database of {owner} lists as learners what was promoted and votes: {names}. Up to etcd 3.5 nobody sees "
-    "that; 3.6 believes it, and may not start where there are two of them",
+    Misrecorded.REMOVED: (
+        "the database of {owner} still lists removed members: {names}. etcd 3.6 treats them as members again, and "
+        "etcd 3.7 counts them as voting members, which can cause quorum loss"
+    ),
+    Misrecorded.LEARNER: (
+        "the member list shows learners as voting members: {names}. Their addresses were changed while they were "
+        "learners, and raft still treats them as learners"
+    ),
+    Misrecorded.VOTER: (
+        "the database of {owner} lists promoted voting members as learners: {names}. etcd 3.5 and earlier ignore "
+        "this record, but etcd 3.6 uses it and may fail to start if there are two such members"
+    ),
 }

@@ -21,18 +21,26 @@ from typing import Any
 from etcd_dr.domain.cluster import fault_tolerance, quorum_size
 from etcd_dr.domain.health.cluster_view import ClusterView, refuses_us, status_of
 from etcd_dr.domain.health.observation import EndpointObservation
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import count, for_count
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
+from etcd_dr.hints import ShellCommand, hint
 
 _UNANSWERED = (MemberTimeout.code, MemberUnreachable.code)
-_ASK_THE_NODES = (
-    "On each etcd node, see whether the process runs and what it logs (crictl ps -a --name etcd; journalctl -u etcd), "
-    "and ask it locally: etcdctl endpoint status --cluster -w table"
+_ASK_THE_NODES = hint(
+    "On each etcd node, check whether etcd is running, read its log, and query it locally:",
+    ShellCommand("crictl ps -a --name etcd"),
+    ShellCommand("journalctl -u etcd"),
+    ShellCommand("etcdctl endpoint status --cluster -w table"),
 )
-_REPAIR_OURS = "Repair what is named below on this machine, then look again: etcd-dr health"
-_ASK_WITH_ACCESS = "With a login and certificates that the members take, look again: etcd-dr health"
-_ASK_AGAIN = "A second look with all endpoints configured: etcd-dr members"
-_ASK_LONGER = "A second look in a few seconds; if it stays so, the disks or the network are too slow: etcd-dr health"
+_REPAIR_OURS = hint("Fix the reported problem on this machine, then check again:", ShellCommand("etcd-dr health"))
+_ASK_WITH_ACCESS = hint(
+    "Check again with credentials and certificates that the members accept:", ShellCommand("etcd-dr health")
+)
+_ASK_AGAIN = hint("Configure the endpoints of all members, then check again:", ShellCommand("etcd-dr members"))
+_ASK_LONGER = hint(
+    "Check again in a few seconds. If the result is the same, the disks or the network are too slow:",
+    ShellCommand("etcd-dr health"),
+)
 
 
 class QuorumVerdict(StrEnum):
@@ -73,7 +81,9 @@ class Ballot:
     @property
     def refuse(self) -> str:
         """What those do, for a sentence that counts them."""
-        return "runs and refuses us" if self.refusing == 1 else "run and refuse us"
+        return (
+            "is running but rejects the connection" if self.refusing == 1 else "are running but reject the connection"
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,12 +110,10 @@ def judge_quorum(view: ClusterView, *, is_our_fault: bool = False, ask_the_nodes
     `ask_the_nodes` is a command that looks at the nodes themselves, empty where there is none.
     """
     if is_our_fault:
-        reason = "no member could be asked from this machine"
+        reason = "no member could be queried from this machine"
         return _counted(count_ballot(view), QuorumVerdict.CANNOT_TELL, reason, would_tell=_REPAIR_OURS)
-    verdict = _worse_reading(view) if view.disputed else decide(count_ballot(view))
-    if ask_the_nodes and verdict.would_tell == _ASK_THE_NODES:
-        return replace(verdict, would_tell=f"The nodes themselves: {ask_the_nodes}")
-    return verdict
+    inspect_nodes = hint("Inspect the nodes:", ShellCommand(ask_the_nodes)) if ask_the_nodes else _ASK_THE_NODES
+    return _worse_reading(view) if view.disputed else decide(count_ballot(view), inspect_nodes=inspect_nodes)
 
 
 def _worse_reading(view: ClusterView) -> Quorum:
@@ -115,9 +123,9 @@ def _worse_reading(view: ClusterView) -> Quorum:
     are_counted = by_raft.tolerance is not None and by_list.tolerance is not None
     worse = by_list if are_counted and (by_list.tolerance or 0) < (by_raft.tolerance or 0) else by_raft
     told = (
-        f"{each.member.label} never votes, though the member list calls it a voter"
+        f"{each.member.label} is listed as a voting member but never votes"
         if each.never_votes
-        else f"{each.member.label} votes, though the member list calls it a learner"
+        else f"{each.member.label} is listed as a learner but votes"
         for each in view.disputed
     )
     return replace(worse, reason=f"{worse.reason} ({'; '.join(told)})")
@@ -170,40 +178,40 @@ def _voters_that_answer(view: ClusterView) -> list[EndpointObservation]:
     return [e for e, status in view.statuses if (voters is None or status.member_id in voters)]
 
 
-def decide(ballot: Ballot) -> Quorum:
-    """Return the verdict that the counts allow; the arithmetic alone."""
+def decide(ballot: Ballot, *, inspect_nodes: str = _ASK_THE_NODES) -> Quorum:
+    """Return the verdict that the counts allow. `inspect_nodes` is the hint to give if no member responds."""
     if ballot.any_answers and ballot.reads_proven:
         return _held(ballot)
     voters, needed = ballot.voters, quorum_size(ballot.voters or 0)
-    answer = f"{ballot.answering} of {voters} voters answer"
+    answer = f"{_out_of(ballot.answering, voters or 0)} responded"
     cases = (  # the first that holds counts; one that says what would tell more leaves the verdict open
         (
             not ballot.any_answers and ballot.refusing,
             f"{count(ballot.refusing, 'member')} {ballot.refuse}",
             _ASK_WITH_ACCESS,
         ),
-        (not ballot.any_answers, "no member answers", _ASK_THE_NODES),
+        (not ballot.any_answers, "no member responded", inspect_nodes),
         (
             voters is None and (ballot.any_names_a_leader or not ballot.reads_asked),
-            "no member shows its member list, so the voters are not known",
+            "no member returned the member list, so the voting members are unknown",
             _ASK_AGAIN,
         ),
-        (not ballot.reads_asked, "no linearizable read was tried", _ASK_AGAIN),
+        (not ballot.reads_asked, "no linearizable read was attempted", _ASK_AGAIN),
         # Talos shows a list only through quorum
-        (voters is None, "no member list comes through it, and no member that answers knows a leader", ""),
+        (voters is None, "the member list is unavailable, and no responding member has a leader", ""),
         (
             ballot.behind_leader >= needed,
-            "a majority follows one leader, but no linearizable read came back in time",
+            "a majority follows one leader, but every linearizable read timed out",
             _ASK_LONGER,
         ),
-        (ballot.answering >= needed, f"{answer}, but they follow no leader that answers", ""),
+        (ballot.answering >= needed, f"{answer}, but no responding leader has a majority", ""),
         (
             ballot.answering + ballot.refusing >= needed,
             f"{answer}, and {ballot.refusing} {ballot.refuse}",
             _ASK_WITH_ACCESS,
         ),
-        (ballot.any_names_a_leader, f"{answer} and name a leader, but no read confirms it", _ASK_LONGER),
-        (True, f"{answer}, {needed} are needed, and they know no leader", ""),
+        (ballot.any_names_a_leader, f"{answer} and reported a leader, but no linearizable read succeeded", _ASK_LONGER),
+        (True, f"{answer}, {needed} {for_count(needed, 'is', 'are')} required, and there is no leader", ""),
     )
     reason, would_tell = next((reason, would_tell) for holds, reason, would_tell in cases if holds)
     verdict = QuorumVerdict.CANNOT_TELL if would_tell else QuorumVerdict.LOST_MAY_RETURN
@@ -212,21 +220,30 @@ def decide(ballot: Ballot) -> Quorum:
 
 def _held(ballot: Ballot) -> Quorum:
     if ballot.voters is None:
-        return Quorum(QuorumVerdict.HELD, "a linearizable read was answered", view_is_partial=True)
+        return Quorum(QuorumVerdict.HELD, "a linearizable read succeeded", view_is_partial=True)
     needed = quorum_size(ballot.voters)
     if ballot.answering < needed:
-        reason = f"members confirm it, though only {ballot.answering} of {ballot.voters} voters answer here"
+        reason = (
+            f"the members confirm quorum, but only {_out_of(ballot.answering, ballot.voters)} responded to this machine"
+        )
         return _counted(ballot, QuorumVerdict.HELD, reason, view_is_partial=True)
     healthy = min(ballot.voters, ballot.agreeing + ballot.refusing)
     tolerance = max(0, fault_tolerance(voters=ballot.voters, healthy=healthy))
     refusing = f", {ballot.refusing} {ballot.refuse}" if ballot.refusing else ""
-    reason = f"{ballot.agreeing} of {ballot.voters} voters take part{refusing}, {needed} are needed"
+    reason = (
+        f"{_out_of(ballot.agreeing, ballot.voters)} {for_count(ballot.agreeing, 'is', 'are')} active{refusing}, "
+        f"{needed} required"
+    )
     if ballot.voters == 1:
-        reason = "the only voter takes part"
+        reason = "the only voting member is active"
     if ballot.agreeing < needed:
-        reason = f"a read went through quorum, but only {ballot.agreeing} of {ballot.voters} voters answered in time"
+        reason = f"a linearizable read succeeded, but only {_out_of(ballot.agreeing, ballot.voters)} responded in time"
     verdict = QuorumVerdict.HELD if tolerance else QuorumVerdict.HELD_WITHOUT_TOLERANCE
     return _counted(ballot, verdict, reason, tolerance=tolerance)
+
+
+def _out_of(number: int, voters: int) -> str:
+    return f"{number} of {count(voters, 'voting member')}"
 
 
 def _counted(ballot: Ballot, verdict: QuorumVerdict, reason: str, **more: Any) -> Quorum:

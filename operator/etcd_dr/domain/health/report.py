@@ -23,12 +23,21 @@ from etcd_dr.domain.documents import chosen_document, exact_document
 from etcd_dr.domain.health.cluster_view import ClusterView, ListedMember, alarm_kinds, status_of
 from etcd_dr.domain.health.observation import Certificate, EndpointObservation, Observation
 from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.text import without_host
+from etcd_dr.domain.text import count, without_host
 from etcd_dr.domain.upkeep.record import Defragmentation
 from etcd_dr.errors import AccessDenied, ConfigError, Failure
+from etcd_dr.hints import hint
 
-OUT_OF_REACH = "not asked: each answers on its own machine only"
+OUT_OF_REACH = "not queried, because the client URL is reachable only from the member's own host"
 _RECLAIMABLE_QUOTA_SHARE = 0.1
+_DATA_LOSS_CODES = frozenset({"data.older_than_snapshot", "data.mass_deletion"})
+_MAX_FINDINGS_IN_SUMMARY = 3
+_QUORUM_WORDS = {
+    QuorumVerdict.HELD: "has quorum",
+    QuorumVerdict.HELD_WITHOUT_TOLERANCE: "has quorum but no fault tolerance",
+    QuorumVerdict.LOST_MAY_RETURN: "quorum is lost, possibly only temporarily",
+    QuorumVerdict.CANNOT_TELL: "quorum status is unknown",
+}
 EvidenceValue = str | int | float | bool | None
 
 
@@ -68,7 +77,7 @@ class Code:
     severity: str
     symptom: str
     remedy: str
-    checked: str = "What the members themselves answer: etcd-dr health."
+    checked: str = "The members' responses to `etcd-dr health`."
     may_pass: bool = False
 
     @property
@@ -97,12 +106,22 @@ class Finding:
         """What makes it the same finding in the next round."""
         return (self.code, self.member, self.about)
 
+    @property
+    def headline(self) -> str:
+        """The summary, prefixed with the member that it is about."""
+        return f"{self.member}: {self.summary}" if self.member else self.summary
+
+    @property
+    def is_data_loss(self) -> bool:
+        """Whether the running cluster is missing data that it used to have."""
+        return self.code in _DATA_LOSS_CODES
+
 
 def for_people(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Return the findings in order, with a problem that several members share merged into one finding.
 
-    Next steps count as the same if they differ only in the node that they start with (`On HOST: `). For a failed
-    connection, any other mention of the host is ignored too, and is replaced by `HOST`.
+    For a failed connection, findings that differ only in the host count as the same. The merged finding shows `HOST` in
+    its place.
     """
     alike: dict[tuple[str, ...], list[tuple[Finding, str]]] = {}
     for finding in findings:
@@ -123,11 +142,10 @@ def _host_of(finding: Finding) -> str:
 
 
 def _without_own_host(finding: Finding, host: str) -> tuple[str, str]:
-    """Return the summary and the next step. A NUL character stands for the node that the step starts with."""
-    step = finding.next_step.replace(f"On {host}: ", "On \0: ") if host else finding.next_step
+    """Return the summary and the next step. For a failed connection, `HOST` replaces the host in both."""
     if finding.evidence.keys() & {"error_code", "place"}:
-        return without_host(finding.summary, host), without_host(step, host)
-    return finding.summary, step
+        return without_host(finding.summary, host), without_host(finding.next_step, host)
+    return finding.summary, finding.next_step
 
 
 def _as_one(found: Sequence[tuple[Finding, str]]) -> Finding:
@@ -138,7 +156,7 @@ def _as_one(found: Sequence[tuple[Finding, str]]) -> Finding:
     is_same_host = hosts == host
     summary, step = (first.summary, first.next_step) if is_same_host else _without_own_host(first, host)
     if step.count("HOST") > first.next_step.count("HOST"):
-        step += f"\nReplace HOST with each of: {hosts}"
+        step = hint(step, f"Replace HOST with each of these hosts: {hosts}.")
     keys = dict.fromkeys(key for each, _ in found for key in each.evidence)
     values = {
         key: dict.fromkeys(str(each.evidence[key]) for each, _ in found if each.evidence.get(key)) for key in keys
@@ -147,9 +165,14 @@ def _as_one(found: Sequence[tuple[Finding, str]]) -> Finding:
         first,
         member=", ".join(each.member or "" for each, _ in found),
         summary=summary,
-        next_step=step.replace("\0", hosts),
+        next_step=step,
         evidence={key: ", ".join(told) for key, told in values.items()},
     )
+
+
+def data_loss_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+    """Return the findings with those about data loss first, and otherwise in the same order."""
+    return tuple(sorted(findings, key=lambda finding: not finding.is_data_loss))
 
 
 def worst_severity(findings: Iterable[Finding]) -> Severity:
@@ -353,14 +376,27 @@ class HealthReport:
 
     @property
     def summary(self) -> str:
-        """The report in one line, for people, a Nagios plugin's output and a log message."""
-        worst = [f for f in self.findings if f.severity.rank > Severity.INFO.rank and not f.code.startswith("quorum.")]
-        distinct = for_people(worst)
-        texts = [f"{f.member}: {f.summary}" if f.member else f.summary for f in distinct[:3]]
-        texts += [f"and {len(distinct) - 3} more"] if len(distinct) > 3 else []
-        is_unasked = self.quorum.verdict is QuorumVerdict.NOT_ASKED
-        quorum = self.quorum.reason if is_unasked else f"quorum {self.quorum.verdict} ({self.quorum.reason})"
-        return f"{self.severity.upper()} {self.cluster}: {'; '.join([quorum, *texts])}"
+        """The report in one line, for people, a Nagios plugin's output and a log message.
+
+        Data loss comes first. An empty cluster has quorum too, so the quorum is then mentioned only if it is a problem.
+        """
+        problems = [
+            f for f in self.findings if f.severity.rank > Severity.INFO.rank and not f.code.startswith("quorum.")
+        ]
+        distinct = data_loss_first(for_people(problems))
+        parts = [finding.headline for finding in distinct[:_MAX_FINDINGS_IN_SUMMARY]]
+        losses = sum(finding.is_data_loss for finding in distinct)
+        if not losses or self.quorum.verdict is not QuorumVerdict.HELD:
+            parts.insert(losses, self._quorum_summary)
+        if len(distinct) > _MAX_FINDINGS_IN_SUMMARY:
+            parts.append(count(len(distinct) - _MAX_FINDINGS_IN_SUMMARY, "more finding"))
+        return f"{self.severity.upper()} {self.cluster}: {'; '.join(parts)}"
+
+    @property
+    def _quorum_summary(self) -> str:
+        if self.quorum.verdict is QuorumVerdict.NOT_ASKED:
+            return self.quorum.reason
+        return f"{_QUORUM_WORDS[self.quorum.verdict]} ({self.quorum.reason})"
 
     def log_fields(self) -> dict[str, str | int | float | bool | None]:
         """Return the fields of the round's canonical log line."""
@@ -474,11 +510,17 @@ class Thresholds:
         """Return these with single values replaced. Raises ConfigError for an unknown name or a negative value."""
         known = {field.name for field in fields(self)}
         for name, value in overrides.items():
-            problem, advice = f"{name} must not be negative, got {value:g}", "Leave it out to have the default. See"
             if name not in known:
-                problem = f"{name!r} is not a threshold; known are {', '.join(sorted(known))}"
-                advice = "Use one of the names in"
-            if name not in known or not value >= 0:
-                next_step = f"{advice} the section Thresholds of: etcd-dr docs health"
-                raise ConfigError(problem, subject="health.thresholds", next_step=next_step)
+                raise ConfigError(
+                    f"unknown threshold {name!r}; the valid names are {', '.join(sorted(known))}",
+                    subject="health.thresholds",
+                    next_step="Use one of the names in the Thresholds section of `etcd-dr docs health`.",
+                )
+            if not value >= 0:
+                raise ConfigError(
+                    f"{name} must not be negative, got {value:g}",
+                    subject="health.thresholds",
+                    next_step="Omit the threshold to use its default. See the Thresholds section of `etcd-dr docs "
+                    "health`.",
+                )
         return replace(self, **{name: float(value) for name, value in overrides.items()})

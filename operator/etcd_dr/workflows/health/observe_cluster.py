@@ -107,7 +107,7 @@ class Lanes:
 
 
 def _silence(deadline: float) -> Failure:
-    return Failure.of(MemberTimeout(f"no answer within {deadline:g} s"))
+    return Failure.of(MemberTimeout(f"no response within {deadline:g} s"))
 
 
 @dataclass(slots=True)

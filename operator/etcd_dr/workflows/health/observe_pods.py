@@ -44,7 +44,9 @@ class PodsObserver:
             self._lanes.wait([lane], until=until)
             if self._newest is not None and self._clock.monotonic() - self._newest[0] < _STALE_SECONDS:
                 return self._newest[1]
-            return Answer.failed(Failure(ApiUnreachable.code, f"no answer of the API within {self._wait_seconds:g} s"))
+            return Answer.failed(
+                Failure(ApiUnreachable.code, f"the Kubernetes API did not respond within {self._wait_seconds:g} s")
+            )
 
         return answer
 

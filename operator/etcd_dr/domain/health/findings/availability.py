@@ -27,32 +27,47 @@ from etcd_dr.domain.health.observation import EndpointObservation, increase
 from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict, may_be_electing
 from etcd_dr.domain.health.report import Code, EvidenceValue, Severity
 from etcd_dr.domain.nodes.report import HostsObservation, TalosObservation
+from etcd_dr.domain.text import count
+from etcd_dr.hints import ShellCommand, hint
 
 _HOUR = 3600.0
+_ASSESS = hint(
+    "To see what data each member still has and the least destructive recovery method, run:",
+    ShellCommand("etcd-dr recover assess"),
+)
 
 
-_LOST = Code("quorum.lost", "critical", "No read goes through quorum, and too few voters answer or agree.",
-             "Bring silent voters back with their data: etcd-dr docs runbooks/quorum")  # fmt: skip
+_LOST = Code("quorum.lost", "critical", "No linearizable read succeeds, and too few voting members respond or "
+"follow the same leader.",
+             "Restart the unreachable voting members with their existing data. See `etcd-dr docs runbooks/quorum`.")  # fmt: skip
 
 
 @rule.cluster(_LOST)
 def lost(seen: ClusterRound) -> Iterator[Found]:
     if seen.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
         silent = sorted(row.label for row in seen.view.listed if not row.member.is_learner and row.seen is None)
-        whom = "the only voter back with its data" if seen.quorum.voters == 1 else "back voters with their data"
+        whom = (
+            "the only voting member back online with its data"
+            if seen.quorum.voters == 1
+            else "the voting members back online with their data"
+        )
         look = seen.commands.see_the_process()
-        next_step = (
-            f"Bring {whom}; nothing acknowledged is lost while data directories are whole. On each silent node: {look}. "
-            "What is left of each, and the least destructive option: etcd-dr recover assess"
+        next_step = hint(
+            f"Bring {whom}. No acknowledged write is lost as long as the data directories are intact. Check etcd on "
+            "each unreachable node:",
+            ShellCommand(look),
+            _ASSESS,
         )
         if may_be_electing(seen.view):
-            next_step = (
-                "Enough voters run: this is an election, a slow disk or a broken network between them, and nothing to restore. "
-                "Look again in a moment: etcd-dr health. If it stays, see their logs for 'lost leader' and 'took too long': "
-                f"{look}"
+            next_step = hint(
+                "Do not restore. Enough voting members are running, so the cause is a leader election, a slow disk, "
+                "or a network failure between the members. Check again in a moment:",
+                ShellCommand("etcd-dr health"),
+                "If the problem persists, search the members' logs for 'lost leader' and 'took too long':",
+                ShellCommand(look),
             )
         evidence = _counts(seen.quorum) | {"silent_voters": listing(silent)}
-        yield Found(f"quorum is lost and may return: {seen.quorum.reason}", next_step, evidence=evidence)
+        yield Found(f"quorum is lost, possibly only temporarily: {seen.quorum.reason}", next_step, evidence=evidence)
 
 
 @rule.talos(_LOST)
@@ -63,64 +78,85 @@ def lost_by_the_nodes(seen: TalosObservation) -> Iterator[Found]:
     states = {node.host: service.state for node in seen.control_planes if (service := node.service("etcd")) is not None}
     running = sum(state == "Running" for state in states.values())
     yield Found(
-        f"quorum is lost: etcd runs on {running} of {len(seen.control_planes)} control plane nodes",
-        "The findings of each node say why. Nothing is lost while their disks are whole; what is left of each, and the least "
-        "destructive option: etcd-dr recover assess",
+        f"quorum is lost: etcd is running on {running} of {count(len(seen.control_planes), 'control-plane node')}",
+        hint(
+            "See the findings of each node for the cause. No data is lost as long as the nodes' disks are intact.",
+            _ASSESS,
+        ),
         evidence=dict(states),
     )
 
 
-@rule.cluster(Code("quorum.unknown", "unknown", "Whether quorum is held cannot be told from here.",
-                   "Do what the finding names; usually look at the nodes."))  # fmt: skip
+@rule.cluster(Code("quorum.unknown", "unknown", "The quorum status cannot be determined from this machine.",
+                   "Follow the hint in the finding. Usually, you need to inspect the nodes."))  # fmt: skip
 def unknown(seen: ClusterRound) -> Iterator[Found]:
     if seen.quorum.verdict is QuorumVerdict.CANNOT_TELL:
         yield Found(
-            f"whether quorum is held cannot be told from here: {seen.quorum.reason}",
-            f"{seen.quorum.would_tell}.",
+            f"cannot determine from this machine whether the cluster has quorum: {seen.quorum.reason}",
+            seen.quorum.would_tell,
             evidence=_counts(seen.quorum),
         )
 
 
 @rule.cluster(Code("quorum.no_tolerance", "warning, info",
-                   "Quorum is held, and not one more voter may fail; `info` for a cluster of one.",
-                   "Take a snapshot now, then bring the missing voter back."))  # fmt: skip
+                   "The cluster has quorum, but would lose it if one more voting member failed. The severity is "
+"`info` for a single-member cluster.",
+                   "Take a snapshot now, then bring the missing voting member back online."))  # fmt: skip
 def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
     quorum, add = seen.quorum, seen.commands.add_member()
     if quorum.verdict is not QuorumVerdict.HELD_WITHOUT_TOLERANCE:
         return
-    summary = f"quorum is held, but not one more voter may fail: {quorum.reason}"
-    next_step = "Take a snapshot now, then bring the missing voters back before anything else: etcd-dr snapshot save"
+    summary = f"the cluster will lose quorum if one more voting member fails: {quorum.reason}"
+    next_step = hint(
+        "Take a snapshot now:",
+        ShellCommand("etcd-dr snapshot save"),
+        "Then bring the missing voting members back online before you do anything else.",
+    )
     if quorum.voters == 1:
-        summary = "a cluster of one voter tolerates no failure"
-        next_step = f"Take snapshots often, and add two members if its data matter: etcd-dr snapshot save; {add}"
+        summary = "the cluster has only one voting member, so it cannot tolerate a failure"
+        next_step = hint(
+            "Take snapshots frequently:",
+            ShellCommand("etcd-dr snapshot save"),
+            "If the data is important, add two more members.",
+            add,
+        )
     elif quorum.agreeing == quorum.voters:
-        next_step = f"Take a snapshot now, then add a voter: etcd-dr snapshot save; {add}"
+        next_step = hint(
+            "Take a snapshot now:", ShellCommand("etcd-dr snapshot save"), "Then add a voting member.", add
+        )
     severity = Severity.INFO if quorum.voters == 1 else None
     yield Found(summary, next_step, evidence=_counts(quorum), severity=severity)
 
 
-@rule.cluster(Code("quorum.view_partial", "warning", "Members confirm quorum, but fewer than a majority answer us.",
-                   "Look at the network between here and the members."))  # fmt: skip
+@rule.cluster(Code("quorum.view_partial", "warning", "The members confirm quorum, but fewer than a majority respond "
+"to etcd-dr.",
+                   "Check the network between this machine and the members."))  # fmt: skip
 def view_partial(seen: ClusterRound) -> Iterator[Found]:
     quorum, out_of_reach = seen.quorum, sum(row.is_out_of_reach for row in seen.view.listed)
     if seen.view.members is None and any(endpoint.is_proxy for endpoint in seen.view.answering):
         return  # endpoint.proxy reports the cause
     if quorum.view_is_partial and (quorum.needed is None or quorum.answering + out_of_reach < quorum.needed):
         yield Found(
-            f"quorum is held, but this machine sees too little of it: {seen.quorum.reason}",
-            "Look at the network between here and the members, or run this next to them: etcd-dr members",
+            f"the cluster has quorum, but this machine has only a partial view of the members: {seen.quorum.reason}",
+            hint(
+                "Check the network between this machine and the members, or run this command from a host that can "
+                "reach them:",
+                ShellCommand("etcd-dr members"),
+            ),
             evidence=_counts(seen.quorum),
         )
 
 
-@rule.cluster(Code("quorum.even_voters", "warning", "An even number of voters tolerates no more than one fewer.",
+@rule.cluster(Code("quorum.even_voters", "warning", "The cluster has an even number of voting members. It tolerates "
+"no more failures than a cluster with one member fewer.",
                    "Add or remove one member."))  # fmt: skip
 def even_voters(seen: ClusterRound) -> Iterator[Found]:
     voters = seen.quorum.voters or 0
     if voters and voters % 2 == 0 and seen.quorum.verdict.is_held:  # without it none can be added or removed
         yield Found(
-            f"{voters} voters tolerate no more failures than {voters - 1}, and any one of them may be the failure",
-            f"Add or remove one member; a new one starts as a learner: {seen.commands.add_member()}",
+            f"the cluster has an even number of voting members: {voters} members tolerate no more failures than "
+            f"{voters - 1}, and a failure is more likely",
+            hint("Add or remove one member. A new member starts as a learner.", seen.commands.add_member()),
             evidence={"voters": voters},
         )
 
@@ -134,56 +170,72 @@ def _who_elect(seen: ClusterRound) -> list[MemberStatus]:
     return [status for _, status in seen.view.statuses if not status.is_learner]
 
 
-@rule.cluster(Code("leader.none", "critical", "No member that answers knows a leader.",
-                   "If it lasts: network, peer certificates, clocks between the members.", may_pass=True))  # fmt: skip
+@rule.cluster(Code("leader.none", "critical", "None of the responding members has a leader.",
+                   "If the problem persists, check the network between the members, their peer certificates and "
+"their clocks.", may_pass=True))  # fmt: skip
 def no_leader(seen: ClusterRound) -> Iterator[Found]:
     voters = _who_elect(seen)
     if voters and not any(status.leader_id for status in voters):
         yield Found(
-            "no member that answers knows a leader, so writes and linearizable reads fail",
-            "If it lasts longer than a few seconds, see why peers do not reach one another "
-            f"(network, peer certificates, clocks): {seen.commands.see_the_process()}",
+            "no responding member has a leader, so writes and linearizable reads fail",
+            hint(
+                "If this lasts longer than a few seconds, find out why the members cannot reach each other. Check "
+                "the network, the peer certificates, the clocks and the etcd logs:",
+                ShellCommand(seen.commands.see_the_process()),
+            ),
             evidence={"answering": listing(seen.view.label(status.member_id) for status in voters)},
         )
 
 
 @rule.cluster(Code("leader.several", "critical, warning",
-                   "Members name different leaders; a warning while their terms differ.",
-                   "It passes with an election; if not, the members are cut into parts.", may_pass=True))  # fmt: skip
+                   "The members report different leaders. The severity is `warning` if their raft terms differ.",
+                   "Wait for the election to finish. If the problem persists, the members are partitioned.", may_pass=True))  # fmt: skip
 def several_leaders(seen: ClusterRound) -> Iterator[Found]:
     terms = {status.leader_id: status.raft_term for status in _who_elect(seen) if status.leader_id}
     if len(terms) < 2:
         return
     all_terms = {status.raft_term for status in _who_elect(seen) if status.leader_id}
     yield Found(
-        "members name different leaders",
-        "An election passes in seconds; if this stays, the members are cut into parts: etcd-dr members",
+        "the members report different leaders",
+        hint(
+            "An election finishes within seconds. If the problem persists, the members are partitioned. Check the "
+            "members again:",
+            ShellCommand("etcd-dr members"),
+        ),
         evidence={"leaders": listing(map(seen.view.label, sorted(terms))), "terms": listing(sorted(all_terms))},
         severity=Severity.CRITICAL if len(all_terms) == 1 else Severity.WARNING,
     )
 
 
-@rule.member(Code("member.isolated", "warning", "A member answers us and knows no leader, while others do.",
-                  "Look at its peer port and its peer certificate.", may_pass=True))  # fmt: skip
+@rule.member(Code("member.isolated", "warning", "A member responds but has no leader, while other members have one.",
+                  "Check the member's peer port and peer certificate.", may_pass=True))  # fmt: skip
 def isolated(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     if not status.leader_id and any(other.leader_id for other in _who_elect(seen)):
         yield Found(
-            "answers, but knows no leader while other members do",
-            "See whether its peer port reaches the others (network, peer certificates); its own word: "
-            + seen.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table"),
+            "the member responds but has no leader, while other members have one",
+            hint(
+                "Check the network and the peer certificates between this member and the others. To show the "
+                "member's status, run:",
+                ShellCommand(seen.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
+            ),
             evidence={"raft_term": status.raft_term, "errors": listing(status.errors)},
         )
 
 
-@rule.cluster(Code("leader.changes", "warning", "Four or more leader changes within an hour.",
-                   "Look for slow disks, lost heartbeats, and the network."))  # fmt: skip
+@rule.cluster(Code("leader.changes", "warning", "The leader changed four or more times within an hour.",
+                   "Check for slow disks, missed heartbeats and network problems."))  # fmt: skip
 def leader_changes(seen: ClusterRound) -> Iterator[Found]:
     changes = max((_changes_seen_by(seen, endpoint) for endpoint in seen.view.answering), default=0)
     if changes >= seen.thresholds.leader_changes_per_hour:
         yield Found(
-            f"the leader changed {changes:.0f} times within an hour",
-            "Look for slow disks and lost heartbeats first: etcd-dr health -o json (disk.*, peer.*), "
-            f"then the leader's log: {seen.commands.see_the_process()}",
+            f"the leader changed {count(round(changes), 'time')} within an hour",
+            hint(
+                "Check for slow disks and missed heartbeats first. Look for `disk.*` and `peer.*` findings in the "
+                "full report:",
+                ShellCommand("etcd-dr health -o json"),
+                "Then check the leader's log:",
+                ShellCommand(seen.commands.see_the_process()),
+            ),
             evidence={"changes": changes, "window_seconds": _HOUR},
         )
 
@@ -199,21 +251,25 @@ def _changes_seen_by(seen: ClusterRound, endpoint: EndpointObservation) -> float
     return float(status_of(endpoint).raft_term - status_of(earlier).raft_term) if counted is None else counted
 
 
-@rule.cluster(Code("cluster.several_ids", "critical", "The endpoints answer for more than one cluster.",
-                   "Stop writing through them until it is clear which is right."))  # fmt: skip
+@rule.cluster(Code("cluster.several_ids", "critical", "The endpoints belong to more than one cluster.",
+                   "Stop writing through these endpoints until you know which cluster is the correct one."))  # fmt: skip
 def several_ids(seen: ClusterRound) -> Iterator[Found]:
     ids = seen.view.cluster_ids
     if len(ids) > 1:
         yield Found(
-            f"the endpoints answer for {len(ids)} different clusters",
-            "Stop writing through these endpoints until it is clear which cluster is the right one: a member was "
-            "bootstrapped or restored apart from the others. Compare them with: etcd-dr members",
+            f"the endpoints belong to {len(ids)} different clusters",
+            hint(
+                "A member was bootstrapped or restored separately from the others. Stop writing through these "
+                "endpoints until you know which cluster is the correct one. Compare the members:",
+                ShellCommand("etcd-dr members"),
+            ),
             evidence={"cluster_ids": listing(map(id_text, ids)), "is_clear": seen.view.is_certain},
         )
 
 
-@rule.cluster(Code("cluster.unexpected_id", "critical", "The store's prefix belongs to another cluster id.",
-                   "After a restore, take a snapshot. Else correct the endpoints, or use another cluster name or prefix."))  # fmt: skip
+@rule.cluster(Code("cluster.unexpected_id", "critical", "The store prefix belongs to a cluster with a different ID.",
+                   "If the cluster was restored, take a snapshot. Otherwise, correct the endpoints, or use another "
+"cluster name or prefix."))  # fmt: skip
 def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
     facts, cluster_id = seen.snapshots, seen.view.cluster_id
     if facts is None or cluster_id is None:
@@ -223,9 +279,15 @@ def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
     is_ours = seen.commands.has_machine_api and newest is not None and seen.has_members_of(newest)
     if known and cluster_id not in known and not is_ours:
         yield Found(
-            "the store's prefix belongs to another cluster id",
-            "If this cluster was restored, take a snapshot: it compares the data, and backups go on: etcd-dr snapshot save. If it is "
-            "another cluster, give it a name of its own; and if neither, the endpoints are wrong: etcd-dr members",
+            "the store prefix belongs to a cluster with a different ID",
+            hint(
+                "If this cluster was restored, take a snapshot. etcd-dr then compares the data with the store and "
+                "resumes backups:",
+                ShellCommand("etcd-dr snapshot save"),
+                "If this is a different cluster, give it its own name. Otherwise, the endpoints are wrong. Check "
+                "which members they point to:",
+                ShellCommand("etcd-dr members"),
+            ),
             evidence={
                 "cluster_id": id_text(cluster_id),
                 "expected": listing(map(id_text, known)),
@@ -234,8 +296,9 @@ def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("endpoint.foreign", "critical", "An endpoint answers for another cluster than the others.",
-                   "Take it out, or rebuild the member that was started apart."))  # fmt: skip
+@rule.cluster(Code("endpoint.foreign", "critical", "An endpoint belongs to a different cluster than the other "
+"endpoints.",
+                   "Remove the endpoint from the configuration, or replace the member that was started separately."))  # fmt: skip
 def foreign(seen: ClusterRound) -> Iterator[Found]:
     """Named only where it is clear which one is foreign: with two clusters of equal size it is not."""
     if seen.view.cluster_id is None or not seen.view.is_certain:
@@ -243,34 +306,43 @@ def foreign(seen: ClusterRound) -> Iterator[Found]:
     for endpoint in seen.view.foreign:
         cluster_id = status_of(endpoint).cluster_id
         yield Found(
-            "serves a cluster of its own under the same id: it lost its data, or was started with --force-new-cluster"
+            (
+                "the member runs as a separate cluster with the same cluster ID, because it lost its data or was "
+                "started with --force-new-cluster"
+            )
             if cluster_id == seen.view.cluster_id
-            else "answers for another cluster",
-            "Take it out of the configuration, or rebuild the member that was started apart: remove it, move its "
-            "data directory aside, add it again. Its own word: "
-            + seen.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table"),
+            else "the endpoint belongs to a different cluster",
+            hint(
+                "Remove the endpoint from the configuration, or replace the member. To replace it, remove it from "
+                "the cluster, move its data directory aside, and add it again. To show its member list, run:",
+                ShellCommand(seen.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
+            ),
             member=endpoint.endpoint,
             evidence={"cluster_id": id_text(cluster_id), "expected_cluster_id": id_text(seen.view.cluster_id)},
         )
 
 
 @rule.cluster(Code("endpoint.duplicate", "warning",
-                   "Two endpoints lead to one member, so another one may go unwatched.",
-                   "Configure each member's own URL."))  # fmt: skip
+                   "Two endpoints point to the same member, so another member may be unmonitored.",
+                   "Configure the client URL of each member."))  # fmt: skip
 def duplicate(seen: ClusterRound) -> Iterator[Found]:
     for first, second in seen.view.duplicates:
         if first.is_configured and second.is_configured:
             yield Found(
-                f"leads to the same member as {first.endpoint}",
-                "Configure each member's own URL instead of a balanced or repeated one: etcd-dr members",
+                f"the endpoint points to the same member as {first.endpoint}",
+                hint(
+                    "Configure the client URL of each member instead of a load-balanced or duplicate URL. List the "
+                    "members:",
+                    ShellCommand("etcd-dr members"),
+                ),
                 member=second.endpoint,
                 evidence={"same_as": first.endpoint, "is_member": seen.view.label_of(first)},
             )
 
 
 @rule.cluster(Code("endpoint.balanced", "info",
-                   "One address leads to several members, a different one with each connection.",
-                   "Configure each member's own URL, so that all of them are watched."))  # fmt: skip
+                   "An endpoint is load-balanced, so each connection can reach a different member.",
+                   "Configure the client URL of each member, so that all members are monitored."))  # fmt: skip
 def balanced(seen: ClusterRound) -> Iterator[Found]:
     """A load balancer, a Kubernetes Service, or a name with several addresses."""
     for endpoint, status in seen.view.statuses:
@@ -278,8 +350,12 @@ def balanced(seen: ClusterRound) -> Iterator[Found]:
             heard = sum(row.seen is not None for row in seen.view.listed)
             behind = listing(sorted(map(seen.view.label, (status.member_id, *endpoint.other_members))))
             yield Found(
-                f"leads to several members ({behind}); {heard} of {len(seen.view.listed)} in the list were heard",
-                "Configure each member's own URL, so that none goes unwatched: etcd-dr members",
+                f"the endpoint is load-balanced across several members ({behind}); {heard} of "
+                f"{count(len(seen.view.listed), 'listed member')} responded",
+                hint(
+                    "Configure the client URL of each member, so that all members are monitored. List the members:",
+                    ShellCommand("etcd-dr members"),
+                ),
                 member=endpoint.endpoint,
                 evidence={"members": behind, "heard": heard, "listed": len(seen.view.listed)},
             )
@@ -289,7 +365,8 @@ def balanced(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "endpoint.proxy",
         "warning, info",
-        "The endpoint is etcd's gRPC proxy, which hides the members. `info` if every member is also reached directly.",
+        "The endpoint is etcd's gRPC proxy, which hides the members. The severity is `info` if every member is also "
+        "reached directly.",
         "Configure the client URL of each member.",
     )
 )
@@ -299,11 +376,13 @@ def proxy(seen: ClusterRound) -> Iterator[Found]:
     for endpoint in seen.observation.endpoints:
         if endpoint.is_proxy:
             yield Found(
-                "is a gRPC proxy; every member was also checked directly"
+                "the endpoint is a gRPC proxy; every member was also checked directly"
                 if are_all_reached
-                else "is a gRPC proxy, so the individual members cannot be checked through it",
-                "Specify the client URL of each member, as in the proxy's --endpoints flag: "
-                "etcd-dr health --endpoints URL,URL,URL",
+                else "the endpoint is a gRPC proxy, so the individual members cannot be checked through it",
+                hint(
+                    "Specify the client URL of each member, as in the proxy's --endpoints flag:",
+                    ShellCommand("etcd-dr health --endpoints URL,URL,URL"),
+                ),
                 member=endpoint.endpoint,
                 evidence={"endpoint": endpoint.endpoint},
                 severity=Severity.INFO if are_all_reached else Severity.WARNING,
@@ -313,7 +392,7 @@ def proxy(seen: ClusterRound) -> Iterator[Found]:
 @rule.cluster(
     *FAULTS[Cause.NO_SPACE].codes,
     *FAULTS[Cause.FALSE_CORRUPT].codes,
-    Code("alarm.other", "critical", "An alarm that this etcd-dr does not know.", "See etcd's release notes."),
+    Code("alarm.other", "critical", "etcd raised an alarm that this version of etcd-dr does not recognize.", "See etcd's release notes."),
 )  # fmt: skip
 def alarms(seen: ClusterRound) -> Iterator[Found]:
     etcdctl = seen.commands.etcdctl
@@ -321,15 +400,19 @@ def alarms(seen: ClusterRound) -> Iterator[Found]:
     for alarm, endpoints in raised_alarms(seen.view).items():
         code = {"NOSPACE": "alarm.nospace", "CORRUPT": "alarm.corrupt"}.get(alarm.kind, "alarm.other")
         if alarm.kind == "NOSPACE":
-            cure = f"The commands against the alarm of {full} end this one, too." if full else make_room(seen)
+            cure = f"Follow the steps for the alarm on {full}. They also clear this alarm." if full else make_room(seen)
             summary, next_step = told(Cause.NO_SPACE, make_room=cure)
             full = full or seen.view.label(alarm.member_id)
         elif alarm.kind == "CORRUPT":
             compare = etcdctl(endpoints[0], "endpoint", "hashkv", "--cluster", "-w", "table")
             summary, next_step = told(Cause.FALSE_CORRUPT, compare=compare)
         else:
-            summary, look = f"alarm {alarm.kind}", etcdctl(endpoints[0], "alarm", "list")
-            next_step = f"This etcd-dr does not know this alarm; see etcd's release notes: {look}"
+            summary, look = f"etcd raised the alarm {alarm.kind}", etcdctl(endpoints[0], "alarm", "list")
+            next_step = hint(
+                "This version of etcd-dr does not recognize the alarm. See etcd's release notes. To list the "
+                "alarms, run:",
+                ShellCommand(look),
+            )
         is_listed = seen.view.members is None or seen.view.members.by_id(alarm.member_id) is not None
         yield Found(
             summary if is_listed else f"{summary} (raised by a member that is no longer listed)",
@@ -348,8 +431,8 @@ def alarms(seen: ClusterRound) -> Iterator[Found]:
 _DIVERGED = Code(
     "members.diverged",
     "critical, warning",
-    "Members have the same applied index and different revisions, or the same revision and different HashKV.",
-    "Keep a snapshot of each side: etcd-dr docs runbooks/divergence",
+    "Members have different revisions at the same applied index, or different HashKV values at the same revision.",
+    "Keep a snapshot of each diverged copy. See `etcd-dr docs runbooks/divergence`.",
     may_pass=True,
 )
 
@@ -362,8 +445,8 @@ def diverged_by_revision(seen: ClusterRound) -> Iterator[Found]:
     is_certain = any(_differed_before(seen, {a[1].member_id, b[1].member_id}) for a, b in pairs)
     involved = {seen.view.label_of(endpoint): status for pair in pairs for endpoint, status in pair}
     yield Found(
-        "members that applied the same entries are at different revisions"
-        + ("" if is_certain else " (seen once; the next round confirms it)"),
+        "members that applied the same raft entries have different revisions"
+        + ("" if is_certain else " (observed once, not yet confirmed by a second check)"),
         _compare_hashes(seen, pairs[0][0][0].endpoint),
         evidence={label: f"revision {st.revision} at index {st.raft_applied_index}" for label, st in involved.items()},
         about="revision",
@@ -398,9 +481,9 @@ def diverged_by_hash(seen: ClusterRound) -> Iterator[Found]:
             continue
         odd = [member for member, found in hashes.items() if found != common] if votes * 2 > len(hashes) else []
         yield Found(
-            f"the data of {listing(odd)} differs from the majority's"
+            f"the data on {listing(odd)} differs from the data on the majority of members"
             if odd
-            else f"the data of {listing(hashes)} differs, and no majority shows whose is right",
+            else f"the data on {listing(hashes)} differs, and there is no majority to show which copy is correct",
             _compare_hashes(seen, seen.view.answering[0].endpoint if seen.view.answering else "URL"),
             evidence={member: f"hash {found} at revision {revision}" for member, found in hashes.items()}
             | {"revision": revision, "compact_revision": compacted, "snapshot_id": newest.id if newest else None},
@@ -409,16 +492,18 @@ def diverged_by_hash(seen: ClusterRound) -> Iterator[Found]:
 
 
 def _compare_hashes(seen: ClusterRound, endpoint: str) -> str:
-    return (
-        "Compare the hashes at rest, keep a snapshot of each side, and replace the member that differs from the "
-        "majority; with two equal halves, or when the leader is the odd one, ask for help first: "
-        + seen.commands.etcdctl(endpoint, "endpoint", "hashkv", "--cluster", "-w", "table")
+    return hint(
+        "Compare the hashes while the cluster is idle:",
+        ShellCommand(seen.commands.etcdctl(endpoint, "endpoint", "hashkv", "--cluster", "-w", "table")),
+        "Keep a snapshot of each diverged copy, then replace the member that differs from the majority. If there is "
+        "no majority, or if the leader is the member that differs, get help before you change anything.",
     )
 
 
-@rule.hosts(Code("data.several_clusters", "critical", "Members refuse each other.",
-                 "A restore gives a new cluster id; a node that it did not reach holds the old one.",
-                 "The cluster id at the head of each node's WAL."))  # fmt: skip
+@rule.hosts(Code("data.several_clusters", "critical", "Members reject each other's connections.",
+                 "Do not wipe any node until you know which cluster is the correct one. A restore assigns a new "
+"cluster ID, and a node that was not restored keeps the old ID.",
+                 "The cluster ID in the header of each node's WAL."))  # fmt: skip
 def data_of_several_clusters(seen: HostsObservation) -> Iterator[Found]:
     nodes: dict[str, list[str]] = {}
     for node in seen.nodes:
@@ -426,17 +511,24 @@ def data_of_several_clusters(seen: HostsObservation) -> Iterator[Found]:
             nodes.setdefault(id_text(node.data.cluster_id), []).append(node.name)
     if len(nodes) > 1:
         yield Found(
-            "the nodes hold data of different clusters: "
+            "the nodes have data from different clusters: "
             + "; ".join(f"{cluster} on {listing(names)}" for cluster, names in nodes.items()),
-            "A restore that reached some nodes only, or a node from elsewhere. Stop there, wipe none of them, and see "
-            "which one is yours: etcd-dr members; etcd-dr snapshot list; then: etcd-dr recover plan",
+            hint(
+                "Do not wipe any node. Either a restore reached only some nodes, or a node came from another "
+                "cluster. Find out which cluster is the correct one:",
+                ShellCommand("etcd-dr members"),
+                ShellCommand("etcd-dr snapshot list"),
+                "Then plan a recovery:",
+                ShellCommand("etcd-dr recover plan"),
+            ),
             evidence={cluster: listing(names) for cluster, names in nodes.items()},
         )
 
 
-@rule.talos(Code("etcd.views_differ", "critical", "talosctl etcd members differs from node to node.",
-                 "Two bootstraps make two clusters. Save both, keep one, wipe the other's nodes. Never wipe both.",
-                 "EtcdMemberList with query_local on every node, compared by id."))  # fmt: skip
+@rule.talos(Code("etcd.views_differ", "critical", "`talosctl etcd members` shows different members on different nodes.",
+                 "Bootstrapping twice creates two clusters. Take a snapshot of both, keep one cluster, and wipe the "
+"nodes of the other. Do not wipe both.",
+                 "EtcdMemberList with query_local on every node, compared by member ID."))  # fmt: skip
 def differing_views(seen: TalosObservation) -> Iterator[Found]:
     """Lists without a common member; others that differ are `members.lists_differ`.
 
@@ -445,8 +537,11 @@ def differing_views(seen: TalosObservation) -> Iterator[Found]:
     views = {n.address: frozenset(m.id for m in n.members.value) for n in seen.control_planes if n.members.value}
     if len(views) > 1 and not frozenset.intersection(*views.values()):
         yield Found(
-            "members belong to different clusters",
-            "Stop and decide by hand: two bootstraps make two clusters, and only one of them may stay. Take a snapshot of "
-            "each first: etcd-dr snapshot save --endpoint NODE",
+            "the members belong to different clusters",
+            hint(
+                "Bootstrapping twice creates two clusters. You must decide which one to keep. Before you change "
+                "anything, take a snapshot of each cluster:",
+                ShellCommand("etcd-dr snapshot save --endpoint NODE"),
+            ),
             evidence={address: listing(sorted(map(id_text, ids))) for address, ids in views.items()},
         )

@@ -19,6 +19,8 @@ from etcd_dr.domain.health.report import Code, Severity
 from etcd_dr.domain.nodes.clients import printed_by
 from etcd_dr.domain.nodes.platforms import platform_named, show_certificate
 from etcd_dr.domain.nodes.report import HostCertificate, HostsObservation, NodeReport
+from etcd_dr.domain.text import count
+from etcd_dr.hints import ShellCommand, hint
 
 _DAY = timedelta(days=1)
 _SOON = timedelta(days=30)
@@ -30,14 +32,14 @@ _AUTHORITY_OF = {
     "etcd-certfile": "trusted-ca-file",  # kube-apiserver's, which etcd has to accept
 }
 _URLS_OF = {"cert-file": "advertise-client-urls", "peer-cert-file": "initial-advertise-peer-urls"}
-_FILES = "The certificates that etcd is started with, and kube-apiserver's for its way to etcd, on each node."
+_FILES = "On each node, etcd's certificates and the client certificate that kube-apiserver uses for etcd."
 
 
 _CLIENT_OF_ETCD = "etcd-certfile"
 _USES = {
-    "cert-file": ("etcd presents it to its clients", "etcd-server"),
-    "peer-cert-file": ("etcd presents it to the other members", "etcd-peer"),
-    _CLIENT_OF_ETCD: ("kube-apiserver presents it to etcd", "apiserver-etcd-client"),
+    "cert-file": ("etcd presents this certificate to its clients", "etcd-server"),
+    "peer-cert-file": ("etcd presents this certificate to the other members", "etcd-peer"),
+    _CLIENT_OF_ETCD: ("kube-apiserver presents this certificate to etcd", "apiserver-etcd-client"),
 }
 """Who presents a certificate to whom, and what kubeadm calls it."""
 
@@ -68,12 +70,14 @@ def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_Shown]:
 
 
 @rule.cluster(
-    Code("certificate.expired", "critical, info", "A certificate has expired; connections that stand go on, new ones fail.",
-         "Renew it: etcd-dr docs runbooks/certificates"),
-    Code("certificate.expiring", "warning, critical, info", "A certificate expires in 30 (7) days; an authority: 90 (30) days.",
-         "Renew it: etcd-dr docs runbooks/certificates"),
+    Code("certificate.expired", "critical, info", "A certificate has expired. Existing connections keep working, "
+"but new connections fail.",
+         "Renew the certificate. See `etcd-dr docs runbooks/certificates`."),
+    Code("certificate.expiring", "warning, critical, info", "A certificate expires within 30 days (critical: 7), or "
+"a CA certificate within 90 days (critical: 30).",
+         "Renew the certificate. See `etcd-dr docs runbooks/certificates`."),
     Code("certificate.not_yet_valid", "critical, info",
-         "A certificate begins in the future: more often a wrong clock than a wrong certificate.", "Compare the clocks first."),
+         "A certificate is not valid yet. The cause is more often a wrong clock than a wrong certificate.", "Check the clocks first."),
 )  # fmt: skip
 def validity(seen: ClusterRound) -> Iterator[Found]:
     for certificate, member, is_in_use in _all_shown(seen.observation, seen.view):
@@ -91,8 +95,9 @@ def validity(seen: ClusterRound) -> Iterator[Found]:
         if printed := printed_by(source):
             look = f"{printed} | openssl x509 -noout -subject -dates"
         yield Found(
-            f"the {certificate.role} certificate {said}" + ("" if is_in_use else ", and signs nothing that was seen"),
-            f"{seen.commands.renew(certificate.role)}. See it with: {look}",
+            f"the {'CA' if certificate.role == 'ca' else certificate.role} certificate {said}"
+            + ("" if is_in_use else ", but it did not sign any of the checked certificates"),
+            hint(seen.commands.renew(certificate.role), "To inspect the certificate, run:", ShellCommand(look)),
             member=member or source,
             evidence=chosen_document(certificate, "role subject issuer not_before not_after source")
             | {"our_clock": exact_time_document(seen.now)},
@@ -117,26 +122,32 @@ def _limits(seen: ClusterRound, certificate: Certificate) -> tuple[timedelta, ti
 
 def _span(length: timedelta) -> str:
     hours = length / timedelta(hours=1)
-    return f"{hours / 24:.0f} days" if hours >= 48 else f"{hours:.0f} hours" if hours >= 1 else "less than an hour"
+    return (
+        f"{hours / 24:.0f} days" if hours >= 48 else count(round(hours), "hour") if hours >= 1 else "less than an hour"
+    )
 
 
-@rule.cluster(Code("certificate.unreadable", "warning", "Our own certificate files cannot be read.",
-                   "Correct the paths or the rights."))  # fmt: skip
+@rule.cluster(Code("certificate.unreadable", "warning", "etcd-dr cannot read its own certificate files.",
+                   "Correct the file paths or permissions."))  # fmt: skip
 def unreadable(seen: ClusterRound) -> Iterator[Found]:
     failure = seen.observation.own_certificates.failure
     if failure is not None and not local_faults(seen.observation):  # else access.local_fault says so
         yield Found(
-            f"our own certificate files cannot be read: {failure.message}",
-            failure.next_step or "Check etcd.cacert and etcd.cert in the configuration: etcd-dr members",
+            f"cannot read etcd-dr's certificate files: {failure.message}",
+            failure.next_step
+            or hint(
+                "Check etcd.cacert and etcd.cert in the configuration, then try again:", ShellCommand("etcd-dr members")
+            ),
             evidence={"error_code": failure.code},
         )
 
 
-@rule.host(Code("cert.expired", "critical", "Everything worked until a member restarted.",
-                "Renew on every node before any other member restarts. etcd takes up a new file by itself; kube-apiserver "
-                "has to be restarted for its own.", _FILES),
-           Code("cert.expiring", "warning", "A certificate ends within 30 days.",
-                "Renew now, while etcd works.", _FILES))  # fmt: skip
+@rule.host(Code("cert.expired", "critical", "A certificate has expired. The cluster often keeps working until a "
+"member restarts.",
+                "Renew the certificates on every node before another member restarts. etcd reloads its certificates "
+"automatically. Restart kube-apiserver after you renew its client certificate.", _FILES),
+           Code("cert.expiring", "warning", "A certificate expires within 30 days.",
+                "Renew the certificate now, while etcd is working.", _FILES))  # fmt: skip
 def dates_of_files(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for certificate in node.certificates:
         ends, left = f"{certificate.not_after:%Y-%m-%d %H:%M} UTC", certificate.not_after - seen.taken_at
@@ -146,11 +157,14 @@ def dates_of_files(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         if is_early:
             said = f"is not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
         else:
-            said = f"has expired at {ends}" if left < timedelta(0) else f"ends in {left.days} days, at {ends}"
+            said = f"expired at {ends}" if left < timedelta(0) else f"expires in {count(left.days, 'day')}, at {ends}"
         yield Found(
             f"{certificate.path} {said}",
-            f"{_renewal(seen, node, certificate)}\nSee: "
-            f"{node.command(f'openssl x509 -noout -subject -dates -in {certificate.path}')}",
+            hint(
+                _renewal(seen, node, certificate),
+                "To inspect the certificate, run:",
+                ShellCommand(node.command(f"openssl x509 -noout -subject -dates -in {certificate.path}")),
+            ),
             evidence={"not_after": f"{certificate.not_after:%Y-%m-%dT%H:%M:%SZ}", "flag": certificate.flag},
             about=certificate.path,
             code="cert.expired" if is_early or left < timedelta(0) else "cert.expiring",
@@ -163,45 +177,49 @@ def _renewal(seen: HostsObservation, node: NodeReport, certificate: HostCertific
     etcd reads its files anew for each connection, in either direction (client/pkg/transport, TLSInfo.baseConfig).
     """
     if certificate.is_authority or certificate.flag not in _USES:
-        return "It is an authority: renewing it changes every certificate below it, so plan it."
+        return "This is a CA certificate. Plan its renewal, because it affects every certificate that the CA signed."
     presented, by_kubeadm = _USES[certificate.flag]
-    renew = "with the same authority and the same names, in the same file"
+    renew = "Renew it with the same CA and the same names, and save it to the same file."
     if seen.has_kubelet:
-        renew = node.command(f"kubeadm certs renew {by_kubeadm}")
-    said = f"{presented}: connections that stand go on, new ones fail once it has ended. Renew it: {renew}"
+        renew = hint("Renew the certificate:", ShellCommand(node.command(f"kubeadm certs renew {by_kubeadm}")))
+    said = hint(f"{presented}. After it expires, existing connections keep working, but new connections fail.", renew)
     if certificate.flag != _CLIENT_OF_ETCD:
-        return f"{said}\nRestart nothing: etcd reads it anew for each connection."
+        return hint(said, "No restart is needed, because etcd reloads the certificate for each connection.")
     restart = node.command(platform_named(seen.platform).restart_api_server)
-    return f"{said}\nThen restart kube-apiserver, and not etcd: {restart}"
+    return hint(said, "Then restart kube-apiserver. Do not restart etcd:", ShellCommand(restart))
 
 
-@rule.host(Code("cert.missing", "critical", "etcd ends at once, naming a file.",
-                "Bring them back from companions of a snapshot, or make them anew with the same CA.",
-                "The files that its flags name."),
-           Code("cert.key_readable", "warning", "A private key that every user can read.",
-                "0600. If others were on the node, make the key anew.", "The mode of key files."))  # fmt: skip
+@rule.host(Code("cert.missing", "critical", "etcd exits at startup with an error about a missing file.",
+                "Restore the file from a snapshot's companion files, or reissue it from the same CA.",
+                "The files that etcd's flags refer to."),
+           Code("cert.key_readable", "warning", "A private key is readable by other users.",
+                "Set the mode to 0600. If other users had access to the node, generate a new key.", "The mode of the key files."))  # fmt: skip
 def files(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for file in node.files:
         if not file.exists:
             yield Found(
-                f"{file.path} is not there, and etcd or kube-apiserver is started with it",
-                "Bring it back from a snapshot's companions (etcd-dr snapshot fetch --companions NEW-DIRECTORY), or make it "
-                f"anew: {node.command('ls -la ' + file.path.rpartition('/')[0])}",
+                f"{file.path} does not exist, but etcd or kube-apiserver is configured to use it",
+                hint(
+                    "Reissue the file, or restore it from a snapshot's companion files:",
+                    ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
+                    "To list the existing files, run:",
+                    ShellCommand(node.command("ls -la " + file.path.rpartition("/")[0])),
+                ),
                 about=file.path,
                 code="cert.missing",
             )
         elif file.path.endswith(".key") and file.mode & 0o044:
             yield Found(
-                f"{file.path} has mode {file.mode:04o}: others may read the key",
-                f"Take their rights away: {node.command(f'chmod 600 {file.path}')}",
+                f"{file.path} has mode {file.mode:04o}, so other users can read the private key",
+                hint("Restrict the permissions:", ShellCommand(node.command(f"chmod 600 {file.path}"))),
                 about=file.path,
                 code="cert.key_readable",
             )
 
 
-@rule.host(Code("cert.names", "critical, warning", "Members refuse a node whose address changed.",
-                "Make the node's certificates anew with its present address.",
-                "Subject alternative names against the advertised URLs."))  # fmt: skip
+@rule.host(Code("cert.names", "critical, warning", "The members reject a node after its address changed.",
+                "Reissue the node's certificates with its current address.",
+                "The subject alternative names, compared with the advertised URLs."))  # fmt: skip
 def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for certificate in node.certificates:
         flag = _URLS_OF.get(certificate.flag)
@@ -212,43 +230,53 @@ def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         lacking = sorted(host for host in hosts if not held & {host.lower(), f"*.{host.lower().partition('.')[2]}"})
         if lacking:
             yield Found(
-                f"{certificate.path} does not hold {listing(lacking)}, at which this member is reached",
-                "The node's address or name changed since it was made, or it was copied from another node. Make it anew. "
-                f"See what it holds: {node.command(f'openssl x509 -noout -ext subjectAltName -in {certificate.path}')}",
+                f"{certificate.path} is not valid for {listing(lacking)}, which this member advertises",
+                hint(
+                    "Reissue the certificate. Either the node's address or name changed after it was issued, or it "
+                    "was copied from another node. To show its subject alternative names, run:",
+                    ShellCommand(node.command(f"openssl x509 -noout -ext subjectAltName -in {certificate.path}")),
+                ),
                 evidence={"holds": listing(sorted(certificate.names))[:300]},
                 about=certificate.path,
                 severity=Severity.CRITICAL if certificate.flag == "peer-cert-file" else Severity.WARNING,
             )
 
 
-@rule.host(Code("cert.foreign", "critical", "tls: bad certificate, on one node.",
-                "Certificate or authority was exchanged alone. They belong together.",
-                "The key id of the issuer against the authority beside it."))  # fmt: skip
+@rule.host(Code("cert.foreign", "critical", "etcd reports \"tls: bad certificate\" on one node.",
+                "Either the certificate or the CA was replaced without the other. Install a matching pair.",
+                "The certificate's issuer key ID, compared with the CA on the same node."))  # fmt: skip
 def signed_by_another(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for certificate in node.certificates:
         flag = _AUTHORITY_OF.get(certificate.flag, "")
         signers = _authorities(node, flag)
         if signers and certificate.issuer_key_id and certificate.issuer_key_id not in signers:
             yield Found(
-                f"{certificate.path} was not signed by the authority in --{flag}",
-                "Certificate and authority are of different makings. Compare with another node before either is "
-                f"replaced: {node.command(f'openssl x509 -noout -issuer -in {certificate.path}')}",
+                f"{certificate.path} was not signed by the CA in --{flag}",
+                hint(
+                    "Compare the certificate and the CA with those on another node before you replace either file. "
+                    "To show the issuer, run:",
+                    ShellCommand(node.command(f"openssl x509 -noout -issuer -in {certificate.path}")),
+                ),
                 about=certificate.path,
             )
 
 
-@rule.hosts(Code("cert.authorities_differ", "critical", "tls: unknown certificate authority, between nodes.",
-                 "One etcd CA for all nodes; copy the right one, and make the certificates below it anew.",
-                 "The key ids of the authorities on all nodes."))  # fmt: skip
+@rule.hosts(Code("cert.authorities_differ", "critical", "etcd reports \"tls: unknown certificate authority\" for "
+"connections between nodes.",
+                 "Use the same etcd CA on all nodes. Copy the correct CA, then reissue the certificates from it.",
+                 "The key IDs of the CAs on all nodes."))  # fmt: skip
 def authorities_differ(seen: HostsObservation) -> Iterator[Found]:
     for flag in ("trusted-ca-file", "peer-trusted-ca-file"):
         keys = {node.name: found for node in seen.nodes if (found := _authorities(node, flag))}
         if len(keys) > 1 and not frozenset.intersection(*keys.values()):
             yield Found(
-                f"the nodes trust different authorities (--{flag})",
-                "They cannot talk to each other. The one that most certificates are signed by is right; a node that "
-                "was set up anew, or copied, has another. Compare on each: openssl x509 -noout -fingerprint -sha256 -in "
-                "/etc/kubernetes/pki/etcd/ca.crt",
+                f"the nodes trust different CAs (--{flag})",
+                hint(
+                    "The nodes cannot connect to each other. The correct CA is the one that signed most of the "
+                    "certificates. A reinstalled or cloned node can have a different CA. Compare the fingerprint on "
+                    "each node:",
+                    ShellCommand("openssl x509 -noout -fingerprint -sha256 -in /etc/kubernetes/pki/etcd/ca.crt"),
+                ),
                 evidence={name: listing(sorted(found))[:120] for name, found in keys.items()},
                 about=flag,
             )

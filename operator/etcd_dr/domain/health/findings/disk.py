@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from etcd_dr.domain.cluster import FEWEST_WITH_TOLERANCE, MemberStatus
 from etcd_dr.domain.health.cluster_view import raised_alarms
-from etcd_dr.domain.health.faults import FAULTS, ONLY_LOG, has_only_its_log, is_full, told
+from etcd_dr.domain.health.faults import FAULTS, has_only_its_log, is_full, told
 from etcd_dr.domain.health.findings import rule
 from etcd_dr.domain.health.findings.rule import ClusterRound, Found, listing
 from etcd_dr.domain.health.log_causes import Cause
@@ -26,8 +26,11 @@ from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
 from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport
 from etcd_dr.domain.recovery.estimates import shortages
+from etcd_dr.hints import ShellCommand, hint
 
-HOW_IT_IS_NOW = "How it is now, a watch tells within a minute: etcd-dr health --watch. "
+HOW_IT_IS_NOW = hint(
+    "To measure the current value, monitor the cluster for a minute:", ShellCommand("etcd-dr health --watch")
+)
 """What to do first about something that was counted since the start."""
 
 _MOMENT_SECONDS = 10.0  # two readings so close to each other clear nothing by showing little
@@ -81,6 +84,10 @@ def latency(
     return Latency(read(metrics))
 
 
+_FIND_GROWTH = hint(
+    "To find out which keys are growing, take a snapshot and count its keys by prefix:",
+    ShellCommand("etcd-dr snapshot save"),
+)
 _OVER_NETWORK = ("nfs", "nfs4", "cifs", "smb2", "fuseblk", "fuse", "ceph", "glusterfs")
 _IN_MEMORY = ("tmpfs", "ramfs")
 _ROOM_TO_WRITE = 256 << 20  # four files of the WAL
@@ -91,7 +98,7 @@ _ALIVE_SHARE = 0.8  # of the quota: what compacting and defragmenting leave is t
 
 
 def make_room(seen: ClusterRound) -> str:
-    """Return the next step against the alarm NOSPACE: sentences, then commands in the order in which they help.
+    """Return the next step against the alarm NOSPACE: commands in the order in which they help, then caveats.
 
     - A member whose file is still above its quota raises the alarm again at the next write. So old revisions go first,
       then each member's free pages, the leader's last, and the alarm after that.
@@ -102,23 +109,31 @@ def make_room(seen: ClusterRound) -> str:
     members = sorted(statuses, key=lambda each: each[1].is_leader)
     first = next((endpoint for endpoint, status in members if not status.is_learner), members[0][0]).endpoint
     revision = max(status.revision for _, status in statuses)
-    raise_quota = f"raise --quota-backend-bytes on every member (etcd's advice is 8 GiB at most) in {commands.settings}"
+    raise_quota = (
+        "increase --quota-backend-bytes on every member (etcd recommends at most 8 GiB). Set the flag in "
+        f"{commands.settings}"
+    )
     alive = next((seen.view.label_of(endpoint) for endpoint, status in members if _is_alive(endpoint, status)), "")
     silent = listing(row.label for row in seen.view.listed if row.seen is None and row.has_started)
     sentences = (
-        (alive, (f"The history is compacted already, and {alive} still uses most of its quota: that is live data. Delete what is "
-                f"not needed, or {raise_quota}, or the alarm comes back.")),
-        (commands.compacts, "Compacting, which kube-apiserver cannot do now, removes only what was overwritten or deleted."),
-        (not commands.compacts, ("kube-apiserver compacts within five minutes after the alarm is disarmed: defragment once more "
-                "then. Where etcd's certificates are configured, too, this does all of it: etcd-dr recover plan.")),
-        (silent, f"Defragment {silent} as soon as it answers."),
-        (not alive, f"If the alarm comes back, the data itself is too large: delete some, or {raise_quota}."),
+        (alive, (f"The history is already compacted, and live data still uses most of the quota on {alive}. To keep "
+"the "
+f"alarm from returning, delete data that you do not need, or {raise_quota}.")),
+        (commands.compacts, ("kube-apiserver cannot compact while the alarm is active. Compaction removes only "
+"overwritten and "
+"deleted data.")),
+        (not commands.compacts, ("kube-apiserver compacts the history within five minutes after the alarm is "
+"disarmed. Defragment again "
+"after that. If etcd's certificates are also configured, `etcd-dr recover plan` covers all of these "
+"steps.")),
+        (silent, f"Defragment each unreachable member ({silent}) as soon as it responds."),
+        (not alive, f"If the alarm returns, the live data is too large. Delete some data, or {raise_quota}."),
     )  # fmt: skip
     said = [sentence for holds, sentence in sentences if holds]
     defragment = [commands.defragment(endpoint.endpoint) for endpoint, _ in members]
     compact = [commands.compact(first, revision)] if commands.compacts else []
     steps = ["etcd-dr snapshot save", *compact, *defragment, commands.etcdctl(first, "alarm", "disarm")]
-    return f"{' '.join(said)} In this order: {'; '.join(steps)}"
+    return hint("Run these commands in order:", *map(ShellCommand, steps), *said)
 
 
 def _defragment(seen: ClusterRound, endpoint: EndpointObservation) -> str:
@@ -135,8 +150,8 @@ def _is_alive(endpoint: EndpointObservation, status: MemberStatus) -> bool:
     return bool(quota) and is_compacted and (in_use or 0) >= _ALIVE_SHARE * (quota or 0)
 
 
-@rule.member(Code("db.near_quota", "warning, critical", "The database fills 75 % (85 %) of its quota.",
-                  "Delete, compact and defragment: etcd-dr docs runbooks/space"))  # fmt: skip
+@rule.member(Code("db.near_quota", "warning, critical", "The database uses 75% (critical: 85%) of its quota.",
+                  "Delete unneeded data, compact, and defragment. See `etcd-dr docs runbooks/space`."))  # fmt: skip
 def near_quota(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
     ratio = status.db_size_bytes / quota if quota else 0.0
@@ -144,30 +159,34 @@ def near_quota(seen: ClusterRound, endpoint: EndpointObservation, status: Member
         return
     in_use = status.db_in_use_bytes
     defrag = _defragment(seen, endpoint)
-    next_step = (
-        "Find out what grows (etcd-dr snapshot save, then count keys by prefix), delete and compact, "
-        f"defragment, or raise --quota-backend-bytes: {defrag}"
+    next_step = hint(
+        _FIND_GROWTH,
+        "Delete unneeded data and compact, or increase --quota-backend-bytes. Then defragment:",
+        ShellCommand(defrag),
     )
     if "NOSPACE" in {alarm.kind for alarm in raised_alarms(seen.view)}:
-        next_step = "The commands against the alarm NOSPACE (alarm.nospace) make room on every member, this one too."
+        next_step = "Follow the steps for the NOSPACE alarm (`alarm.nospace`). They free space on every member."
     elif in_use is not None and in_use < seen.thresholds.fragmented_ratio * status.db_size_bytes:
-        next_step = f"Most of the file is free space, which defragmenting returns: {defrag}"
+        next_step = hint("Most of the database file is free space. Defragment to reclaim it:", ShellCommand(defrag))
     elif seen.commands.compacts and not seen.commands.has_kubelet:
-        next_step = (
-            "Find out what grows (etcd-dr snapshot save, then count keys by prefix), and delete it, or raise "
-            "--quota-backend-bytes. Then compact, which Kubernetes does by itself every five minutes, and defragment: "
-            f"{seen.commands.compact(endpoint.endpoint, status.revision)}; {defrag}"
+        next_step = hint(
+            _FIND_GROWTH,
+            "Delete unneeded data, or increase --quota-backend-bytes. Then compact and defragment. Kubernetes "
+            "compacts automatically every five minutes:",
+            ShellCommand(seen.commands.compact(endpoint.endpoint, status.revision)),
+            ShellCommand(defrag),
         )
     yield Found(
-        f"the database fills {ratio:.0%} of its quota; at 100% the cluster refuses writes",
+        f"the database uses {ratio:.0%} of its quota; at 100%, the cluster rejects writes",
         next_step,
         evidence={"db_size_bytes": status.db_size_bytes, "db_in_use_bytes": in_use, "quota_bytes": int(quota)},
         severity=Severity.CRITICAL if ratio >= seen.thresholds.quota_critical_ratio else Severity.WARNING,
     )
 
 
-@rule.member(Code("db.growing", "warning", "At the pace of the history the quota is reached within four hours.",
-                  "Find the writer."))  # fmt: skip
+@rule.member(Code("db.growing", "warning", "At the current growth rate, the database will reach its quota within "
+"four hours.",
+                  "Find the client that is writing the data."))  # fmt: skip
 def growing(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     horizon = seen.thresholds.growth_horizon_seconds
     quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
@@ -181,9 +200,14 @@ def growing(seen: ClusterRound, endpoint: EndpointObservation, status: MemberSta
     left_seconds = (quota - status.db_size_bytes) * seconds / grown
     if left_seconds < horizon:
         yield Found(
-            f"at this pace the database reaches its quota in {max(0.0, left_seconds) / 3600:.1f} hours",
-            "Find the writer before etcd refuses writes: etcd-dr snapshot save, then count keys by prefix; "
-            f"and its metrics: {seen.commands.etcdctl(endpoint.endpoint, 'endpoint', 'status', '-w', 'table')}",
+            f"at the current growth rate, the database will reach its quota in {max(0.0, left_seconds) / 3600:.1f} "
+            "hours",
+            hint(
+                "Find the client that is writing the data before etcd starts to reject writes.",
+                _FIND_GROWTH,
+                "To check the database size, run:",
+                ShellCommand(seen.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
+            ),
             evidence={"grown_bytes": grown, "within_seconds": round(seconds), "quota_bytes": int(quota)},
         )
 
@@ -197,8 +221,9 @@ def needs_defragmentation(seen: ClusterRound, endpoint: EndpointObservation, sta
 
 
 @rule.member(Code("db.fragmented", "warning",
-                  "Less than half of the file is in use, and at least 100 MiB or a tenth of the quota can be reclaimed.",
-                  "Defragment one member after the other: etcd-dr docs upkeep"))  # fmt: skip
+                  "Less than half of the database file is in use, and at least 100 MiB or 10% of the quota can be "
+"reclaimed.",
+                  "Defragment one member at a time. See `etcd-dr docs upkeep`."))  # fmt: skip
 def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     in_use, size = status.db_in_use_bytes, status.db_size_bytes
     if in_use is None or in_use >= seen.thresholds.fragmented_ratio * size:
@@ -206,25 +231,28 @@ def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: Member
     if needs_defragmentation(seen, endpoint, status):
         yield Found(
             f"only {in_use / size:.0%} of the database file is in use",
-            "Defragment one member after the other, the leader last, and not while a snapshot is taken; each one "
-            f"stands still meanwhile: {_defragment(seen, endpoint)}",
+            hint(
+                "Defragmentation blocks the member while it runs. Do not run it during a snapshot. Defragment one "
+                "member at a time, and the leader last:",
+                ShellCommand(_defragment(seen, endpoint)),
+            ),
             evidence={"db_size_bytes": size, "db_in_use_bytes": in_use},
         )
 
 
 @rule.member(Code("disk.slow_fsync", "info, warning, critical",
-                  "The 99th percentile of WAL fsync is over 10 ms, 0.5 s, 1 s.", "Give etcd a disk of its own.", may_pass=True))  # fmt: skip
+                  "The 99th percentile of WAL fsync latency exceeds 10 ms (warning: 0.5 s, critical: 1 s).", "Give etcd a dedicated disk.", may_pass=True))  # fmt: skip
 def slow_fsync(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     return _fsync(seen, endpoint)
 
 
 @rule.member(Code("disk.slow_commit", "info, warning",
-                  "The 99th percentile of backend commit is over 25 ms, 0.25 s.", "Give etcd a disk of its own.", may_pass=True))  # fmt: skip
+                  "The 99th percentile of backend commit latency exceeds 25 ms (warning: 0.25 s).", "Give etcd a dedicated disk.", may_pass=True))  # fmt: skip
 def slow_commit(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     """Only where that says more than the log, which lies on the same disk."""
     limits = (seen.thresholds.commit_advice_seconds, seen.thresholds.commit_warning_seconds, float("inf"))
     said = max((found.severity.rank for found in _fsync(seen, endpoint) if found.severity), default=0)
-    for found in _latency(seen, endpoint, "committing to the database", limits, lambda metrics: metrics.backend_commit):
+    for found in _latency(seen, endpoint, "backend commit", limits, lambda metrics: metrics.backend_commit):
         if found.severity is not None and found.severity.rank > said:
             yield found
 
@@ -232,7 +260,7 @@ def slow_commit(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStat
 def _fsync(seen: ClusterRound, endpoint: EndpointObservation) -> Iterator[Found]:
     t = seen.thresholds
     limits = (t.fsync_advice_seconds, t.fsync_warning_seconds, t.fsync_critical_seconds)
-    return _latency(seen, endpoint, "writing the log (WAL fsync)", limits, lambda metrics: metrics.wal_fsync)
+    return _latency(seen, endpoint, "WAL fsync", limits, lambda metrics: metrics.wal_fsync)
 
 
 _SHARE_FOR_HALF = 0.2  # of the observations that a percentile needs
@@ -253,24 +281,32 @@ def _latency(
     if p99 is None or judged is None or count < least * _SHARE_FOR_HALF or judged <= (warning if are_few else advice):
         return
     is_critical = judged > critical and found.is_now_over(critical)
-    said = f"{what} takes up to {p99 * 1000:.0f} ms (99 of 100 times)"
+    said = f"the p99 {what} latency is up to {p99 * 1000:.0f} ms"
     if found.is_since_start:
-        said = f"{what} took up to {p99 * 1000:.0f} ms since its start (99 of 100 times)"
-        said += ", and takes as long now" if is_critical else ""
+        said = f"the p99 {what} latency was up to {p99 * 1000:.0f} ms, measured since etcd started"
+        said += ", and is still that high" if is_critical else ""
     yield Found(
         said,
-        (HOW_IT_IS_NOW if found.is_since_start and not is_critical else "")
-        + "Give etcd a disk of its own, and see what else writes to it: iostat -x 5 3; "
-        "fio --rw=write --ioengine=sync --fdatasync=1 --size=22m --bs=2300 --directory=DIR --name=etcd",
+        hint(
+            HOW_IT_IS_NOW if found.is_since_start and not is_critical else "",
+            "Give etcd a dedicated disk. Check what else writes to the disk, and measure its sync latency:",
+            ShellCommand("iostat -x 5 3"),
+            ShellCommand(
+                "fio --rw=write --ioengine=sync --fdatasync=1 --size=22m --bs=2300 --directory=DIR --name=etcd"
+            ),
+        ),
         evidence={"p99_at_most_seconds": p99, "samples": count, "window_seconds": found.window_seconds}
         | {"advice_seconds": advice},
         severity=Severity.CRITICAL if is_critical else Severity.WARNING if judged > warning else Severity.INFO,
     )
 
 
-@rule.host(Code("data.not_mounted", "critical", "After a reboot a member waits for the others, or begins anew.",
-                "All its data is on that disk. Mount it before anything else: restore nothing, and remove no member.",
-                "/etc/fstab against what is mounted, where nothing but an empty directory, or a new etcd, is found."))  # fmt: skip
+@rule.host(Code("data.not_mounted", "critical", "After a reboot, a member waits for the other members or starts "
+"with empty data.",
+                "The member's data is on an unmounted disk. Mount the disk first. Do not restore a snapshot or "
+"remove a member.",
+                "/etc/fstab, compared with the mounted file systems, if the data directory is empty or newly "
+"initialized."))  # fmt: skip
 def data_not_mounted(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     """An etcd that was started too early runs below the mount point, and goes on there until it is started anew.
 
@@ -285,10 +321,16 @@ def data_not_mounted(seen: HostsObservation, node: NodeReport) -> Iterator[Found
     elif seen.has_kubelet and node.is_running:
         mount += " && timeout 60 crictl stop $(crictl ps -q --name '^etcd$')"
     yield Found(
-        f"{missing}: the data is on that disk",
-        f"Mount it, and let etcd start on it: {node.command(mount)}\nIf that fails, see whether the disk is there: "
-        f"{node.command('lsblk -f; dmesg | tail -n 30')}\nUntil then restore nothing and remove no member. Then look again: "
-        "etcd-dr doctor",
+        f"{missing}; etcd's data is on that disk",
+        hint(
+            "Do not restore a snapshot or remove a member until the disk is mounted. Mount the disk so that etcd "
+            "can start with its data:",
+            ShellCommand(node.command(mount)),
+            "If that fails, check whether the disk is attached:",
+            ShellCommand(node.command("lsblk -f; dmesg | tail -n 30")),
+            "Then check again:",
+            ShellCommand("etcd-dr doctor"),
+        ),
         evidence={"mount_point": missing.mount_point},
     )
 
@@ -303,22 +345,32 @@ def data_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         return
     said = "is empty" if data.exists else "does not exist"
     if data.is_unused:
-        said = "has only what etcd makes when it begins anew"
+        said = "contains only newly initialized files"
     if node.is_running:
         yield _deleted_under_etcd(node, data, said=said)
         return
     moved, aside, first = listing(data.moved_by_people), listing(data.kept_by_recoveries), ""
     if moved:
-        said += f", and {moved} has a member's data"
-        first = f"See what {moved} is before anything else, and how it is put back: etcd-dr recover assess\n"
+        said += f"; member data was found in {moved}"
+        first = hint(
+            f"Before you do anything else, check the data in {moved} and how to move it back:",
+            ShellCommand("etcd-dr recover assess"),
+        )
     if aside:
-        said += f", and {aside} was set aside"
+        said += f"; a recovery moved earlier data to {aside}"
     others_have_theirs = any(other.data is not None and not other.data.is_empty for other in seen.nodes)
     look = node.command(f"findmnt -T {data.directory}; ls -la {data.directory}")
     yield Found(
         f"the data directory {data.directory} {said}",
-        f"{first}Is its disk mounted, and is the path the right one? {look} If it is gone for good: etcd-dr recover plan"
-        + (" (the others have theirs)" if others_have_theirs else ", from a snapshot"),
+        hint(
+            first,
+            "Check that the disk is mounted and that the path is correct:",
+            ShellCommand(look),
+            "If the data is permanently lost, plan a recovery. The other nodes still have their data:"
+            if others_have_theirs
+            else "If the data is permanently lost, plan a restore from a snapshot:",
+            ShellCommand("etcd-dr recover plan"),
+        ),
         evidence={"set_aside": listing(data.set_aside) or None},
     )
 
@@ -331,11 +383,17 @@ def data_damaged(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.is_running and not data.is_whole:
         yield _deleted_under_etcd(node, data, said=f"is damaged ({data.damage})")
         return
-    next_step = (
-        "No member starts from it. Move nothing by hand: etcd-dr recover plan, which sets it aside and replaces it"
+    next_step = hint(
+        "etcd cannot start from this directory. Do not move any files manually. Plan a recovery, which moves the "
+        "directory aside and replaces it:",
+        ShellCommand("etcd-dr recover plan"),
     )
     if has_only_its_log(data) and not seen.has_quorum:
-        next_step = f"Start etcd there before anything else: {ONLY_LOG}. If it ends again: etcd-dr recover plan"
+        next_step = hint(
+            "Start etcd on this node first. The database is missing, but etcd may be able to rebuild it from the "
+            "WAL at startup. If etcd exits again, plan a recovery:",
+            ShellCommand("etcd-dr recover plan"),
+        )
     yield Found(f"the data directory {data.directory} is damaged: {data.damage}", next_step)
 
 
@@ -349,11 +407,11 @@ def _deleted_under_etcd(node: NodeReport, data: DataState, *, said: str) -> Foun
     )
 
 
-@rule.host(Code("data.owner", "warning, critical", "permission denied after a restore.",
-                "One owner for all: the user that etcd runs as.",
-                "Owners of the directory, of what is in it, and the user of the process."),
-           Code("data.mode", "warning", "etcd warns of the permissions of its data directory.",
-                "0700: a user who can read it has every Secret of the cluster.", "The mode of the directory."))  # fmt: skip
+@rule.host(Code("data.owner", "warning, critical", "etcd reports \"permission denied\" after a restore.",
+                "Make the user that etcd runs as the owner of all files in the data directory.",
+                "The owners of the data directory and its contents, and the user of the etcd process."),
+           Code("data.mode", "warning", "etcd logs a warning about the permissions of its data directory.",
+                "Set the mode to 0700. A user who can read the directory can read every Secret in the cluster.", "The mode of the data directory."))  # fmt: skip
 def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if not node.data_paths:
         return
@@ -362,23 +420,32 @@ def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     others = listing(sorted(inner - {root.owner}))
     if others:
         yield Found(
-            f"{root.path} belongs to uid {root.owner}, and what is in it to uid {others}",
-            "Files that were copied or restored as another user cannot be opened by etcd. Give all of them the owner that "
-            f"etcd runs as: {node.command(f'chown -R {root.owner}:{root.group} {root.path}')}",
+            f"{root.path} is owned by UID {root.owner}, but contains files owned by UID {others}",
+            hint(
+                "etcd cannot open files that were copied or restored as another user. Change their owner to the "
+                "user that etcd runs as:",
+                ShellCommand(node.command(f"chown -R {root.owner}:{root.group} {root.path}")),
+            ),
             evidence={"owner": root.owner, "inside": others},
             code="data.owner",
             severity=Severity.WARNING if node.is_running else Severity.CRITICAL,
         )
     elif node.process_uid is not None and node.process_uid not in (0, root.owner):
         yield Found(
-            f"etcd runs as uid {node.process_uid}, and {root.path} belongs to uid {root.owner}",
-            f"It cannot write there after its next start: {node.command(f'chown -R {node.process_uid} {root.path}')}",
+            f"etcd runs as UID {node.process_uid}, but {root.path} is owned by UID {root.owner}",
+            hint(
+                "etcd will not be able to write to the directory after its next restart. Change the owner:",
+                ShellCommand(node.command(f"chown -R {node.process_uid} {root.path}")),
+            ),
             code="data.owner",
         )
     if root.mode & 0o077:
         yield Found(
-            f"{root.path} has mode {root.mode:04o}: others may read every Secret in it",
-            f"etcd makes it 0700, and warns of anything else: {node.command(f'chmod 700 {root.path}')}",
+            f"{root.path} has mode {root.mode:04o}, so other users may be able to read every Secret in it",
+            hint(
+                "etcd expects mode 0700 and logs a warning otherwise. Restrict the permissions:",
+                ShellCommand(node.command(f"chmod 700 {root.path}")),
+            ),
             code="data.mode",
         )
 
@@ -402,32 +469,40 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         )
     if inodes is not None and all_inodes and inodes < all_inodes * 0.01:
         yield Found(
-            f"{inodes} of {all_inodes} inodes are free under {data.directory}",
-            f"No file can be made without one. See what has so many: {node.command(f'df -i {data.directory}')}",
+            f"only {inodes} of {all_inodes} inodes are free on the file system of {data.directory}",
+            hint(
+                "etcd cannot create files without free inodes. Check the inode usage, and find out which files use "
+                "them:",
+                ShellCommand(node.command(f"df -i {data.directory}")),
+            ),
             evidence={"free_inodes": inodes, "total_inodes": all_inodes},
             code="disk.inodes",
             severity=Severity.CRITICAL if has_no_inode else Severity.WARNING,
         )
 
 
-@rule.host(Code("disk.kind", "warning, critical", "Elections, or data that is gone after a reboot.",
-                "A local disk; never NFS, never tmpfs in production.",
-                "The kind of the file system of the data."))  # fmt: skip
+@rule.host(Code("disk.kind", "warning, critical", "Leader elections are frequent, or data is missing after a reboot.",
+                "Use a local disk. Do not use NFS or tmpfs in production.",
+                "The file system type of the data directory."))  # fmt: skip
 def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     disk, data = node.disk, node.data
     if disk is not None and data is not None and disk.filesystem in (*_OVER_NETWORK, *_IN_MEMORY):
         is_lost = disk.filesystem in _IN_MEMORY
         yield Found(
-            f"{data.directory} lies on {disk.filesystem}" + (", which a reboot empties" if is_lost else ""),
-            "etcd needs a local disk of its own that keeps what was synced. See: "
-            f"{node.command(f'findmnt -T {data.directory}')}",
+            f"{data.directory} is on a file system of type {disk.filesystem}"
+            + (", so a reboot deletes its data" if is_lost else ""),
+            hint(
+                "Move the data to a dedicated local disk that persists synced writes. To show the current mount, run:",
+                ShellCommand(node.command(f"findmnt -T {data.directory}")),
+            ),
             severity=Severity.CRITICAL if is_lost else Severity.WARNING,
         )
 
 
-@rule.talos_node(Code("node.disk", "warning, critical", "no space left on device, from etcd or a restore.",
-                      "etcd ends where it cannot write. A restore needs room for the snapshot and for what is made of it.",
-                      "Mounts: what is free where etcd's data lies, and how large that is."))  # fmt: skip
+@rule.talos_node(Code("node.disk", "warning, critical", "etcd or a restore reports \"no space left on device\".",
+                      "Free disk space. etcd exits if it cannot write. A restore needs space for both the snapshot "
+"and the restored data.",
+                      "The size and free space of the mounts that hold etcd's data."))  # fmt: skip
 def talos_room(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     largest = max((n.status.value.db_size_bytes for n in seen.nodes if n.status.value), default=0)
     mounts = {mount.mounted_on: mount for mount in node.mounts.value or () if mount.size_bytes}
@@ -435,19 +510,22 @@ def talos_room(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     for mount in places:
         if mount.available_bytes < mount.size_bytes * 0.05:
             yield Found(
-                f"{mount.mounted_on} has {mount.available_bytes >> 20} MiB free",
-                "Make room before etcd cannot write any more (images and logs, never etcd's own files): "
-                f"{talosctl(node.host, 'usage', mount.mounted_on, '--depth', '2')}",
+                f"{mount.mounted_on} has only {mount.available_bytes >> 20} MiB free",
+                hint(
+                    "Free disk space before etcd's writes fail. Delete images and logs. Do not delete etcd's files. "
+                    "To show the disk usage, run:",
+                    ShellCommand(talosctl(node.host, "usage", mount.mounted_on, "--depth", "2")),
+                ),
                 evidence={"available_bytes": mount.available_bytes, "size_bytes": mount.size_bytes},
                 about=mount.mounted_on,
                 severity=Severity.CRITICAL if mount.available_bytes < _ROOM_TO_WRITE else Severity.WARNING,
             )
     for short in shortages(node, source_bytes=largest, is_wiped=bool(node.has_data)):
         yield Found(
-            f"{short.mounted_on} is too small for a restore: it would have {short.free_bytes >> 20} MiB free, and "
-            f"{short.needed_bytes >> 20} MiB are needed",
-            "A recovery takes another node with more room, if there is one. Else make the partition larger, or the database "
-            "smaller: etcd-dr docs runbooks/space",
+            f"{short.mounted_on} is too small for a restore: {short.needed_bytes >> 20} MiB required, "
+            f"{short.free_bytes >> 20} MiB available",
+            "A recovery uses another node if one has enough disk space. Otherwise, enlarge the partition or reduce "
+            "the database size. See `etcd-dr docs runbooks/space`.",
             evidence={"free_bytes": short.free_bytes, "database_bytes": largest},
             about=f"restore on {short.mounted_on}",
         )

@@ -20,26 +20,35 @@ from etcd_dr.domain.nodes.etcd import parse_flags
 from etcd_dr.domain.nodes.platforms import talosctl, wipe_etcd
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
 from etcd_dr.domain.nodes.talos import TalosReport, items, mapping
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import count, for_count
+from etcd_dr.hints import ShellCommand, hint
 
 _OFF = ("0", "f", "false")  # strconv.ParseBool
 
 
 @rule.member(Code("member.forces_new_cluster", "warning",
-                  "A member was started with --force-new-cluster, left from a rescue: its next start ends all others.",
-                  "Take the flag out now; `etcd-dr doctor` names file and line."))  # fmt: skip
+                  "A member still runs with --force-new-cluster from an earlier recovery. Its next restart removes "
+"all other members.",
+                  "Remove the flag now. `etcd-dr doctor` shows the file and the line."))  # fmt: skip
 def forces_new_cluster(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     flags = parse_flags(endpoint.http.command_line.value or ())
     if flags.get("force-new-cluster", "0").lower() not in _OFF:
         yield Found(
-            "was started with --force-new-cluster: its next start would throw every other member out of the cluster",
-            f"Take the flag out of {seen.commands.settings} now, while all is well. Where it stands: etcd-dr doctor",
+            "the member was started with --force-new-cluster, so its next restart would remove all other members "
+            "from the cluster",
+            hint(
+                f"While the cluster is still healthy, remove the flag from {seen.commands.settings}.",
+                "To find where the flag is set, run:",
+                ShellCommand("etcd-dr doctor"),
+            ),
             evidence={"voters": len(seen.view.members.voters) if seen.view.members else None},
         )
 
 
-@rule.member(Code("members.lists_differ", "warning", "A member shows another member list than the most advanced one.",
-                  "Wait some seconds; if it stays, it is cut off, or was restored apart.", may_pass=True))  # fmt: skip
+@rule.member(Code("members.lists_differ", "warning", "A member's member list differs from the list of the most "
+"up-to-date member.",
+                  "Wait a few seconds. If the problem persists, the member is partitioned or was restored "
+"separately.", may_pass=True))  # fmt: skip
 def lists_differ(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     reference, shown = seen.view.shown, endpoint.members.value
     if reference is None or shown is None:
@@ -47,9 +56,12 @@ def lists_differ(seen: ClusterRound, endpoint: EndpointObservation, _: MemberSta
     here, there = _rows(shown), _rows(reference)
     if here.keys() != there.keys():
         yield Found(
-            "shows another member list than the most advanced member",
-            "It should catch up within seconds; if it stays, it is cut off or was restored apart: "
-            + seen.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table"),
+            "the member list on this member differs from the list on the most up-to-date member",
+            hint(
+                "The member should catch up within seconds. If it does not, it is partitioned or was restored "
+                "separately. To show its member list, run:",
+                ShellCommand(seen.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
+            ),
             evidence={
                 "only_here": listing(text for row, text in here.items() if row not in there),
                 "missing_here": listing(text for row, text in there.items() if row not in here),
@@ -69,13 +81,14 @@ def _rows(members: MemberList) -> dict[tuple[int, bool, tuple[str, ...]], str]:
 
 
 @rule.cluster(Code("member.never_started", "warning",
-                   "A member was added and never started; a voter counts towards quorum all the same.",
-                   "Start it, or remove it."))  # fmt: skip
+                   "A member was added but never started. If it is a voting member, it still counts toward quorum.",
+                   "Start the member or remove it."))  # fmt: skip
 def never_started(seen: ClusterRound) -> Iterator[Found]:
     for row in seen.view.listed:
         if not row.has_started:
             yield Found(
-                "was added and never started" + ("" if row.member.is_learner else ", yet it counts towards quorum"),
+                "the member was added but never started"
+                + ("" if row.member.is_learner else ", and it still counts toward quorum"),
                 _start_or_remove(seen, row.member),
                 member=row.label,
                 evidence={"peer_urls": listing(row.member.peer_urls), "is_learner": row.member.is_learner},
@@ -89,37 +102,54 @@ def _start_or_remove(seen: ClusterRound, member: Member) -> str:
     two that start at once wait for each other for ever (server/etcdserver/cluster_util.go,
     getDowngradeEnabledFromRemotePeers).
     """
-    start = f"Start it at {listing(member.peer_urls)} with --initial-cluster-state=existing"
+    start = f"Start the member at {listing(member.peer_urls)} with --initial-cluster-state=existing."
     if sum(not row.has_started for row in seen.view.listed) > 1:
-        start += ", and the next one only when this one serves, since two that join at once wait for each other"
+        start += (
+            " Wait until it serves requests before you start the next member, because two members that join at the "
+            "same time block each other."
+        )
     if seen.quorum.verdict.is_held:
-        return f"{start}, or take it away again: {seen.commands.remove_member(id_text(member.id))}"
+        return hint(
+            start, "Alternatively, remove the member:", ShellCommand(seen.commands.remove_member(id_text(member.id)))
+        )
     may_vote = [row for row in seen.view.listed if not row.member.is_learner and (row.seen or not row.has_started)]
     if member.is_learner or len(may_vote) < (seen.quorum.needed or 0):
-        return "It does not bring the quorum back, which comes first: etcd-dr recover assess"
-    return (
-        f"{start}: that brings the quorum back. If no machine has that address, say so with --lost and its name there, and "
-        "a new cluster keeps the data: etcd-dr recover assess"
+        return hint(
+            "Starting this member would not restore quorum. Restore quorum first. List the recovery methods:",
+            ShellCommand("etcd-dr recover assess"),
+        )
+    return hint(
+        f"{start} This restores quorum.",
+        "If no machine has that address, you can rebuild the cluster from the existing data. Run this command with "
+        "--lost and the member name that it shows:",
+        ShellCommand("etcd-dr recover assess"),
     )
 
 
-@rule.cluster(Code("member.not_listed", "warning", "A process runs as a member that was removed.",
-                   "Stop it, and move its data directory aside."))  # fmt: skip
+@rule.cluster(Code("member.not_listed", "warning", "A member was removed from the cluster, but its process is still "
+"running.",
+                   "Stop the process and move its data directory aside."))  # fmt: skip
 def not_listed(seen: ClusterRound) -> Iterator[Found]:
     for endpoint, status in seen.view.statuses:
         if seen.view.members is not None and seen.view.members.by_id(status.member_id) is None:
             yield Found(
-                "runs as a member that the newest member list does not have: it was removed and not stopped",
-                "Stop its process and move its data directory aside; the list that counts: "
-                + seen.commands.etcdctl(seen.view.members_from or endpoint.endpoint, "member", "list", "-w", "table"),
+                "the member was removed from the cluster, but its process is still running",
+                hint(
+                    "Stop the process and move its data directory aside. To show the current member list, run:",
+                    ShellCommand(
+                        seen.commands.etcdctl(
+                            seen.view.members_from or endpoint.endpoint, "member", "list", "-w", "table"
+                        )
+                    ),
+                ),
                 member=endpoint.endpoint,
                 evidence={"member_id": id_text(status.member_id), "compared_with": seen.view.members_from},
             )
 
 
-@rule.cluster(Code("member.learner", "info", "A learner has no vote.", "Promote it once it has caught up."),
-              Code("member.learner_stuck", "warning", "A member is a learner for 15 minutes or longer.",
-                   "Promote it, or see why it does not catch up."))  # fmt: skip
+@rule.cluster(Code("member.learner", "info", "A member is a learner and does not vote.", "Promote the learner after it has caught up."),
+              Code("member.learner_stuck", "warning", "A member has been a learner for 15 minutes or longer.",
+                   "Promote the learner, or find out why it does not catch up."))  # fmt: skip
 def learner(seen: ClusterRound) -> Iterator[Found]:
     readings = [metrics for endpoint in seen.view.answering if (metrics := endpoint.http.metrics.value) is not None]
     disputed = {each.member.id for each in seen.view.disputed}
@@ -131,7 +161,9 @@ def learner(seen: ClusterRound) -> Iterator[Found]:
         waited = (seen.now - since).total_seconds()
         is_stuck = waited >= seen.thresholds.learner_stuck_seconds
         yield Found(
-            f"has been a learner for {waited / 60:.0f} minutes" if is_stuck else "is a learner and has no vote",
+            f"the member has been a learner for {count(round(waited / 60), 'minute')}"
+            if is_stuck
+            else "the member is a learner and does not vote",
             seen.commands.promote(id_text(row.member.id)),
             member=row.label,
             evidence={
@@ -144,27 +176,36 @@ def learner(seen: ClusterRound) -> Iterator[Found]:
 
 
 @rule.cluster(Code("member.never_votes", "warning",
-                   "The member list calls a member a voter, and it is a learner: its address was changed before it was promoted.",
-                   "It cannot be promoted any more. Remove it, move its data directory aside, and let it join anew.",
-                   "The member list against the member's metrics, and against raft's configuration in databases.", may_pass=True))  # fmt: skip
+                   "A learner is listed as a voting member, because its address was changed before it was promoted.",
+                   "The member can no longer be promoted. Remove it, move its data directory aside, and add it again.",
+                   "The member list, compared with the member's metrics and with the raft configuration in the "
+"databases.", may_pass=True))  # fmt: skip
 def never_votes(seen: ClusterRound) -> Iterator[Found]:
     for each in seen.view.disputed:
         if each.never_votes:
-            member_id, way_out = id_text(each.member.id), "The quorum comes first: etcd-dr recover assess"
+            member_id, way_out = (
+                id_text(each.member.id),
+                hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr recover assess")),
+            )
             if seen.quorum.verdict.is_held:
-                by_hand = f"{seen.commands.remove_member(member_id)}. {seen.commands.join_anew()}"
-                way_out = f"A recovery replaces it: etcd-dr recover plan. By hand, remove it by its id: {by_hand}"
+                by_hand = hint(ShellCommand(seen.commands.remove_member(member_id)), seen.commands.join_anew())
+                way_out = hint(
+                    "Replace the member with a recovery:",
+                    ShellCommand("etcd-dr recover plan"),
+                    "To replace it manually instead, remove it by ID and then add it again:",
+                    by_hand,
+                )
             yield Found(
-                f"is a voter in the member list and never votes: {_WITNESSES[each.witness]}",
-                f"It cannot be promoted any more, and does not count towards the quorum. {way_out}",
+                f"the member is listed as a voting member but never votes: {_WITNESSES[each.witness]}",
+                hint("The member can no longer be promoted and does not count toward quorum.", way_out),
                 member=each.member.label,
                 evidence={"member_id": member_id, "member_list": "voter", each.witness.value: "learner"},
             )
 
 
 _WITNESSES = {
-    VoteWitness.METRICS: "its own metric etcd_server_is_learner says that it is a learner",
-    VoteWitness.DATABASE: "raft's configuration in a database has it as a learner",
+    VoteWitness.METRICS: "its etcd_server_is_learner metric shows that it is a learner",
+    VoteWitness.DATABASE: "the raft configuration in a database lists it as a learner",
 }
 
 
@@ -182,14 +223,15 @@ def _learner_since(seen: ClusterRound, member_id: int) -> datetime:
 
 
 @rule.cluster(Code("member.unwatched", "warning, info",
-                   "A member that no endpoint leads to; `info` where it answers on its own machine only.",
-                   "Add its URL to `etcd.endpoints`, or look from its own machine."))  # fmt: skip
+                   "No configured endpoint points to a member. The severity is `info` if the member is reachable "
+"only from its own host.",
+                   "Add the member's client URL to `etcd.endpoints`, or run the check on the member's host."))  # fmt: skip
 def unwatched(seen: ClusterRound) -> Iterator[Found]:
     out_of_reach = [row for row in seen.view.listed if row.is_out_of_reach and row.has_started]
     if out_of_reach:
         yield Found(
             f"{listing(sorted(row.label for row in out_of_reach))}: {OUT_OF_REACH}",
-            "Look from there, too: etcd-dr health",
+            hint("Also run the check on the host of each of these members:", ShellCommand("etcd-dr health")),
             evidence={"client_urls": listing({url: None for row in out_of_reach for url in row.member.client_urls})},
             severity=Severity.INFO,
         )
@@ -197,16 +239,16 @@ def unwatched(seen: ClusterRound) -> Iterator[Found]:
         if row.seen is None and not row.tried and row.has_started and row not in out_of_reach:
             urls = listing(row.member.client_urls)
             yield Found(
-                "is a member, but no endpoint that could be asked leads to it",
-                f"Add its client URL to etcd.endpoints: {urls or 'it advertises none'}",
+                "the member is not monitored, because no queried endpoint points to it",
+                f"Add the member's client URL to etcd.endpoints ({urls or 'the member does not advertise one'}).",
                 member=row.label,
                 evidence={"client_urls": urls, "is_learner": row.member.is_learner},
             )
 
 
-@rule.hosts(Code("member.no_node", "warning", "A member that no node stands for counts towards quorum.",
-                 "Remove it by its id, once it is sure that its node is gone.",
-                 "The member list against the nodes' ids, peer URLs and names."))  # fmt: skip
+@rule.hosts(Code("member.no_node", "warning", "A member has no matching node but still counts toward quorum.",
+                 "After you confirm that the node is permanently gone, remove the member by ID.",
+                 "The member list, compared with each node's member ID, peer URLs and name."))  # fmt: skip
 def members_without_nodes(seen: HostsObservation) -> Iterator[Found]:
     if any(node.etcd is None for node in seen.nodes):
         return  # the node that could not be read may be the one
@@ -218,32 +260,44 @@ def members_without_nodes(seen: HostsObservation) -> Iterator[Found]:
     for member in seen.members:
         member_id = id_text(member.id)
         if member.id not in on_nodes and not any(f"({member_id})" in str(each) for each in left):
-            vote = "It is a learner and has no vote yet" if member.is_learner else "It counts towards quorum"
-            way_out = f"remove it by its id, never by a name: etcdctl member remove {member_id}"
+            vote = (
+                "The member is a learner and does not vote yet"
+                if member.is_learner
+                else "The member counts toward quorum"
+            )
+            way_out = hint(
+                "If the node is permanently gone, remove the member by ID, not by name:",
+                ShellCommand(f"etcdctl member remove {member_id}"),
+            )
             if seen.has_quorum is False:
-                way_out = (
-                    "no member can be removed while the quorum is lost, see what brings it back: etcd-dr recover assess"
+                way_out = hint(
+                    "If the node is permanently gone, restore quorum first, because members cannot be removed "
+                    "without quorum. List the recovery methods:",
+                    ShellCommand("etcd-dr recover assess"),
                 )
             yield Found(
-                f"the member {member.label} ({member_id}) runs on none of these nodes",
-                f"{vote}. If the node exists, add it to control_plane.nodes. If it is gone for good: {way_out}",
+                f"member {member.label} ({member_id}) does not run on any of the inspected nodes",
+                hint(f"{vote}. If its node exists, add the node to control_plane.nodes.", way_out),
                 member=member.label,
                 evidence={"peer_urls": listing(member.peer_urls), "is_learner": member.is_learner},
             )
 
 
-@rule.host(Code("node.no_member", "warning", "A node runs an etcd that is no member.",
-                "It joins anew through a recovery plan, its old data set aside.",
-                "The member list against the nodes' ids, peer URLs and names."))  # fmt: skip
+@rule.host(Code("node.no_member", "warning", "A node runs an etcd instance that is not a cluster member.",
+                "Rejoin the node with a recovery plan, which moves its old data aside.",
+                "The member list, compared with each node's member ID, peer URLs and name."))  # fmt: skip
 def node_without_member(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if not seen.members or node.etcd is None or not node.etcd.settings or seen.member_of(node) is not None:
         return
     has_data = node.data is not None and not node.data.is_empty
     yield Found(
-        f"this node starts an etcd ({node.etcd.member_name}) that is no member"
-        + (", and has data of a member that was removed" if has_data else ""),
-        "It was removed, or never added. Let it join anew: etcd-dr recover plan"
-        + (". Its old data must be set aside first, which the plan does." if has_data else ""),
+        f"etcd on this node ({node.etcd.member_name}) is not a cluster member"
+        + (" and has the data of a removed member" if has_data else ""),
+        hint(
+            "The member was removed or never added. Plan a recovery to join the node to the cluster:",
+            ShellCommand("etcd-dr recover plan"),
+            "The old data must be moved aside first. The plan includes that step." if has_data else "",
+        ),
         evidence={
             "peer_urls": listing(node.etcd.urls("initial-advertise-peer-urls")) or None,
             "member_id": id_text(node.data.member_id) if node.data and node.data.member_id else None,
@@ -251,9 +305,9 @@ def node_without_member(seen: HostsObservation, node: NodeReport) -> Iterator[Fo
     )
 
 
-@rule.talos(Code("talos.nodes_unseen", "info", "The doctor shows fewer nodes than there are.",
-                 "A talosconfig often names one node. Name all of them with --nodes, or in talos.nodes.",
-                 "The member list against the nodes that were asked."))  # fmt: skip
+@rule.talos(Code("talos.nodes_unseen", "info", "`etcd-dr doctor` shows only some of the control-plane nodes.",
+                 "A talosconfig often lists only one node. Specify all nodes with --nodes or in talos.nodes.",
+                 "The member list, compared with the inspected nodes."))  # fmt: skip
 def nodes_unseen(seen: TalosObservation) -> Iterator[Found]:
     others = [m for m in seen.membership if seen.node_of(m) is None]
     if not seen.is_whole or not others or not seen.answering:
@@ -261,29 +315,38 @@ def nodes_unseen(seen: TalosObservation) -> Iterator[Found]:
     asked = [node.host for node in seen.nodes]
     hosts = [urlsplit(url).hostname or "" for m in others for url in m.peer_urls[:1]]
     yield Found(
-        f"{len(others)} of {len(seen.membership)} members run on nodes that were not looked at: "
+        (
+            f"{len(others)} of {count(len(seen.membership), 'member')} "
+            f"{for_count(len(others), 'runs on a node that was', 'run on nodes that were')} not inspected: "
+        )
         + listing(map(_label_of, others)),
-        "Name all control plane nodes, each by its own address: "
-        f"etcd-dr doctor --nodes {','.join(dict.fromkeys([*asked, *hosts]))}",
+        hint(
+            "Specify every control-plane node by its own address:",
+            ShellCommand(f"etcd-dr doctor --nodes {','.join(dict.fromkeys([*asked, *hosts]))}"),
+        ),
         evidence={"looked_at": listing(asked)},
     )
 
 
-@rule.talos(Code("etcd.member_count", "warning", "More than five members; an even number is `quorum.even_voters` now.",
-                 "Every write waits for a majority of them. Have three or five.", "EtcdMemberList."))  # fmt: skip
+@rule.talos(Code("etcd.member_count", "warning", "The cluster has more than five members. An even number of members "
+"is reported as `quorum.even_voters`.",
+                 "Run three or five members, because every write waits for a majority.", "EtcdMemberList."))  # fmt: skip
 def member_count(seen: TalosObservation) -> Iterator[Found]:
     voters = sum(not m.is_learner for m in seen.membership)
     if seen.has_quorum is not False and voters > 5 and voters % 2:
         yield Found(
-            f"{voters} voters make every write wait for {voters // 2 + 1}",
-            "Three or five control plane nodes are right: remove one with: talosctl -n NODE reset --graceful",
+            f"the cluster has {voters} voting members, so every write waits for {voters // 2 + 1} of them",
+            hint(
+                "Run three or five control-plane nodes. To remove and wipe a node, run:",
+                ShellCommand("talosctl -n NODE reset --graceful"),
+            ),
             evidence={"voters": voters},
         )
 
 
-@rule.talos(Code("etcd.ghost", "warning", "A member that no node stands for counts towards quorum.",
-                 "Remove it by its id; never by a name, which several may share.",
-                 "Peer URLs against the addresses that discovery knows."))  # fmt: skip
+@rule.talos(Code("etcd.ghost", "warning", "A member has no matching node but still counts toward quorum.",
+                 "Remove the member by ID. Do not remove it by name, because several members can have the same name.",
+                 "The peer URLs, compared with the addresses from cluster discovery."))  # fmt: skip
 def ghosts(seen: TalosObservation) -> Iterator[Found]:
     """A member on an address that no control plane node has: left over from a node that was replaced
     or re-addressed."""
@@ -297,21 +360,29 @@ def ghosts(seen: TalosObservation) -> Iterator[Found]:
         hosts = {urlsplit(url).hostname for url in member.peer_urls}
         if hosts and not hosts & known:
             yield Found(
-                f"member {_label_of(member)} is on no control plane node",
-                "No member can be removed while the quorum is lost. See what brings it back: etcd-dr recover assess"
+                f"member {_label_of(member)} does not run on any control-plane node",
+                hint(
+                    "Restore quorum first, because members cannot be removed without quorum. List the recovery "
+                    "methods:",
+                    ShellCommand("etcd-dr recover assess"),
+                )
                 if seen.has_quorum is False
-                else "If its node is gone for good, remove it by its id: "
-                + talosctl(asked, "etcd", "remove-member", id_text(member.id)),
+                else hint(
+                    "If the member's node is permanently gone, remove the member by ID:",
+                    ShellCommand(talosctl(asked, "etcd", "remove-member", id_text(member.id))),
+                ),
                 evidence={"peer_urls": listing(member.peer_urls)},
                 about=id_text(member.id),
             )
 
 
 @rule.talos(Code("etcd.learner", "info, warning",
-                 "A third node does not come up; rpc not supported for learner; too many learner members.",
-                 "Talos tries to promote for ten minutes after joining, and never after a reboot "
-                 "(siderolabs/talos#13710). Remove a stuck one by its id and wipe its EPHEMERAL partition; it joins anew.",
-                 "Learners in EtcdMemberList, and since when their service runs."))  # fmt: skip
+                 "A third node does not come up, or etcd reports \"rpc not supported for learner\" or \"too many "
+"learner members\".",
+                 "Talos tries to promote a learner for ten minutes after it joins, and never after a reboot "
+"(siderolabs/talos#13710). Remove a stuck learner by ID and wipe its EPHEMERAL partition. The node "
+"then joins again.",
+                 "The learners in EtcdMemberList, and how long their etcd service has been running."))  # fmt: skip
 def talos_learner(seen: TalosObservation) -> Iterator[Found]:
     """Talos promotes a learner for ten minutes after it joined and never again (siderolabs/talos#13710)."""
     voter = next((n.host for n in seen.answering if n.status.value and not n.status.value.is_learner), "VOTER")
@@ -323,17 +394,21 @@ def talos_learner(seen: TalosObservation) -> Iterator[Found]:
         started = [event.at for event in service.events if event.at and event.state == "Running"] if service else []
         minutes = (seen.taken_at - started[-1]).total_seconds() / 60 if started else None
         is_stuck = minutes is not None and minutes > 11
-        next_step = (
-            "It is promoted within ten minutes, one learner at a time; the next one waits. Released versions take "
-            "two minutes and more for each (siderolabs/talos#14097). Look again: etcd-dr doctor"
+        next_step = hint(
+            "Wait. Talos promotes learners one at a time, within ten minutes of joining. In released versions, each "
+            "promotion takes two minutes or longer (siderolabs/talos#14097). Then check again:",
+            ShellCommand("etcd-dr doctor"),
         )
         if is_stuck:
             remove = talosctl(voter, "etcd", "remove-member", id_text(member.id))
             wipe = wipe_etcd(node.host, node.wipe_labels) if node else wipe_etcd("NODE")
-            next_step = f"Nothing promotes it any more. Remove it, then wipe its etcd: {remove} && {wipe}"
+            next_step = hint(
+                "Talos will no longer promote this learner. Remove the member, then wipe the etcd data on its node:",
+                ShellCommand(f"{remove} && {wipe}"),
+            )
         since = f" for {count(round(minutes), 'minute')}" if minutes is not None else ""
         yield Found(
-            f"{_label_of(member)} is a learner{since}",
+            f"{_label_of(member)} {'has been' if since else 'is'} a learner{since}",
             next_step,
             member=node.address if node else None,
             evidence={"member_id": id_text(member.id), "minutes": round(minutes) if minutes is not None else None},
@@ -373,7 +448,7 @@ def readdressed(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     member = next((m for m in seen.membership if status and m.id == status.member_id), None)
     if addresses and member is not None and not addresses & {urlsplit(url).hostname for url in member.peer_urls}:
         yield Found(
-            "the node's addresses are not those that its etcd member is known by",
+            "the node's addresses do not match the peer URLs of its etcd member",
             FAULTS[Cause.ADDRESS_CHANGED].on_talos,
             evidence={"advertised": listing(sorted(addresses)), "peer_urls": listing(member.peer_urls)},
         )

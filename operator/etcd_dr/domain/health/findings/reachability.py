@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
@@ -19,21 +20,28 @@ from etcd_dr.domain.health.report import Code, EvidenceValue, Finding, Severity
 from etcd_dr.domain.nodes.platforms import Platform, show_certificate
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
 from etcd_dr.domain.nodes.talos import TalosReport
+from etcd_dr.domain.text import count, for_count
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout, NodeDenied, TlsRefused
+from etcd_dr.hints import ShellCommand, hint
 
 _PEER_MIN_SAMPLES = 20
 
 
 @rule.cluster(Code("access.local_fault", "unknown",
-                   "Members cannot be asked because of this machine: a file that cannot be used, or a client certificate "
-                   "of ours that is not valid now. Said once, and the members are not blamed.",
-                   "Repair the file that is named."))  # fmt: skip
+                   "A problem on this machine prevents etcd-dr from querying the members, such as an unusable file "
+"or a client certificate that is expired or not yet valid. It is reported once, not for each "
+"member.",
+                   "Fix the file that the finding names."))  # fmt: skip
 def local_fault(seen: ClusterRound) -> Iterator[Found]:
     faults = local_faults(seen.observation)
     for failure in dict.fromkeys(faults.values()):
         yield Found(
-            f"members cannot be asked for a reason on this machine: {failure.message}",
-            failure.next_step or "Look at the files of etcd.cacert, etcd.cert and etcd.key: etcd-dr members",
+            f"cannot query the members because of a problem on this machine: {failure.message}",
+            failure.next_step
+            or hint(
+                "Check the files specified in etcd.cacert, etcd.cert and etcd.key, then try again:",
+                ShellCommand("etcd-dr members"),
+            ),
             evidence={
                 "error_code": failure.code,
                 "endpoints": listing(endpoint for endpoint, fault in faults.items() if fault == failure),
@@ -42,11 +50,12 @@ def local_fault(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("member.unreachable", "warning", "A listed member does not answer, or refuses us.",
-                   "By its error_code: start it, look at the stalled host, or compare certificates; nothing where it only "
-                   "waits for a majority."),
-              Code("endpoint.unreachable", "warning", "An endpoint that belongs to no known member does not answer, or refuses us.",
-                   "Start it, or take it out of the configuration."))  # fmt: skip
+@rule.cluster(Code("member.unreachable", "warning", "A listed member does not respond or rejects the connection.",
+                   "Depending on `error_code`, start the member, check its host for a hang, or compare the "
+"certificates. A member that is only waiting for quorum needs no action."),
+              Code("endpoint.unreachable", "warning", "An endpoint that belongs to no known member does not respond "
+"or rejects the connection.",
+                   "Start the member, or remove the endpoint from the configuration."))  # fmt: skip
 def unreachable(seen: ClusterRound) -> Iterator[Found]:
     ours = local_faults(seen.observation)
     for row in seen.view.listed:
@@ -62,7 +71,7 @@ def unreachable(seen: ClusterRound) -> Iterator[Found]:
 def _silent(
     seen: ClusterRound, endpoint: EndpointObservation, *, code: str, label: str, member_id: int | None
 ) -> Found:
-    failure = endpoint.status.failure or Failure("etcd", "was not asked")
+    failure = endpoint.status.failure or Failure("etcd", "the endpoint was not queried")
     certificate, health = endpoint.http.certificate.value, endpoint.http.health.value
     readings = [(other, other.http.metrics.value) for other in seen.view.answering]
     peers = [seen.view.label_of(e) for e, metrics in readings if metrics and metrics.active_peers.get(member_id or 0)]
@@ -75,8 +84,12 @@ def _silent(
     evidence |= {name: said for name, said in told.items() if said}
     if health is not None and NO_LEADER in health.reason:
         return Found(
-            "runs and waits for a majority of the members: without one it refuses every login",
-            "Nothing is wrong with this one: bring the other members back. What is left of each: etcd-dr recover assess",
+            "the member is running and waiting for quorum, and rejects all authentication until then",
+            hint(
+                "This member needs no repair. Bring the other members back online. To see what data each member "
+                "still has, run:",
+                ShellCommand("etcd-dr recover assess"),
+            ),
             member=label,
             evidence=evidence | {"reason": NO_LEADER},
             code=code,
@@ -85,15 +98,19 @@ def _silent(
     if member_id is not None and failure.code == MemberTimeout.code and (fault := _peer_fault(seen, member_id)):
         evidence["peer_certificate"] = fault
         next_step = (
-            f"Its peer certificate {fault}, so that it and the others refuse each other, and it waits for them before it "
-            "answers anyone. Issue it anew by the authority in --peer-trusted-ca-file: etcd-dr docs runbooks/certificates"
+            f"The member's peer certificate {fault}, so it cannot connect to the other members. It does not respond "
+            "to clients until it can. Reissue the certificate from the CA in --peer-trusted-ca-file. See `etcd-dr "
+            "docs runbooks/certificates`."
         )
     if member_id is None and seen.view.listed and all(row.seen for row in seen.view.listed):
-        next_step = (
-            "Every member in the list answers at another URL. Take this one out of etcd.endpoints; if its member was removed "
-            "and is wanted back: etcd-dr recover assess"
+        next_step = hint(
+            "Every listed member responds at another URL. Remove this endpoint from etcd.endpoints. If its member "
+            "was removed and you want it to rejoin, run:",
+            ShellCommand("etcd-dr recover assess"),
         )
-    return Found(f"{failure.what_it_does}: {failure.message}", next_step, member=label, evidence=evidence, code=code)
+    return Found(
+        f"etcd {failure.what_it_does}: {failure.message}", next_step, member=label, evidence=evidence, code=code
+    )
 
 
 def _peer_fault(seen: ClusterRound, member_id: int) -> str:
@@ -108,7 +125,7 @@ def _peer_fault(seen: ClusterRound, member_id: int) -> str:
         return f"is not valid before {own.not_before:%Y-%m-%dT%H:%M:%SZ}"
     authorities = {other.issuer_key_id or other.issuer for other in shown.values()}
     if authorities and (own.issuer_key_id or own.issuer) not in authorities:
-        return f"was signed by another authority ({own.issuer}) than those of the others"
+        return f"was signed by a different CA ({own.issuer}) than the other peer certificates"
     return ""
 
 
@@ -116,22 +133,34 @@ def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
     host = urlsplit(endpoint).hostname or endpoint
     by_hand = commands.see_the_process(endpoint)
     refused = {
-        TlsRefused.code: f"Compare its certificate with the configured CA and ours with its: {show_certificate(endpoint)}",
-        AccessDenied.code: "Check the user, its password and its roles: etcdctl user get NAME",
+        TlsRefused.code: hint(
+            "Check that the configured CA signed the member's certificate, and that the member trusts the client "
+            "certificate. Show the member's certificate:",
+            ShellCommand(show_certificate(endpoint)),
+        ),
+        AccessDenied.code: hint(
+            "Check the user name, the password and the user's roles:", ShellCommand("etcdctl user get NAME")
+        ),
     }
     if failure.code in refused:
         return failure.next_step or refused[failure.code]
     if failure.code == MemberTimeout.code:
-        return (
-            f"On {host}: after a start etcd answers no one before it has found a majority of the members; else the process "
-            f"hangs, its disk stands still, or a firewall drops packets; {by_hand}"
+        return hint(
+            "After a start, etcd does not respond until it has reached a majority of the members. Other possible "
+            "causes are a hung process, a stalled disk, or a firewall that drops packets.",
+            f"Check etcd on {host}:",
+            ShellCommand(by_hand),
         )
-    from_here = ". From here: etcd-dr doctor. By hand" if commands.is_examined else ""
-    return f"On {host}: see whether etcd runs and why it stopped{from_here}: {by_hand}"
+    from_here = (
+        hint("To inspect the nodes from this machine, run:", ShellCommand("etcd-dr doctor"))
+        if commands.is_examined
+        else ""
+    )
+    return hint(f"On {host}, check whether etcd is running and why it stopped:", ShellCommand(by_hand), from_here)
 
 
-@rule.cluster(Code("member.slow", "warning", "A small answer took 1 s or longer.",
-                   "Look at its disk, its CPU and the network.", may_pass=True))  # fmt: skip
+@rule.cluster(Code("member.slow", "warning", "A status request or a linearizable read took 1 s or longer.",
+                   "Check the member's disk, CPU and network.", may_pass=True))  # fmt: skip
 def slow(seen: ClusterRound) -> Iterator[Found]:
     limit = seen.thresholds.slow_round_trip_seconds
     waits = {seen.view.label_of(e): max(_seconds(e.quorum_read), default=0.0) for e in seen.view.answering}
@@ -140,11 +169,13 @@ def slow(seen: ClusterRound) -> Iterator[Found]:
         needed = max(own, waits[label])
         others = listing(other for other, seconds in waits.items() if seconds >= limit and other != label)
         yield Found(
-            f"needed {needed:.1f} s for a small answer"
+            f"the member took {needed:.1f} s to respond to a small request"
             if needed >= limit
-            else f"is the leader, and kept {others} waiting for a small answer, up to {max(waits.values()):.1f} s",
-            "Look for 'apply request took too long' in its log and at its disk and CPU: "
-            + seen.commands.see_the_process(endpoint.endpoint),
+            else f"the leader delayed small requests to {others} by up to {max(waits.values()):.1f} s",
+            hint(
+                "Check the member's disk and CPU, and search its log for 'apply request took too long':",
+                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+            ),
             member=label,
             evidence={
                 "status_seconds": round(own, 3),
@@ -172,8 +203,9 @@ def _seconds(*answers: Answer[Any]) -> list[float]:
     return [answer.seconds for answer in answers if answer.is_known and answer.seconds is not None]
 
 
-@rule.member(Code("member.not_ready", "warning", "A member's own /health or /readyz says no, while quorum is held.",
-                  "Its page `/readyz?verbose` names the check that fails.", may_pass=True))  # fmt: skip
+@rule.member(Code("member.not_ready", "warning", "The cluster has quorum, but a member's /health or /readyz "
+"endpoint reports a failure.",
+                  "Request `/readyz?verbose` from the member to see which check fails.", may_pass=True))  # fmt: skip
 def not_ready(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     """Only where quorum is held: without it no member is ready, and quorum.* says so once for all."""
     health, ready = endpoint.http.health.value, endpoint.http.ready.value
@@ -181,27 +213,34 @@ def not_ready(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus
     is_unhealthy = health is not None and not health.is_healthy and "ALARM" not in health.reason
     if seen.quorum.verdict.is_held and (is_unhealthy or set(failed) - {"non_learner"}):
         yield Found(
-            "says of itself that it is not ready",
-            f"Its own words: curl (with the client certificate) {endpoint.endpoint}/readyz?verbose",
+            "the member reports that it is not ready",
+            hint(
+                "Find out which readiness check fails. If the member uses TLS, add --cacert, --cert and --key:",
+                ShellCommand(f"curl {shlex.quote(f'{endpoint.endpoint}/readyz?verbose')}"),
+            ),
             evidence={"failed_checks": listing(failed), "reason": health.reason if health else ""},
         )
 
 
-@rule.member(Code("access.denied", "warning", "A member refuses us a question.", "Give the user the role root."))  # fmt: skip
+@rule.member(Code("access.denied", "warning", "A member denies a request because the etcd user lacks permission.", "Grant the root role to the user."))  # fmt: skip
 def denied(_: ClusterRound, endpoint: EndpointObservation, __: MemberStatus) -> Iterator[Found]:
     asked = (("member list", endpoint.members), ("read", endpoint.quorum_read), ("alarms", endpoint.alarms))
     refused = listing(name for name, answer in asked if answer.failure_code == AccessDenied.code)
     if refused:
         yield Found(
-            f"refuses us the {refused}",
-            "Give the user of etcd-dr the role root (a snapshot needs it): etcdctl user grant-role NAME root",
+            f"the member denied permission for these requests: {refused}",
+            hint(
+                "Grant the root role to the user that etcd-dr connects as. Snapshots require that role:",
+                ShellCommand("etcdctl user grant-role NAME root"),
+            ),
             evidence={"refused": refused},
         )
 
 
 @rule.cluster(Code("metrics.unread", "info",
-                   "Members answer, and their /metrics was not read: nothing was looked at that only it tells.",
-                   "Look from the member's own machine, or name the place of its pages in `health.http_urls`."))  # fmt: skip
+                   "The members respond, but their /metrics endpoint could not be read. Checks that depend on "
+"metrics were skipped.",
+                   "Run the check on the member's host, or set the metrics URL in `health.http_urls`."))  # fmt: skip
 def metrics_unread(seen: ClusterRound) -> Iterator[Found]:
     """etcd may serve its pages elsewhere, often on its own machine alone (--listen-client-http-urls,
     --listen-metrics-urls)."""
@@ -210,10 +249,14 @@ def metrics_unread(seen: ClusterRound) -> Iterator[Found]:
         url, tells_quota = without[0].endpoint, all(status.db_quota_bytes for _, status in seen.view.statuses)
         page = f"http://{urlsplit(url).hostname}:2381"
         yield Found(
-            f"{'' if tells_quota else 'quota, '}disks and the ways between members were not looked at: "
-            f"no /metrics at the client {'URL' if len(without) == 1 else 'URLs'} of {listing(map(seen.view.label_of, without))}",
-            "etcd names its place in --listen-metrics-urls. Where that answers only on the member's own machine, run etcd-dr health "
-            f'there; else set it, such as: health.http_urls: {{"{url}": "{page}"}}',
+            f"{'' if tells_quota else 'quota, '}disk and peer network checks were skipped: cannot read /metrics at "
+            f"the client {for_count(len(without), 'URL', 'URLs')} of {listing(map(seen.view.label_of, without))}",
+            hint(
+                "etcd serves metrics at the address in --listen-metrics-urls. Set that address in the "
+                f'configuration, for example `health.http_urls: {{"{url}": "{page}"}}`.',
+                "If the address is reachable only from the member's host, run this command on that host:",
+                ShellCommand("etcd-dr health"),
+            ),
             evidence={"error_code": without[0].http.metrics.failure_code},
         )
 
@@ -223,12 +266,13 @@ def with_places_of_pages(seen: HostsObservation, found: Finding) -> Finding:
     if found.code != "metrics.unread":
         return found
     places = [(node, url) for node in seen.nodes if node.etcd for url in node.etcd.urls("listen-metrics-urls")[:1]]
-    said = "; ".join(f"{node.name}: {node.command(f'curl -s {url}/metrics')}" for node, url in places)
-    return replace(found, next_step=f"See them on the nodes. {said}") if said else found
+    commands = [ShellCommand(node.command(f"curl -s {url}/metrics")) for node, url in places]
+    return replace(found, next_step=hint("Read the metrics on the nodes:", *commands)) if commands else found
 
 
-@rule.member(Code("peer.disconnected", "warning", "A member has no stream to another one that answers us.",
-                  "Look at the network and the peer certificates between the two.", may_pass=True))  # fmt: skip
+@rule.member(Code("peer.disconnected", "warning", "A member has no peer connection to another member, although both "
+"respond to etcd-dr.",
+                  "Check the network and the peer certificates between the two members.", may_pass=True))  # fmt: skip
 def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     """A peer stream that is down between two members that both answer us: their network, not ours."""
     metrics = endpoint.http.metrics.value
@@ -240,18 +284,23 @@ def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         listed = seen.view.members.by_id(peer) if seen.view.members else None
         urls = listing(listed.peer_urls) if listed else "its peer URL"
         yield Found(
-            f"has no stream to {label}, though both answer here",
-            f"The others look for {label} at {urls}. See whether it has another address now, which a recovery would tell them: "
-            "etcd-dr recover assess. Else see from this member's node whether that name or address leads there, and look at "
-            f"the peer certificates between the two: {seen.commands.see_the_process(endpoint.endpoint)}",
+            f"the member has no peer connection to {label}, although both respond to this machine",
+            hint(
+                f"The other members connect to {label} at {urls}. Check whether its address has changed. If so, a "
+                "recovery can update the address:",
+                ShellCommand("etcd-dr recover assess"),
+                "Otherwise, check that the address is reachable from this member's node, and check the peer "
+                "certificates of both members. Start with this member's log:",
+                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+            ),
             evidence={"peer": label, "peer_urls": urls if listed else None, "disconnects": metrics.peer_disconnects},
             about=label,
         )
 
 
 @rule.cluster(Code("peer.slow", "warning",
-                   "The 99th percentile of the round trip between two members is over 150 ms.",
-                   "Look at the network between the two.", may_pass=True))  # fmt: skip
+                   "The 99th percentile of the round-trip time between two members exceeds 150 ms.",
+                   "Check the network between the two members.", may_pass=True))  # fmt: skip
 def peer_slow(seen: ClusterRound) -> Iterator[Found]:
     """Each way is measured from both ends: the member that most slow ways lead to is named once, for all of them."""
     ways = [way for endpoint in seen.view.answering for way in _slow_ways(seen, endpoint)]
@@ -266,11 +315,13 @@ def peer_slow(seen: ClusterRound) -> Iterator[Found]:
         slowest = max(of_it, key=lambda way: way.p99)
         peers = listing(sorted(ends[worst]))
         yield Found(
-            f"needed up to {slowest.p99:g} s to reach {peers} since its start"
+            f"the p99 round-trip time to {peers} was up to {slowest.p99:g} s, measured since etcd started"
             if slowest.is_since_start
-            else f"needs up to {slowest.p99:g} s to reach {peers}",
-            (HOW_IT_IS_NOW if slowest.is_since_start else "")
-            + "Look at the network between the nodes: ping, and mtr, on the peer addresses.",
+            else f"the p99 round-trip time to {peers} is up to {slowest.p99:g} s",
+            hint(
+                HOW_IT_IS_NOW if slowest.is_since_start else "",
+                "Check the network between the nodes by running `ping` and `mtr` against the peer addresses.",
+            ),
             member=worst,
             evidence={"peer": peers, "p99_at_most_seconds": slowest.p99, "samples": slowest.samples},
             about=peers,
@@ -303,21 +354,27 @@ def _round_trips(peer: int, metrics: MemberMetrics) -> Histogram:
 
 
 @rule.member(Code("member.applied_lag", "warning, critical",
-                  "1000 (5000) entries are committed and not applied; at 5000 etcd refuses requests.",
-                  "A slow disk, or one very large request.", may_pass=True))  # fmt: skip
+                  "A member has at least 1000 (critical: 5000) committed entries that it has not applied. At 5000, "
+"etcd rejects requests.",
+                  "Check for a slow disk or a very large request.", may_pass=True))  # fmt: skip
 def applied_lag(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     lag = status.raft_index - status.raft_applied_index
     if lag >= seen.thresholds.applied_lag_warning:
         yield Found(
-            f"has {lag} committed entries that it did not apply; at 5000 it refuses requests",
-            f"It is busy with something long or its disk is slow: {seen.commands.see_the_process(endpoint.endpoint)}",
+            f"the member has not applied {count(lag, 'committed entry', 'committed entries')}; at 5000, etcd rejects "
+            "requests",
+            hint(
+                "The member is busy with a long-running request, or its disk is slow. Check its log:",
+                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+            ),
             evidence={"raft_index": status.raft_index, "raft_applied_index": status.raft_applied_index},
             severity=Severity.CRITICAL if lag >= seen.thresholds.applied_lag_critical else Severity.WARNING,
         )
 
 
-@rule.cluster(Code("member.revision_lag", "warning", "A member is 10,000 revisions behind the newest one.",
-                   "Let it catch up before anything else.", may_pass=True))  # fmt: skip
+@rule.cluster(Code("member.revision_lag", "warning", "A member is at least 10,000 revisions behind the most "
+"up-to-date member.",
+                   "Let the member catch up before you make other changes.", may_pass=True))  # fmt: skip
 def revision_lag(seen: ClusterRound) -> Iterator[Found]:
     """Where most are behind the leader, it is named, and not each of them."""
     newest, ahead = max(seen.view.statuses, key=lambda each: each[1].revision, default=(None, None))
@@ -328,25 +385,32 @@ def revision_lag(seen: ClusterRound) -> Iterator[Found]:
     if ahead.is_leader and 1 < len(behind) > len(lags) // 2:
         names = listing(seen.view.label_of(endpoint) for _, endpoint, _ in behind)
         yield Found(
-            f"is the leader, and {names} are up to {max(lag for lag, *_ in behind)} revisions behind it",
-            "Either it sends too slowly, or they have just joined and catch up. Let them, and see what its log says: "
-            + seen.commands.see_the_process(newest.endpoint),
+            f"{names} are up to {count(max(lag for lag, *_ in behind), 'revision')} behind this member, which is the "
+            "leader",
+            hint(
+                "Either the leader replicates too slowly, or the followers joined recently and are catching up. "
+                "Wait for them to catch up, and check the leader's log:",
+                ShellCommand(seen.commands.see_the_process(newest.endpoint)),
+            ),
             member=seen.view.label_of(newest),
             evidence={"revision": min(revision for *_, revision in behind), "newest_revision": ahead.revision},
         )
         return
     for lag, endpoint, revision in behind:
         yield Found(
-            f"is {lag} revisions behind the newest member",
-            "See whether it is receiving a snapshot or is cut off, and let it catch up first: "
-            + seen.commands.see_the_process(endpoint.endpoint),
+            f"the member is {count(lag, 'revision')} behind the most up-to-date member",
+            hint(
+                "Let the member catch up before you make other changes. Check its log to see whether it is "
+                "receiving a snapshot or is partitioned:",
+                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+            ),
             member=seen.view.label_of(endpoint),
             evidence={"revision": revision, "newest_revision": ahead.revision},
         )
 
 
-@rule.member(Code("proposals.failing", "warning", "Five or more writes failed to be agreed on within 15 minutes.",
-                  "Look for elections and lost quorum in that time."))  # fmt: skip
+@rule.member(Code("proposals.failing", "warning", "Five or more raft proposals (writes) failed within 15 minutes.",
+                  "Check for leader elections and quorum loss during that period."))  # fmt: skip
 def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     window = seen.thresholds.failed_proposals_window_seconds
     earlier = seen.oldest_within(endpoint, window)
@@ -356,22 +420,27 @@ def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
     failed = increase(metrics.proposals_failed, before.proposals_failed) or 0.0
     if failed >= seen.thresholds.failed_proposals:
         yield Found(
-            f"{failed:.0f} writes failed to be agreed on within {window / 60:.0f} minutes",
-            f"Look for elections and lost quorum in that time: {seen.commands.see_the_process(endpoint.endpoint)}",
+            f"{count(round(failed), 'raft proposal')} failed within {count(round(window / 60), 'minute')}",
+            hint(
+                "Check the log for leader elections and quorum loss during that period:",
+                ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
+            ),
             evidence={"failed": failed, "pending": metrics.proposals_pending, "window_seconds": window},
         )
 
 
 @rule.host(
-    Code("host.incomplete", "warning", "The login works, and a command hangs.",
-         "A disk that hangs or a container runtime that does not answer. A node in that state is as good as down.",
-         "Questions one after the other; what was answered before the silence is kept."),
-    Code("host.denied", "warning", "ssh or sudo refuses.",
-         "Let the key in, or log in as root. A host key that changed is never accepted for you.",
-         "The login, the host key, and sudo without a password."),
-    Code("host.unreachable", "warning, critical", "ssh hangs, or says connection refused.",
-         "Bring the node up. A node that pings and does not answer ssh is usually out of memory or waits for its disk.",
-         "A login by your own ssh, with the deadline of --timeout."),
+    Code("host.incomplete", "warning", "The login succeeds, but a command hangs.",
+         "Check for a stalled disk or an unresponsive container runtime. Treat a node in this state as down.",
+         "A sequence of commands on the node. Results from before the hang are kept."),
+    Code("host.denied", "warning", "ssh or sudo denies access.",
+         "Authorize your SSH key on the node, or log in as root. etcd-dr never accepts a changed host key "
+"automatically.",
+         "The login, the host key, and passwordless sudo."),
+    Code("host.unreachable", "warning, critical", "ssh hangs or reports \"connection refused\".",
+         "Bring the node back online. A node that responds to ping but not to ssh is usually out of memory or "
+"blocked on disk I/O.",
+         "A login with your ssh client, limited by --timeout."),
 )  # fmt: skip
 def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     failure = node.failure
@@ -379,21 +448,26 @@ def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found
         return
     if node.answers and failure.code != NodeDenied.code:
         yield Found(
-            f"the node stopped answering{f' when asked for {node.silent_at}' if node.silent_at else ''}: "
+            f"the node stopped responding{f' during the check of {node.silent_at}' if node.silent_at else ''}: "
             f"{failure.message}",
-            f"Something hangs there, usually a disk or the container runtime. Look: "
-            f"{node.command('uptime; ps -eo stat,pid,args | grep ^D')}. Then with more time: etcd-dr doctor "
-            f"--timeout 30s --node {node.name}",
+            hint(
+                "The usual cause is a stalled disk or a hung container runtime. Check the node for blocked processes:",
+                ShellCommand(node.command("uptime; ps -eo stat,pid,args | grep ^D")),
+                "Then try again with a longer timeout:",
+                ShellCommand(f"etcd-dr doctor --timeout 30s --node {node.name}"),
+            ),
             evidence={"silent_at": node.silent_at or None},
             code="host.incomplete",
         )
     elif failure.code == NodeDenied.code:
         evidence = {"place": node.place}
-        yield Found(f"the node refuses us: {failure.message}", failure.next_step, evidence=evidence, code="host.denied")
+        yield Found(
+            f"the node denied access: {failure.message}", failure.next_step, evidence=evidence, code="host.denied"
+        )
     else:
         yield Found(
-            f"the node does not answer: {failure.message}",
-            f"See whether it is up, by its console if need be. {failure.next_step}".strip(),
+            f"the node is not responding: {failure.message}",
+            hint("Check whether the node is up. Use its console if necessary.", failure.next_step),
             evidence={"place": node.place, "error_code": failure.code},
             code="host.unreachable",
             severity=Severity.WARNING if seen.answering else Severity.CRITICAL,
@@ -401,38 +475,47 @@ def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found
 
 
 @rule.talos_machine(
-    Code("talos.unreachable", "warning, critical", "talosctl hangs or says connection refused for a node.",
-         "Bring the node up, or open the port. Never use the VIP as an address for Talos: it goes with etcd's quorum.",
-         "A connection to port 50000 of each node's own address, and the call Version."),
-    Code("talos.tls", "critical", "x509: certificate signed by unknown authority, or a handshake that is refused.",
-         "Use the talosconfig of this cluster and this generation of it. A node without configuration (maintenance) "
-         "shows a certificate of its own: apply its configuration first.",
-         "The TLS handshake, and our certificate's dates.")
+    Code("talos.unreachable", "warning, critical", "talosctl hangs or reports \"connection refused\" for a node.",
+         "Bring the node back online, or open the port. Do not use the VIP as a Talos endpoint, because the VIP "
+"goes down when etcd loses quorum.",
+         "A connection to port 50000 at each node's own address, and the Version API call."),
+    Code("talos.tls", "critical", "talosctl reports \"x509: certificate signed by unknown authority\", or the TLS "
+"handshake is rejected.",
+         "Use the talosconfig that matches the cluster's current CA. A node in maintenance mode presents a "
+"self-signed certificate, so apply its machine configuration first.",
+         "The TLS handshake and the validity period of the client certificate.")
 )  # fmt: skip
 def talos_unreachable(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     failure = node.version.failure or node.status.failure
     if not node.answers and failure is not None:
         is_tls = failure.code == "etcd.tls"
         yield Found(
-            f"the API {failure.what_it_does}: {failure.message}",
-            failure.next_step or f"See whether the node is up and port 50000 reachable: nc -vz {node.host} 50000",
+            f"the Talos API {failure.what_it_does}: {failure.message}",
+            failure.next_step
+            or hint(
+                "Check that the node is up and that port 50000 is reachable:", ShellCommand(f"nc -vz {node.host} 50000")
+            ),
             evidence={"error_code": failure.code},
             code="talos.tls" if is_tls else "talos.unreachable",
             severity=Severity.CRITICAL if is_tls or not seen.answering else Severity.WARNING,
         )
 
 
-@rule.talos(Code("talos.role", "info", "PermissionDenied: not authorized.",
-                 "os:etcd:backup takes snapshots, os:reader looks, os:operator defragments, os:admin recovers.",
-                 "The roles in the client certificate against what each call needs."))  # fmt: skip
+@rule.talos(Code("talos.role", "info", "talosctl reports \"PermissionDenied: not authorized\".",
+                 "Use a role that permits the operation: os:etcd:backup for snapshots, os:reader for inspection, "
+"os:operator for defragmentation, and os:admin for recovery.",
+                 "The roles in the client certificate, compared with the role that each API call requires."))  # fmt: skip
 def talos_role(seen: TalosObservation) -> Iterator[Found]:
     """Said once: what could not be looked at is listed at the end of the report."""
     failures = (node.services.failure for node in seen.nodes)
     denied = next((failure for failure in failures if failure is not None and failure.code == "etcd.denied"), None)
     if denied is not None:
         yield Found(
-            f"little can be looked at with this role: {denied.message}",
-            "Run it with os:reader: talosctl config new --roles os:reader talosconfig. For a snapshot alone, "
-            "os:etcd:backup is enough.",
+            f"most checks were skipped because the Talos role lacks permission: {denied.message}",
+            hint(
+                "Use a talosconfig with the os:reader role. To create one, run:",
+                ShellCommand("talosctl config new --roles os:reader talosconfig"),
+                "Taking snapshots requires only os:etcd:backup.",
+            ),
             evidence={"roles": listing(seen.roles)},
         )

@@ -99,7 +99,7 @@ class ClusterRound:
     @cached_property
     def quorum(self) -> Quorum:
         if not self.observation.endpoints:
-            return Quorum(QuorumVerdict.NOT_ASKED, "no members are configured, only backups")
+            return Quorum(QuorumVerdict.NOT_ASKED, "only backups are monitored, because no members are configured")
         is_our_fault = len(local_faults(self.observation)) == len(self.observation.endpoints)  # of all that are silent
         ask_the_nodes = "etcd-dr doctor" if self.commands.is_examined else ""
         return judge_quorum(self.view, is_our_fault=is_our_fault, ask_the_nodes=ask_the_nodes)

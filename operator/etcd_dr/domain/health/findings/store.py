@@ -42,11 +42,12 @@ from etcd_dr.domain.snapshots.new_beginning import lacks_its_data
 from etcd_dr.domain.snapshots.tripwire import undo_step
 from etcd_dr.domain.text import exceeding_duration, long_duration, time_since
 from etcd_dr.domain.watched.judgement import judge_files, judge_padding
+from etcd_dr.hints import ShellCommand, hint
 
 _SETTLED = timedelta(minutes=1)
 """By then every member that follows has applied what a snapshot has."""
-_CHECKED = "The log of changes in the store, and the operator that records."
-_RUNBOOK = "See what keeps it: etcd-dr docs runbooks/changes"
+_CHECKED = "The change log in the store, and the operator that records it."
+_RUNBOOK = "Find out what blocks the recording. See `etcd-dr docs runbooks/changes`."
 _MOST_NAMED = 5
 _RTO_CODES = {
     ObjectiveStatus.BROKEN: "objective.rto_broken",
@@ -57,11 +58,12 @@ _RTO_CODES = {
 
 @rule.store(
     Code("snapshot.hidden", "critical, warning",
-         "Delete markers hide snapshots that etcd-dr did not remove. A warning if a newer verified snapshot is still listed.",
-         "Restore them with `etcd-dr snapshot undelete`, and find out who deleted them."),
+         "Delete markers hide snapshots that etcd-dr did not delete. The severity is `warning` if a newer verified "
+"snapshot is still listed.",
+         "Restore the snapshots with `etcd-dr snapshot undelete`, and find out who deleted them."),
     Code("store.versions_unknown", "warning, info",
-         "The bucket's object versions cannot be listed, so hidden snapshots are not detected. `info` if it is also "
-         "unknown whether the bucket is versioned.",
+         "The bucket's object versions cannot be listed, so hidden snapshots are not detected. The severity is "
+"`info` if it is also unknown whether the bucket is versioned.",
          "Grant `s3:GetBucketVersioning` and `s3:ListBucketVersions` on the bucket."),
 )  # fmt: skip
 def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
@@ -93,26 +95,48 @@ def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(Code("store.marker_damaged", "critical",
-                   "`cluster.json`, which says whose snapshots these are, cannot be read or is another cluster's: nothing "
-                   "is saved.", "Remove it if the snapshots are this cluster's; the next save writes it anew."))  # fmt: skip
+                   "`cluster.json`, which records the cluster that owns the snapshots, is unreadable or belongs to "
+"another cluster. No snapshots can be saved.", "If "
+"the "
+"snapshots "
+"belong "
+"to "
+"this "
+"cluster, "
+"delete "
+"the "
+"file. "
+"The "
+"next "
+"`etcd-dr "
+"snapshot "
+"save` "
+"recreates "
+"it."))  # fmt: skip
 def marker_damaged(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.marker_failure is not None:
         yield Found(
-            f"no snapshot can be saved, because cluster.json {facts.marker_failure.message}",
-            facts.marker_failure.next_step or "See what a save says: etcd-dr snapshot save",
+            f"cannot save snapshots because cluster.json is unusable: {facts.marker_failure.message}",
+            facts.marker_failure.next_step
+            or hint("Take a snapshot to see the full error:", ShellCommand("etcd-dr snapshot save")),
             evidence={"store": facts.store, "error_code": facts.marker_failure.code},
         )
 
 
 @rule.store(Code("snapshot.damaged_newest", "critical",
-                   "A proof of the newest snapshot failed, or its data are gone or cut off.",
-                   "Take another one; find out what damaged it."))  # fmt: skip
+                   "The newest snapshot failed verification, or its data is missing or truncated.",
+                   "Take another snapshot, and find out what caused the damage."))  # fmt: skip
 def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     newest = facts.catalogue.newest
     if newest is not None and newest.is_damaged:
         yield Found(
             f"the newest snapshot is damaged: {newest.damage}",
-            f"Take another one and look at how this one was damaged: etcd-dr snapshot save; etcd-dr snapshot show {newest.id}",
+            hint(
+                "Take another snapshot:",
+                ShellCommand("etcd-dr snapshot save"),
+                "Then inspect the damaged snapshot:",
+                ShellCommand(f"etcd-dr snapshot show {newest.id}"),
+            ),
             evidence=chosen_document(
                 facts, "store snapshot_id=catalogue.newest.id newest_proven=catalogue.newest_proven.id"
             ),
@@ -120,9 +144,10 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.cluster(Code("snapshot.never", "critical, warning, info",
-                   "No snapshot is proven: `info` within two intervals of the first use and without a schedule, critical "
-                   "after. For external backups with an unknown schedule, a warning after 36 hours.",
-                   "`etcd-dr snapshot list` says why, `etcd-dr snapshot save` takes one."))  # fmt: skip
+                   "There is no verified snapshot. The severity is `info` if there is no schedule or during the "
+"first two schedule intervals, and `critical` after that. For external backups with an unknown "
+"schedule, it is `warning` after 36 hours.",
+                   "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot."))  # fmt: skip
 def never(seen: ClusterRound) -> Iterator[Found]:
     facts, judged = seen.snapshots, _nothing_proven(seen.snapshots, seen.now)
     if facts is not None and judged is not None:
@@ -145,9 +170,10 @@ def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | N
 
 
 @rule.store(Code("snapshot.clock", "warning, info",
-                 "The newest proven snapshot says that it was taken at a time that is still to come. `info` where the store shows "
-                 "that the clock of the machine that took it was wrong; else this machine's may be, and no age is known.",
-                 "Compare the clocks of both machines: `timedatectl`. The next snapshot ends it."))  # fmt: skip
+                 "The newest verified snapshot has a timestamp in the future. The severity is `info` if the store "
+"shows that the clock of the machine that took the snapshot was wrong. Otherwise, this machine's "
+"clock may be wrong, and snapshot ages are unknown.",
+                 "Compare the clocks of both machines with `timedatectl`. The next snapshot clears the finding."))  # fmt: skip
 def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     judged = judge_clock(facts.catalogue, now=now)
     if judged is not None:
@@ -157,9 +183,10 @@ def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
 
 
 @rule.cluster(Code("snapshot.stale", "warning, critical, info",
-                   "The newest proven snapshot is older than 1.5 (2) intervals of the schedule. Without a schedule none is "
-                   "late, and one older than a day is `info`. An external backup with an unknown schedule is a warning after 36 hours.",
-                   "`etcd-dr snapshot list` says why, `etcd-dr snapshot save` takes one."))  # fmt: skip
+                   "The newest verified snapshot is older than 1.5 (critical: 2) schedule intervals. Without a "
+"schedule, a snapshot older than a day is reported as `info`. For external backups with an "
+"unknown schedule, the severity is `warning` after 36 hours.",
+                   "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot."))  # fmt: skip
 def stale(seen: ClusterRound) -> Iterator[Found]:
     facts, judged = seen.snapshots, _too_old(seen.snapshots, seen.now)
     if facts is not None and judged is not None and judged.age is not None:
@@ -183,24 +210,27 @@ def _too_old(facts: SnapshotFacts | None, now: datetime) -> Judgement | None:
     return None if judged.is_well or judged.age is None else judged  # `clock` says why there is none
 
 
-@rule.store(Code("snapshot.unreadable", "warning", "Manifests or proofs in the store cannot be read.",
-                   "`etcd-dr snapshot list` names them."))  # fmt: skip
+@rule.store(Code("snapshot.unreadable", "warning", "Some manifests or verification records in the store cannot be read.",
+                   "Run `etcd-dr snapshot list` to see which ones."))  # fmt: skip
 def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if number := len(facts.catalogue.unreadable):
-        records = "1 manifest or proof" if number == 1 else f"{number} manifests or proofs"
+        records = "1 manifest or verification record" if number == 1 else f"{number} manifests or verification records"
         yield Found(
-            f"{records} in the store cannot be read",
-            "They are kept as they are; see which and why: etcd-dr snapshot list",
+            f"cannot read {records} in the store",
+            hint(
+                "etcd-dr leaves unreadable records unchanged. List the records and their errors:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
             evidence={"store": facts.store, "unreadable": number},
         )
 
 
 @rule.store(Code("secrets.closed", "critical, warning",
-                   "The EncryptionConfiguration on disk is not the one that the API server has in memory: from its next start "
-                   "on, Secrets cannot be read. Tried on the newest proven snapshot; a warning where another node's file opens "
-                   "them.",
-                   "Restart no kube-apiserver. Put the missing key back into the file, before others of the same name, and "
-                   "remove none before every Secret was written anew."))  # fmt: skip
+                   "The EncryptionConfiguration on disk differs from the one that the API server has in memory, so "
+"Secrets will be unreadable after its next restart. The check uses the newest verified snapshot. "
+"The severity is `warning` if another node's file decrypts the Secrets.",
+                   "Do not restart any kube-apiserver. Add the missing key to the file, ahead of other keys with "
+"the same name. Do not remove any key until every Secret has been rewritten."))  # fmt: skip
 def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     closed = closed_in(facts.catalogue)
     if closed is not None:
@@ -209,12 +239,13 @@ def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code("drill.failed", "critical", "The last drill could not restore its snapshot.",
-         "`etcd-dr drill list` shows what it compared. Take another snapshot, and rehearse that one."),
+    Code("drill.failed", "critical", "The last drill failed to restore its snapshot.",
+         "Run `etcd-dr drill list` to see the drill's checks. Take another snapshot and run a drill with it."),
     Code("drill.stale", "warning, info",
-         "The last drill that passed is older than `drill.max_age`, else two intervals of `drill.cron`, or none ever passed (a recovery from a snapshot counts like one): "
-         "`info` while the first one has time. Silent where neither is set, and where there is nothing to rehearse.",
-         "`etcd-dr drill list` shows what drills found, `etcd-dr drill run` runs one."),
+         "No drill has passed within `drill.max_age` (default: two intervals of `drill.cron`). A recovery from a "
+"snapshot counts as a drill. The severity is `info` until the first drill is due. Not reported if neither "
+"setting is configured or there is no snapshot to test.",
+         "Run `etcd-dr drill list` to see earlier results, and `etcd-dr drill run` to run a drill."),
 )  # fmt: skip
 def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     if facts.failure is not None:
@@ -231,22 +262,24 @@ def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
 
 
 @rule.cluster(Code("store.unreachable", "warning",
-                   "The store cannot be asked, so nothing is known about its snapshots.",
-                   "`etcd-dr snapshot list` says why."))  # fmt: skip
+                   "The store cannot be read, so the state of its snapshots is unknown.",
+                   "Run `etcd-dr snapshot list` to see the error."))  # fmt: skip
 def store_unreachable(seen: ClusterRound) -> Iterator[Found]:
     facts = seen.snapshots
     if facts is not None and facts.failure is not None:
         yield Found(
-            f"the store cannot be asked, so the age of snapshots is not known: {facts.failure.message}",
-            facts.failure.next_step or "See what it says: etcd-dr snapshot list",
+            f"cannot read the store, so the age of the snapshots is unknown: {facts.failure.message}",
+            facts.failure.next_step
+            or hint("List the snapshots to see the full error:", ShellCommand("etcd-dr snapshot list")),
             evidence={"store": facts.store, "error_code": facts.failure.code},
         )
 
 
 @rule.cluster(Code("data.older_than_snapshot", "critical",
-                   "The cluster that serves lacks what a snapshot of it has: it began anew, lost its data, or was restored without "
-                   "raising revisions.",
-                   "Delete nothing before it is clear which. `etcd-dr recover assess` shows what there is."))  # fmt: skip
+                   "The running cluster is missing data that one of its snapshots contains. It was bootstrapped "
+"again with empty data, lost its data, or was restored without a revision bump.",
+                   "Do not delete anything until you know the cause. Run `etcd-dr recover assess` to see which data "
+"is available."))  # fmt: skip
 def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
     """Without a quorum a silent member may have the rest. Talos tells no revision, which is 0 then."""
     facts, statuses = seen.snapshots, [status for _, status in seen.view.statuses]
@@ -265,36 +298,56 @@ def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
     if may_lag and age is not None and age < _SETTLED:
         return
     if began_anew or at < before:
-        keep = (
-            f"Keep that snapshot: etcd-dr snapshot pin {stored.id}. If it was restored on purpose, take one and say so: etcd-dr snapshot "
-            "save; etcd-dr snapshot pin latest"
+        keep = hint(
+            "Pin the snapshot so that retention does not delete it:",
+            ShellCommand(f"etcd-dr snapshot pin {stored.id}"),
+            "If the cluster was restored intentionally, confirm that by taking a new snapshot and pinning it:",
+            ShellCommand("etcd-dr snapshot save"),
+            ShellCommand("etcd-dr snapshot pin latest"),
         )
         if begun is not None:  # then retention keeps it
-            keep = f"If it was emptied on purpose, say so: etcd-dr snapshot pin {begun.first.id}"
+            keep = hint(
+                "If the cluster was emptied intentionally, confirm that by pinning the first snapshot of the new data:",
+                ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
+            )
         yield Found(
-            f"the cluster is at revision {at} and lacks what snapshot {stored.id} has, which was at {before}: it began anew on empty "
-            "disks, lost its data, or was restored without raising revisions",
-            "Delete nothing until it is clear which, neither snapshots nor data directories: the old data may lie on a disk that "
-            f"is not mounted, or moved aside. {keep}. See what there is, and what each way back would lose: etcd-dr recover assess",
+            f"data loss: the cluster (revision {at}) is missing data that is in snapshot {stored.id} (revision "
+            f"{before})",
+            hint(
+                "The cluster was bootstrapped again with empty data, lost its data, or was restored without a "
+                "revision bump.",
+                "Do not delete any snapshots or data directories until you know the cause. The old data may be on "
+                "an unmounted disk or may have been moved aside.",
+                "List the recovery methods and the data that each would lose:",
+                ShellCommand("etcd-dr recover assess"),
+                keep,
+            ),
             evidence={"store": facts.store, "snapshot_id": stored.id, "snapshot_revision": before, "revision": at},
         )
 
 
 @rule.store(Code("data.mass_deletion", "critical",
-                   "A large share of all keys has vanished; the last good snapshot is pinned, and another one was taken.",
-                   "Stop what deletes, and bring it back: etcd-dr docs runbooks/mass-deletion; acknowledge it with `etcd-dr "
-                   "snapshot unpin ID`."))  # fmt: skip
+                   "A large share of all keys was deleted. etcd-dr pinned the last snapshot from before the "
+"deletion and took a new snapshot.",
+                   "Stop the client that is deleting keys, then restore the keys. See `etcd-dr docs "
+"runbooks/mass-deletion`. To acknowledge the deletion, run `etcd-dr snapshot unpin ID`."))  # fmt: skip
 def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     trip = facts.trip
     if trip is None:
         return
     fall = trip.fall
-    where = f", most in {' and '.join(fall.namespaces)}" if fall.namespaces else ""
+    where = f", mostly in {' and '.join(fall.namespaces)}" if fall.namespaces else ""
     yield Found(
-        f"{fall.percent:.0f} % of all keys vanished{where}: {fall.keys_before} at {fall.before_at:%H:%M}, "
-        f"{fall.keys_after} at {fall.at:%Y-%m-%d %H:%M} UTC; snapshot {trip.snapshot_id} has them and is pinned",
-        f"If it was not meant, stop what deletes, and {undo_step(fall)}. How to go on: etcd-dr docs mass-deletion. If it was "
-        f"meant, acknowledge it by taking the pin away: etcd-dr snapshot unpin {trip.snapshot_id}",
+        f"mass deletion: {fall.percent:.0f}% of all keys were deleted{where} (from {fall.keys_before} at "
+        f"{fall.before_at:%H:%M} to {fall.keys_after} at {fall.at:%Y-%m-%d %H:%M} UTC)",
+        hint(
+            f"Snapshot {trip.snapshot_id} contains the deleted keys and is pinned. If the deletion was "
+            "unintentional, stop the client that is deleting keys. See `etcd-dr docs mass-deletion` for the full "
+            "procedure.",
+            undo_step(fall),
+            "If the deletion was intentional, acknowledge it by unpinning the snapshot:",
+            ShellCommand(f"etcd-dr snapshot unpin {trip.snapshot_id}"),
+        ),
         evidence=chosen_document(fall, "keys_before keys_after")
         | {"lost_percent": round(fall.percent, 1), "namespaces": listing(fall.namespaces) or None}
         | chosen_document(trip, "pinned_id=snapshot_id next_id"),
@@ -302,40 +355,49 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.cluster(Code("data.keys_uncounted", "info",
-                   "The role may not read all keys, so they are compared from snapshot to snapshot only.",
-                   "Let it read them, or set `tripwire.enabled: false`."))  # fmt: skip
+                   "The etcd role has no permission to read all keys, so key counts are compared only between "
+"snapshots.",
+                   "Grant the role read permission on all keys, or set `tripwire.enabled: false`."))  # fmt: skip
 def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
     failure = seen.snapshots.keys_failure if seen.snapshots is not None else None
     if failure is not None:
         yield Found(
-            f"keys may not be counted, so a mass deletion is noticed with the next snapshot only: {failure.message}",
-            "Let the role read all keys: etcdctl role grant-permission ROLE read '' --prefix; or turn the tripwire off "
-            "(tripwire.enabled)",
+            "no permission to count keys, so a mass deletion is not detected until the next snapshot: "
+            f"{failure.message}",
+            hint(
+                "Grant the role read permission on all keys:",
+                ShellCommand("etcdctl role grant-permission ROLE read '' --prefix"),
+                "Alternatively, disable mass-deletion detection with `tripwire.enabled: false`.",
+            ),
             evidence={"error_code": failure.code},
         )
 
 
-@rule.nodes(Code("backup.store", "warning", "It is not known which snapshots there are.",
-                 "Repair the access before a disaster.", "The store."),
+@rule.nodes(Code("backup.store", "warning", "The store cannot be read, so it is unknown which snapshots exist.",
+                 "Fix access to the store before you need it for a recovery.", "The store."),
             Code("backup.none", "critical, warning, info",
-                 "There is nothing to recover from; less than critical where `snapshot.never` is.",
-                 "Take a snapshot now, before any repair.", "The catalogue of the store."),
+                 "There is no snapshot to recover from. The severity follows the rules of `snapshot.never`.",
+                 "Take a snapshot now, before you attempt any repair.", "The list of snapshots in the store."),
             Code("backup.old", "warning, critical, info",
-                 "The newest proven snapshot is old, by the limits of `snapshot.stale`.",
-                 "A recovery loses what came after it.", "The catalogue of the store."))  # fmt: skip
+                 "The newest verified snapshot is older than the limits of `snapshot.stale`.",
+                 "Take a snapshot. A restore discards all writes made after its snapshot.", "The list of snapshots in the store."))  # fmt: skip
 def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
     facts, now = seen.snapshots, seen.taken_at
     if facts is None:
         return
     if facts.failure is not None:
         yield Found(
-            f"the store cannot be asked: {facts.failure.message}",
-            facts.failure.next_step or "Check the store: etcd-dr snapshot list",
+            f"cannot read the store: {facts.failure.message}",
+            facts.failure.next_step or hint("Check the store:", ShellCommand("etcd-dr snapshot list")),
             evidence={"error_code": facts.failure.code},
             code="backup.store",
         )
     elif (judged := _nothing_proven(facts, now)) is not None:
-        next_step = f"{judged.next_step}. If etcd does not answer: etcd-dr snapshot save --disaster-copy"
+        next_step = hint(
+            judged.next_step,
+            "If etcd is not responding, copy its database file instead:",
+            ShellCommand("etcd-dr snapshot save --disaster-copy"),
+        )
         yield Found.of(
             replace(judged, next_step=next_step), evidence={"count": len(facts.catalogue.snapshots)}, code="backup.none"
         )
@@ -346,11 +408,22 @@ def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
 
 
 @rule.store(
-    Code("objective.rpo_broken", "critical", "More would be lost now than `objectives.rpo` allows.",
-         "See what keeps snapshots from being taken: etcd-dr docs runbooks/objectives"),
+    Code("objective.rpo_broken", "critical", "A recovery now would lose more data than `objectives.rpo` allows.",
+         "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`."),
     Code("objective.rpo_at_risk", "warning",
-         "`objectives.rpo` will be exceeded before the next snapshot is proven; or runs fail, or none is planned, and "
-         "four fifths of it have passed.", "See what keeps snapshots from being taken: etcd-dr docs runbooks/objectives"),
+         "`objectives.rpo` will be exceeded before the next snapshot is verified. Also reported if 80% of the RPO "
+"has elapsed and snapshots are failing or none is scheduled.", "Find "
+"out "
+"why "
+"snapshots "
+"are "
+"not "
+"being "
+"taken. "
+"See "
+"`etcd-dr "
+"docs "
+"runbooks/objectives`."),
 )  # fmt: skip
 def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rpo = facts.objectives.rpo if facts.objectives else None
@@ -362,19 +435,22 @@ def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(Code("objective.schedule_too_slow", "warning",
-                   "The schedule's longest gap and the time that a snapshot takes exceed `objectives.rpo`.",
-                   "Record changes between snapshots (`changes: {enabled: true}`), take snapshots more often, or allow a longer "
-                   "`objectives.rpo`."))  # fmt: skip
+                   "The longest interval of the schedule plus the time to take a snapshot exceeds `objectives.rpo`.",
+                   "Enable continuous recording (`changes: {enabled: true}`), take snapshots more often, or "
+"increase `objectives.rpo`."))  # fmt: skip
 def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rpo = facts.objectives.rpo if facts.objectives else None
     if rpo and rpo.schedule_is_too_slow and rpo.schedule_takes is not None and rpo.objective is not None:
-        first = "Make schedule.cron closer"
+        first = "Set a more frequent schedule in schedule.cron"
         if facts.may_record:
-            first = f"Record changes between snapshots, which is on with one word in etcd-dr.yaml: {RECORD_CHANGES}. Or make schedule.cron closer"
+            first = (
+                f"Enable continuous recording with `{RECORD_CHANGES}` in etcd-dr.yaml. Alternatively, set a more "
+                "frequent schedule in schedule.cron"
+            )
         yield Found(
-            f"the schedule lets {exceeding_duration(rpo.schedule_takes, rpo.objective)} be lost even when every run succeeds; "
-            f"the objective is {long_duration(rpo.objective)}",
-            f"{first}, or objectives.rpo longer; see the figures: etcd-dr objectives",
+            f"the schedule can lose {exceeding_duration(rpo.schedule_takes, rpo.objective)} of writes even if every "
+            f"run succeeds (RPO: {long_duration(rpo.objective)})",
+            hint(f"{first} or increase objectives.rpo. For details, run:", ShellCommand("etcd-dr objectives")),
             evidence={
                 "schedule_seconds": rpo.schedule_takes.total_seconds(),
                 "objective_seconds": rpo.objective.total_seconds(),
@@ -384,15 +460,20 @@ def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 @rule.store(Code("objective.rpo_budget_spent", "warning",
                    "The RPO was missed for longer than `objectives.rpo_share` allows.",
-                   "`etcd-dr objectives` shows when."))  # fmt: skip
+                   "Run `etcd-dr objectives` to see when the RPO was missed."))  # fmt: skip
 def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     history = facts.objectives.history if facts.objectives else None
     if history is None or history.budget_left is None or history.budget_left > 0 or not history.missed:
         return
     yield Found(
-        f"the RPO was missed for {long_duration(history.missed)} since {history.since:%Y-%m-%d}; "
-        f"{long_duration(history.allowed)} were allowed",
-        "See when, and what the worst gap was: etcd-dr objectives; then why: etcd-dr snapshot list",
+        f"the RPO has been missed for {long_duration(history.missed)} since {history.since:%Y-%m-%d}, and the error "
+        f"budget is {long_duration(history.allowed)}",
+        hint(
+            "Show the RPO history and the longest gap:",
+            ShellCommand("etcd-dr objectives"),
+            "Then check the snapshots for the cause:",
+            ShellCommand("etcd-dr snapshot list"),
+        ),
         evidence={
             "missed_seconds": round(history.missed.total_seconds()),
             "allowed_seconds": round(history.allowed.total_seconds()),
@@ -404,12 +485,13 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 @rule.store(
     Code("objective.rto_broken", "warning",
-         "A restore of today's database would take longer than `objectives.rto`.",
-         "See what takes the time: etcd-dr docs runbooks/objectives"),
+         "Restoring the current database would take longer than `objectives.rto`.",
+         "Find out which phase of the restore is slow. See `etcd-dr docs runbooks/objectives`."),
     Code("objective.rto_at_risk", "warning",
-         "A restore would take four fifths of `objectives.rto`, or a drill after the one that measured it failed.",
-         "See what takes the time: etcd-dr docs runbooks/objectives"),
-    Code("objective.rto_unmeasured", "info", "No drill has measured how long a restore takes.", "`etcd-dr drill run` does."),
+         "A restore would take at least 80% of `objectives.rto`, or a drill has failed since the restore time was "
+"measured.",
+         "Find out which phase of the restore is slow. See `etcd-dr docs runbooks/objectives`."),
+    Code("objective.rto_unmeasured", "info", "No drill has measured how long a restore takes.", "Run `etcd-dr drill run` to measure it."),
 )  # fmt: skip
 def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rto = facts.objectives.rto if facts.objectives else None
@@ -421,20 +503,25 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 @rule.store(
     Code("changes.stopped", "warning, info",
-         "Changes are to be recorded between snapshots, and none are. `info` where the configuration does not ask for it, and the store "
-         "has a log that ended.", _RUNBOOK, _CHECKED),
+         "Continuous recording is enabled, but no changes are being recorded. The severity is `info` if recording "
+"is disabled and the store has a change log that has stopped.", _RUNBOOK, _CHECKED),
     Code("changes.behind", "warning",
-         "The end of the log of changes is older than six times `changes.interval`, and than three minutes: what came later is in no store.",
+         "The newest entry in the change log is older than both three minutes and six times `changes.interval`. "
+"Later changes are not in any store.",
          _RUNBOOK, _CHECKED),
     Code("changes.gap", "warning, info",
-         "There is a time of which no moment can be had. A warning while it goes on; `info` for a day after the next snapshot ended it.",
-         "Of that time there are the snapshots: `etcd-dr snapshot list`.", _CHECKED),
+         "Point-in-time recovery is not possible for some period. The severity is `warning` while the gap is open, "
+"and `info` for one day after the next snapshot closes it.",
+         "Use a snapshot to restore to that period. Run `etcd-dr snapshot list` to find one.", _CHECKED),
     Code("changes.disagrees", "warning",
-         "The newest snapshot that was compared with the log of changes holds something else. That part of the log is never used.",
-         "The snapshot is as good as its proofs say. What may have happened: etcd-dr docs runbooks/changes", _CHECKED),
+         "The most recently compared snapshot does not match the change log. That part of the change log is never "
+"used for a recovery.",
+         "The snapshot's verification results are still valid. For possible causes, see `etcd-dr docs "
+"runbooks/changes`.", _CHECKED),
     Code("changes.waiting", "warning",
-         "Changes wait on disk for the store, and take four fifths of `changes.max_waiting_bytes`. At the limit they are given up.",
-         "See what keeps the store: etcd-dr docs runbooks/store", _CHECKED),
+         "Changes are buffered on disk until they can be uploaded, and use 80% of `changes.max_waiting_bytes`. At "
+"the limit, they are discarded.",
+         "Find out why uploads to the store fail. See `etcd-dr docs runbooks/store`.", _CHECKED),
 )  # fmt: skip
 def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.changes is None:
@@ -444,34 +531,38 @@ def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.member(Code("changes.lossy_member", "info",
-                  "Changes are recorded, and the member's version may leave out some of them after a compaction: etcd before 3.4.36 and "
-                  "3.5.18. The next snapshot finds it, and makes a gap of it.",
-                  "Upgrade the members to a newer patch version."))  # fmt: skip
+                  "Continuous recording is enabled, and the member's etcd version (before 3.4.36 or 3.5.18) can "
+"drop watch events after a compaction. The next snapshot detects this and marks a gap in the "
+"change log.",
+                  "Upgrade the members to a newer patch release."))  # fmt: skip
 def lossy_member(seen: ClusterRound, _endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     known = seen.snapshots.changes if seen.snapshots is not None else None
     version = EtcdVersion.parse(status.version)
     if known is None or not known.terms.is_enabled or version is None or not version.may_lose_events:
         return
     yield Found(
-        f"etcd {version} may leave out changes after a compaction without an error; the next snapshot finds that, and a gap is left",
-        "Upgrade it to the newest patch version of its minor version",
+        f"etcd {version} can silently drop watch events after a compaction, which the next snapshot would detect as "
+        "a gap in the change log",
+        "Upgrade the member to the latest patch release of its minor version.",
         evidence={"version": str(version)},
     )
 
 
 @rule.store(
     Code("snapshot.vanished", "critical",
-         "A signed record names a snapshot that is not there any more, and nobody says to have removed it.",
-         "Look for it among the older versions of the bucket's objects, and find out who may delete there: etcd-dr docs runbooks/signatures"),
+         "A signed record refers to a snapshot that is missing from the store, and there is no record of its deletion.",
+         "Look for the snapshot in the bucket's older object versions, and find out who has delete permission. See "
+"`etcd-dr docs runbooks/signatures`."),
     Code("signature.broken", "critical",
-         "A snapshot's signature is not about the bytes that are there, or not about this place: it was changed or copied.",
-         "Use it for nothing before it is clear who wrote to the store: etcd-dr docs runbooks/signatures"),
+         "A snapshot's signature does not match its contents or its location. The snapshot was modified or copied.",
+         "Do not use the snapshot until you know who wrote to the store. See `etcd-dr docs runbooks/signatures`."),
     Code("signature.untrusted", "warning", "A snapshot is signed by a key that is not trusted.",
-         "Add the key to `trust.signers` if it is yours."),
-    Code("signature.missing", "warning", "Snapshots came without a signature since others are signed.",
-         "Give a key to what takes them, `trust.signing_key`, and find out who else can write to the store."),
-    Code("signature.older", "info", "Snapshots from before signing began are chosen by nothing, unless somebody vouches for them.",
-         "`etcd-dr snapshot sign --all` does, after a look."),
+         "If the key is yours, add it to `trust.signers`."),
+    Code("signature.missing", "warning", "Unsigned snapshots were added after signing was enabled.",
+         "Set `trust.signing_key` wherever snapshots are taken, and find out who else can write to the store."),
+    Code("signature.older", "info", "Snapshots from before signing was enabled are not selected automatically until "
+"they are signed.",
+         "Review the snapshots, then sign them with `etcd-dr snapshot sign --all`."),
 )  # fmt: skip
 def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     for judged in judge_signatures(facts.catalogue):
@@ -482,18 +573,35 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 @rule.store(
     Code("watch.bad_files", "critical, warning, info",
-         "The newest files that another tool wrote are no good backups: empty, cut off, or encrypted for a key that is not here. A "
-         "warning for one, `info` while a newer one is good.", "`etcd-dr watch` shows each file with what is wrong."),
+         "The newest external backups are unusable: they are empty, truncated, or encrypted for a key that is not "
+"available. The severity is `warning` for a single file, and `info` if a newer file is valid.", "Run `etcd-dr watch` to see the problem with each file."),
     Code("watch.padded", "warning, info",
-         "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or after the "
-         "snapshot. `info` if the newest good backup is not affected.",
+         "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or "
+"after the snapshot. The severity is `info` if the newest valid backup is not affected.",
          "Run the command in the finding to write a clean copy, and fix the job that adds the bytes."),
     Code("watch.several_clusters", "warning",
-         "The files are of clusters that have no member in common: several write to one folder, or all nodes were replaced.",
-         "Give each cluster a folder of its own, and watch that: `prefix` of the store."),
+         "The backup files come from clusters that have no member in common. Either several clusters write to the "
+"same folder, or all nodes were replaced.",
+         "Give each cluster its own folder, and set the store's `prefix` to that folder."),
     Code("watch.server_token", "warning, info",
-         "A restore of k3s or RKE2 needs the server token beside the backup: the one in `watch.token_file` does not open it, or none was "
-         "compared (`info`).", "Keep a copy of the token outside the cluster, and compare it: `etcd-dr watch --token-file FILE`."),
+         "Restoring a k3s or RKE2 backup requires the server token, and the token in `watch.token_file` does not "
+"match the backup. The severity is `info` if no token was checked.", "Keep "
+"a "
+"copy "
+"of "
+"the "
+"token "
+"outside "
+"the "
+"cluster, "
+"and "
+"check "
+"it "
+"with "
+"`etcd-dr "
+"watch "
+"--token-file "
+"FILE`."),
 )  # fmt: skip
 def watched_files(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.watched is None or facts.failure is not None:
