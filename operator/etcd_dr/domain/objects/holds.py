@@ -15,6 +15,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from etcd_dr.domain.objects.resources import Resource
+from etcd_dr.domain.text import for_count
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _API = re.compile(r"([a-z0-9][a-z0-9.-]*\.[a-z0-9.-]+)/(v[0-9][a-z0-9]*)")
 _REMAINING = re.compile(r"(\S+?)\.? has (\d+) resource instances")
@@ -24,50 +26,91 @@ _DISCOVERY, _CONTENT, _FINALIZERS = (
     "NamespaceContentRemaining",
     "NamespaceFinalizersRemaining",
 )
-SLOW_WAY_ON = "see which webhooks it asks: kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations"
+SLOW_WAY_ON = hint(
+    "Check which admission webhooks the API server calls:",
+    ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations"),
+)
 _WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"')
-_KUBECTL = re.compile(r"\bkubectl (?=(?:delete|describe|edit|get|patch|scale)\b)")
 _RETAIN = """-p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"""
 _BY_ITSELF = {
-    "kubernetes.io/pvc-protection": "a pod still uses the disk of the claim: end that pod first, which is named under Used By "
-    "(kubectl describe {place}). Forced, the claim would lose its disk under a running pod",
-    "kubernetes.io/pv-protection": "the volume serves the claim that is bound to it until that is deleted, and goes then. Keep its "
-    "disk for that day: kubectl patch pv {name} {retain}",
-    "external-provisioner.volume.kubernetes.io/finalizer": "its CSI driver is about to delete the disk, or fails to. If its data "
-    "still counts, keep the disk: kubectl patch pv {name} {retain}",
-    "service.kubernetes.io/load-balancer-cleanup": "the cloud controller takes its load balancer away first: see its events "
-    "(kubectl describe {place})",
-    "foregroundDeletion": "what it owns is deleted first, and something of that is held itself: look for what has a deletionTimestamp, too",
-    "customresourcecleanup.apiextensions.k8s.io": "all resources of it are deleted first, and their own finalizers hold those that "
-    "are left (kubectl get {name} -A -o yaml). Forced, they would stay in etcd, where nothing shows them",
-    "external-attacher/": "its disk is still attached to a node: see which one (kubectl get volumeattachments). Forced, two nodes "
-    "may write to one disk",
-    "snapshot.storage.kubernetes.io/": "the snapshot controller ends that once the copy is taken, or deleted: see the events "
-    "(kubectl describe {place}). Forced, the copy may be lost, or stay and cost money",
-    "orphan": "the garbage collector of kube-controller-manager lets go of what it owned first: see whether that runs",
+    "kubernetes.io/pvc-protection": hint(
+        "A pod is still using the PVC. Do not remove the finalizer, because the running pod would lose its volume. "
+        "Stop the pod that is listed under Used By:",
+        ShellCommand("kubectl describe {place}"),
+    ),
+    "kubernetes.io/pv-protection": hint(
+        "The volume stays in use until its PVC is deleted, and is then deleted too. To keep the disk, set the "
+        "reclaim policy to Retain:",
+        ShellCommand("kubectl patch pv {name} {retain}"),
+    ),
+    "external-provisioner.volume.kubernetes.io/finalizer": hint(
+        "The CSI driver is about to delete the disk, or is failing to delete it. If you still need the data, set "
+        "the reclaim policy to Retain:",
+        ShellCommand("kubectl patch pv {name} {retain}"),
+    ),
+    "service.kubernetes.io/load-balancer-cleanup": hint(
+        "The cloud controller must delete the load balancer first. Check the Service's events:",
+        ShellCommand("kubectl describe {place}"),
+    ),
+    "foregroundDeletion": (
+        "The object's dependents are deleted first, and one of them is blocked. Look for dependents that have a "
+        "deletionTimestamp."
+    ),
+    "customresourcecleanup.apiextensions.k8s.io": hint(
+        "All custom resources of this CRD are deleted first, and the remaining ones are blocked by their own "
+        "finalizers. Do not remove the CRD's finalizer, because the resources would stay in etcd without being "
+        "visible. List the remaining resources:",
+        ShellCommand("kubectl get {name} -A -o yaml"),
+    ),
+    "external-attacher/": hint(
+        "The disk is still attached to a node. Do not remove the finalizer, because two nodes could then write to "
+        "the same disk. Find the node:",
+        ShellCommand("kubectl get volumeattachments"),
+    ),
+    "snapshot.storage.kubernetes.io/": hint(
+        "The snapshot controller removes the finalizer after the volume snapshot has been taken or deleted. Do not "
+        "remove it manually, because the volume snapshot could be lost, or remain and incur costs. Check the events:",
+        ShellCommand("kubectl describe {place}"),
+    ),
+    "orphan": (
+        "The garbage collector must orphan the object's dependents first. Check that kube-controller-manager is "
+        "running."
+    ),
 }
 """Finalizers of Kubernetes itself: what ends them. To force them costs data, or leaves things that cost money. One that ends with
 a slash stands for all of its prefix."""
 
 
 class Hold(NamedTuple):
-    """Why something stays; empty: nothing is known. `way_on` has commands that can be pasted; several steps have a line each."""
+    """Why something stays; empty: nothing is known. `way_on` is a hint."""
 
     cause: str = ""
     way_on: str = ""
 
 
 def led_to(options: str, text: str) -> str:
-    """Return the text with these options in each of its commands: without them kubectl goes to another server than we did."""
-    return _KUBECTL.sub(lambda found: f"{found[0]}{options} ", text) if options else text
+    """Return a hint with these options added to each kubectl command, so that it reaches the same API server."""
+    if not options:
+        return text
+    return hint(
+        *(
+            ShellCommand(f"kubectl {options} {part.text.removeprefix('kubectl ')}")
+            if isinstance(part, ShellCommand) and part.text.startswith("kubectl ")
+            else part
+            for part in hint_parts(text)
+        )
+    )
 
 
 def way_past_webhook(message: str) -> str:
     """Return what to do where a server could not ask a webhook, by what it says; empty: it says something else."""
     found = _WEBHOOK.search(message)
     return (
-        f"the webhook {found[1]} must answer first: bring back what serves it. If that is gone for good, delete the configuration "
-        "that names it: kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations -o yaml"
+        hint(
+            f"The webhook {found[1]} is not responding. Restore the service that provides it. If the service is "
+            "permanently gone, delete the webhook configuration. To find the configuration, run:",
+            ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations -o yaml"),
+        )
         if found
         else ""
     )
@@ -87,8 +130,8 @@ def what_holds(live: Mapping[str, Any], resource: Resource) -> Hold:
     held = metadata.get("finalizers") or ()
     place = _Place(resource.label, str(metadata.get("namespace") or ""), str(metadata["name"]))
     return Hold(
-        f"{', '.join(held)} must agree first" if held else "",
-        "; ".join(_way_past(name, place, index=index) for index, name in enumerate(held)),
+        f"blocked by the {for_count(len(held), 'finalizer', 'finalizers')} {', '.join(held)}" if held else "",
+        hint(*(_way_past(name, place, index=index) for index, name in enumerate(held))),
     )
 
 
@@ -98,30 +141,38 @@ def _in_namespace(told: Mapping[str, str], name: str) -> Hold:
         services = [f"{version}.{group}" for group, version in dict.fromkeys(_API.findall(message))]
         if services:
             causes.append(
-                f"nothing serves the API of apiservice {', '.join(services)}, and no namespace can go until then"
+                f"APIService {', '.join(services)} is unavailable, which blocks the deletion of all namespaces"
             )
             ways.append(
-                "bring back what serves it, or, if that is gone for good, take it out: "
-                f"kubectl delete apiservice {' '.join(services)}"
+                hint(
+                    "Restore the service that provides the API. If the service is permanently gone, delete the "
+                    "APIService:",
+                    ShellCommand(f"kubectl delete apiservice {' '.join(services)}"),
+                )
             )
         else:
             causes.append(message)
     remaining = _REMAINING.findall(told.get(_CONTENT, ""))
     finalizers = _FINALIZER.findall(told.get(_FINALIZERS, ""))
     if remaining:
-        held = f", held by {', '.join(f'{each} ({number})' for each, number in finalizers)}" if finalizers else ""
-        causes.append(f"{', '.join(f'{number} {each}' for each, number in remaining)} still in it{held}")
+        held = f", blocked by {', '.join(f'{each} ({number})' for each, number in finalizers)}" if finalizers else ""
+        causes.append(f"it still contains {', '.join(f'{each} ({number})' for each, number in remaining)}{held}")
         kinds = [each for each, _ in remaining]
         ways += _ways_in_namespace(kinds, [each for each, _ in finalizers], name)
     causes += [message for kind, message in told.items() if kind not in (_DISCOVERY, _CONTENT, _FINALIZERS)]
-    return Hold("; ".join(causes) or "; ".join(told.values()), "; ".join(ways))
+    return Hold("; ".join(causes) or "; ".join(told.values()), hint(*ways))
 
 
 def _ways_in_namespace(kinds: list[str], finalizers: list[str], namespace: str) -> Iterator[str]:
     if "pods" in kinds:
         yield (
-            f"pods end when their node says so (kubectl get pods -n {namespace} -o wide); of a node that is switched off "
-            f"for good: kubectl delete node NODE"
+            hint(
+                "A pod is removed only after its node confirms that the pod has stopped. Check which nodes run the "
+                "pods:",
+                ShellCommand(f"kubectl get pods -n {namespace} -o wide"),
+                "If a node is permanently powered off, delete the node:",
+                ShellCommand("kubectl delete node NODE"),
+            )
         )
     others = ",".join(each for each in kinds if each != "pods")
     for finalizer in finalizers:
@@ -144,14 +195,20 @@ def _way_past(finalizer: str, place: _Place, *, index: int = 0) -> str:
     known = finalizer if finalizer in _BY_ITSELF else f"{finalizer.partition('/')[0]}/"
     if known in _BY_ITSELF:
         return _BY_ITSELF[known].format(place=place, name=place.name or "NAME", retain=_RETAIN)
-    by_hand = f"kubectl edit, for each of: kubectl get {place}"
+    by_hand = hint(
+        "To remove it, list the objects and use `kubectl edit` on each of them:", ShellCommand(f"kubectl get {place}")
+    )
     if place.name:  # a command that takes off this finalizer and no other, and none if another has its place by then
         path = f"/metadata/finalizers/{index}"
         patch = [{"op": "test", "path": path, "value": finalizer}, {"op": "remove", "path": path}]
-        by_hand = f"kubectl patch {place} --type=json -p '{json.dumps(patch, separators=(',', ':'))}'"
-    return (
-        f"the finalizer {finalizer} ends when its controller runs; only if that is gone for good, take it off by hand, and what "
-        f"the controller would have cleaned up stays behind: {by_hand}"
+        by_hand = hint(
+            "To remove it, run:",
+            ShellCommand(f"kubectl patch {place} --type=json -p '{json.dumps(patch, separators=(',', ':'))}'"),
+        )
+    return hint(
+        f"The finalizer {finalizer} is removed automatically when its controller runs. Remove it manually only if "
+        "the controller is permanently gone, because this skips the controller's cleanup.",
+        by_hand,
     )
 
 
@@ -168,18 +225,22 @@ def made_anew(
     volumes = " ".join(filter(None, (old_volume, new_volume)))
     new = f"the new volume {new_volume}" if new_volume else "a new volume"
     steps = (
-        f"kubectl patch pv {volumes} {_RETAIN}",
-        f"{scale}=0" if user else "# scale down what uses the claim",
-        f"kubectl delete pvc {claim} -n {namespace}",
-        f"""kubectl patch pv {old_volume} -p '{{"spec":{{"claimRef":{{"uid":null,"resourceVersion":null}}}}}}'""",
-        f"{scale}={replicas}" if user else "# let what made the claim make it again, and scale up",
+        ShellCommand(f"kubectl patch pv {volumes} {_RETAIN}"),
+        ShellCommand(f"{scale}=0") if user else "Scale down the workload that uses the PVC, then continue:",
+        ShellCommand(f"kubectl delete pvc {claim} -n {namespace}"),
+        ShellCommand(
+            f"""kubectl patch pv {old_volume} -p '{{"spec":{{"claimRef":{{"uid":null,"resourceVersion":null}}}}}}'"""
+        ),
+        ShellCommand(f"{scale}={replicas}")
+        if user
+        else "Let the PVC's controller recreate it, then scale the workload up again.",
     )
     aim = (
-        f"to go back to volume {old_volume}, and keep both disks (what was written to the new one since stays there, and the "
-        "application does not see it):"
+        f"The following steps switch back to volume {old_volume} and keep both disks. Data that was written to the "
+        "new volume stays there, but the application no longer sees it. Run these commands in order:"
     )
     return Hold(
-        f"was made anew on {new}, while its old volume {old_volume} is still there: the new one is empty, or has only what was "
-        "written since",
-        "\n".join((aim, *steps)),
+        f"the PVC was recreated on {new}, which is empty or has only newer data; its old volume {old_volume} still "
+        "exists",
+        hint(aim, *steps),
     )

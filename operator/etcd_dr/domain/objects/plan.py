@@ -15,8 +15,6 @@ from etcd_dr.domain.objects.stored import SPEC, Identity, Step, StoredObject
 from etcd_dr.errors import Busy, ProofFailed
 
 _PRIORITY_CLASS = Step(24, "priorityClassName")
-_SAYS_NO = "the server says no: "
-"""What a dry run begins with that was refused where the object belongs. In another namespace it is only a hint."""
 
 
 def without_request(text: str) -> str:
@@ -155,6 +153,18 @@ def waves(plan: Iterable[Planned]) -> list[list[Planned]]:
 
 
 @dataclass(frozen=True, slots=True)
+class DryRunResult:
+    """The result of creating one object in a dry run.
+
+    `is_rejected` is true only if the server rejected the object in its own namespace. A failure in a substitute
+    namespace may be caused by that namespace's quotas or policies.
+    """
+
+    message: str
+    is_rejected: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Account:
     """`kept_away` is what stays missing of a namespace or a definition, by the KIND/NAME that brings it back. `again` are the
     options that say once more where objects are read and whose rights count."""
@@ -163,7 +173,7 @@ class Account:
     plan: Sequence[Planned]
     results: Sequence[Restored] = ()
     kept_away: Mapping[str, Sequence[StoredObject]] = field(default_factory=dict)
-    tried: Mapping[Identity, str] = field(default_factory=dict)
+    tried: Mapping[Identity, DryRunResult] = field(default_factory=dict)
     again: str = ""
     unmet: Mapping[str, str] = field(default_factory=dict)
     """What was named and is nowhere, by KIND/NAME, with the words for a command that looks further back; empty: none does."""
@@ -172,11 +182,10 @@ class Account:
         """Return it with kubectl's options in every command that a person is told: those of the server that was written to."""
 
         def planned(each: Planned) -> Planned:
-            return replace(each, reason=led_to(options, each.reason), way_on=led_to(options, each.way_on))
+            return replace(each, way_on=led_to(options, each.way_on))
 
         def restored(each: Restored) -> Restored:
-            detail, way_on = led_to(options, each.detail), led_to(options, each.way_on)
-            return replace(each, planned=planned(each.planned), detail=detail, way_on=way_on)
+            return replace(each, planned=planned(each.planned), way_on=led_to(options, each.way_on))
 
         return replace(self, plan=tuple(map(planned, self.plan)), results=tuple(map(restored, self.results)))
 
@@ -186,7 +195,7 @@ class Account:
 
     @property
     def _refused(self) -> set[Identity]:
-        return {name for name, said in self.tried.items() if said.startswith(_SAYS_NO)}
+        return {name for name, result in self.tried.items() if result.is_rejected}
 
     @property
     def exit_status(self) -> int:

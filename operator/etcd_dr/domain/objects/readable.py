@@ -30,6 +30,7 @@ from etcd_dr.domain.objects.resources import definition_v1
 from etcd_dr.domain.objects.rules import JOB_LABELS, SECRET_TYPE
 from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, Body, Step, StoredObject
 from etcd_dr.domain.protobuf import Malformed, fields, signed
+from etcd_dr.domain.text import for_count
 
 _DATA = Step(2, "data")
 _BINARY, _IMMUTABLE = Step(3, "binaryData"), {"ConfigMap": Step(4, "immutable"), "Secret": Step(5, "immutable")}
@@ -179,7 +180,7 @@ def _guessed(value: int | bytes, *, levels: int) -> Any:
     if text is not None and text.isprintable():
         return text
     if not levels:
-        return f"({len(value)} bytes, too deep to be read)"
+        return f"({len(value)} bytes, nested too deeply to decode)"
     # A short message may look like text that begins with an empty line: its first field is often 1, which is a newline.
     message = _message(value, levels=levels)
     if message is not None:
@@ -287,7 +288,7 @@ def hidden(value: Any) -> str:
         count = len(b64decode(str(value), validate=True))
     except (Error, ValueError):
         count = len(str(value))
-    return f"(hidden, {count} bytes)" if count else "(hidden)"
+    return f"(hidden, {count} {for_count(count, 'byte', 'bytes')})" if count else "(hidden)"
 
 
 def masked_changes(kind: str, changes: tuple[FieldChange, ...]) -> tuple[FieldChange, ...]:
@@ -305,7 +306,7 @@ def masked_changes(kind: str, changes: tuple[FieldChange, ...]) -> tuple[FieldCh
 def changes_told(kind: str, changes: Sequence[FieldChange]) -> str:
     """Return the first changes in one line, secrets hidden."""
     shown = masked_changes(kind, tuple(changes[:_MOST_CHANGES]))
-    told = [f"{each.path}: {_brief(each.now)} now, {_brief(each.then)} then" for each in shown]
+    told = [f"{each.path} is {_brief(each.now)} (was {_brief(each.then)})" for each in shown]
     more = len(changes) - len(shown)
     return ", ".join(told) + (f", and {more} more" if more > 0 else "")
 

@@ -248,7 +248,7 @@ def _device_v1(raw: bytes) -> bytes:
 
 def _message(value: int | bytes) -> bytes:
     if isinstance(value, int):
-        raise Malformed("a number where a message belongs")
+        raise Malformed("expected a protobuf message, but found a number")
     return value
 
 

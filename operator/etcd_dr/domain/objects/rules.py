@@ -39,14 +39,14 @@ _CONTROLLERS = frozenset(
 """Kinds of Kubernetes itself that make other objects again. What a custom resource owns is another matter: operators keep
 generated passwords in such objects."""
 _NEVER = {
-    "events": "events tell of the past",
-    "leases": "its holder makes it again",
-    "ipaddresses": "it comes with its Service",
-    "nodes": "a kubelet registers its node by itself",
-    "csinodes": "a kubelet makes it",
-    "volumeattachments": "it is made when a pod needs the volume",
-    "apiservices": "the API server makes its own, and others belong to what serves them",
-    "endpointslices": "its controller makes it again",
+    "events": "events are not restored",
+    "leases": "recreated by the lease holder",
+    "ipaddresses": "created with its Service",
+    "nodes": "registered automatically by the kubelet",
+    "csinodes": "recreated by the kubelet",
+    "volumeattachments": "recreated when a pod needs the volume",
+    "apiservices": "recreated by the API server or by the component that provides the API",
+    "endpointslices": "recreated by its controller",
 }
 _WITH_NAMESPACE = ("kube-root-ca.crt", "openshift-service-ca.crt")
 _MOST_PODS = 1000
@@ -146,13 +146,13 @@ def made_again(found: StoredObject, *, has_selector: Callable[[str, str], bool])
         return _NEVER[found.own_resource]
     controller, kind = found.controller, found.own_kind
     if controller is not None and (controller.group, controller.kind) in _CONTROLLERS and not is_adopted(found):
-        return f"its {controller.kind} makes it again"
+        return f"recreated by its {controller.kind}"
     cases = (
-        (kind == "Pod" and _MIRROR in found.annotations, "its node makes it from a file"),
-        (kind == "Pod" and found.body.text(STATUS, PHASE) in ("Succeeded", "Failed"), "it had finished"),
-        (kind == "ConfigMap" and found.name in _WITH_NAMESPACE, "it comes with its namespace"),
-        (kind == "Secret" and _is_old_token(found), "a token of an account that is gone: accounts get new ones"),
-        (kind == "Endpoints" and has_selector(found.namespace, found.name), "its Service makes it again"),
+        (kind == "Pod" and _MIRROR in found.annotations, "static pod, recreated by the kubelet"),
+        (kind == "Pod" and found.body.text(STATUS, PHASE) in ("Succeeded", "Failed"), "the pod had already finished"),
+        (kind == "ConfigMap" and found.name in _WITH_NAMESPACE, "created with its namespace"),
+        (kind == "Secret" and _is_old_token(found), "token of a deleted service account; new accounts get new tokens"),
+        (kind == "Endpoints" and has_selector(found.namespace, found.name), "recreated from its Service"),
     )
     return next((why for holds, why in cases if holds), "")
 

@@ -442,10 +442,10 @@ def _document_from_cbor(value: bytes) -> dict[str, Any]:
     try:
         decoded = cbor2.loads(value[len(SELF_DESCRIBED) :])
     except (cbor2.CBORError, ArithmeticError, TypeError) as error:
-        raise ValueError(f"no CBOR: {error}") from error
+        raise ValueError(f"invalid CBOR: {error}") from error
     document = _Translation(left=len(value)).json_of(decoded)
     if not isinstance(document, dict):
-        raise ValueError("no object")  # noqa: TRY004 - the bytes are damaged, not the call
+        raise ValueError("the CBOR value is not an object")  # noqa: TRY004 - the bytes are damaged, not the call
     return document
 
 
@@ -456,7 +456,7 @@ class _Translation:
     def json_of(self, value: Any) -> Any:
         self._left -= 1
         if self._left < 0:
-            raise ValueError("more values than bytes")
+            raise ValueError("the CBOR document expands to more values than it has bytes")
         if isinstance(value, Mapping):
             return {_text(name): self.json_of(each) for name, each in value.items()}
         if isinstance(value, list | tuple):
@@ -476,7 +476,7 @@ def _scalar(value: Any) -> Any:
     )
     if value is None or is_number:
         return value
-    raise ValueError(f"JSON has no {type(value).__name__}")
+    raise ValueError(f"cannot convert a value of type {type(value).__name__} to JSON")
 
 
 def _text(value: Any) -> str:
@@ -484,4 +484,4 @@ def _text(value: Any) -> str:
         return value.decode()
     if isinstance(value, str):
         return value
-    raise ValueError(f"a name is no {type(value).__name__}")
+    raise ValueError(f"a field name must be a string, not {type(value).__name__}")

@@ -58,6 +58,7 @@ from etcd_dr.domain.protobuf import encoded_field, message_of, signed
 from etcd_dr.domain.text import count
 from etcd_dr.domain.write_ahead_log import Delete, LogFile, Put, Revoke, Step, Txn, read_log_file, read_request
 from etcd_dr.errors import FileUnreadable, RevisionUnavailable, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.machine import ScratchSpace
 from etcd_dr.workflows.objects.places import OpenDatabase
@@ -74,7 +75,7 @@ _IN_DATABASE = -1
 _QUIET = timedelta(minutes=1)
 """Kubernetes writes every few seconds: a database that was not written for so long has no member running on it."""
 _FEWEST_COPIES, _MOST_COPIES, _MOST_COPIED_BYTES = 2, 20, 1 << 30
-_TOO_BUSY = "its database is written to faster than it can be copied (a running member gives a snapshot: --from now)"
+_TOO_BUSY = "the database changes too quickly to be copied (to read a running member, use --from now)"
 _CHUNK_BYTES = 8 << 20
 _META_BYTES = 128 << 10
 
@@ -180,7 +181,7 @@ def _opened(directory: Path, opened: ExitStack) -> list[tuple[Path, int]]:
         except FileNotFoundError:
             continue  # etcd deletes the oldest: look again
         return files
-    raise FileNotFoundError(2, "its files vanish while they are listed", str(directory))
+    raise FileNotFoundError(2, "WAL files keep being deleted while the directory is read", str(directory))
 
 
 @contextmanager
@@ -305,8 +306,10 @@ class LogVersions:
         """
         if (earliest := min(wanted.values(), default=self.compact_revision)) < self.compact_revision:
             raise RevisionUnavailable(
-                f"revision {earliest} was compacted: the log begins at {self.compact_revision}",
-                next_step="An older snapshot may have it: etcd-dr snapshot list",
+                f"revision {earliest} has been compacted; the oldest available revision is {self.compact_revision}",
+                next_step=hint(
+                    "Look for an older snapshot that contains the revision:", ShellCommand("etcd-dr snapshot list")
+                ),
                 context={"reason": "compacted", "revision": earliest, "compact_revision": self.compact_revision},
             )
         found: dict[bytes, KeyVersion] = {}
@@ -430,9 +433,9 @@ def find_data_directory(path: Path, *, wal: Path | None = None) -> MemberFiles |
     if not is_directory:
         return None
     raise UnsupportedFormat(
-        "is no data directory of etcd: it has neither member/snap/db nor member/wal",
+        "the directory is not an etcd data directory, because it contains neither member/snap/db nor member/wal",
         subject=str(path),
-        next_step="Name what etcd has as --data-dir, such as /var/lib/etcd, or a database file",
+        next_step="Specify etcd's --data-dir, such as /var/lib/etcd, or a database file.",
     )
 
 
@@ -455,10 +458,10 @@ def open_data_directory(
     name = str(found.path)
 
     def tell_undecided(number: int) -> None:
-        tell(f"{name}: {count(number, 'write')} of its log may have been refused by etcd, and were left out")
+        tell(f"{name}: skipped {count(number, 'write')} in the WAL that etcd may have rejected")
 
     with ExitStack() as opened:
-        problem = "it has no database"
+        problem = "the database is missing"
         versions: FileVersions | None = None
         applied = 0
         taken_at = datetime.fromtimestamp(0, UTC)
@@ -479,9 +482,12 @@ def open_data_directory(
                     log = opened.enter_context(open_log(found.wal, stop=context.raise_if_cancelled))
             if versions is None and not log.first:
                 raise SnapshotDamaged(
-                    f"{problem}, and no log that can be read",
+                    f"{problem}, and there is no readable WAL",
                     subject=name,
-                    next_step="Read another member's data, or a snapshot: etcd-dr snapshot list",
+                    next_step=hint(
+                        "Use another member's data directory, or choose a snapshot:",
+                        ShellCommand("etcd-dr snapshot list"),
+                    ),
                 )
             both = LogVersions(log, versions, applied=applied, on_undecided=tell_undecided)
         for note in _notes(found, log, both, problem="" if versions is not None else problem, applied=applied):
@@ -491,15 +497,15 @@ def open_data_directory(
 
 def _notes(found: MemberFiles, log: MemberLog, both: LogVersions, *, problem: str, applied: int) -> Iterator[str]:
     if problem:
-        yield f"{problem}; only what its log still has is shown"
+        yield f"{problem}; showing only the data in the WAL"
         if not both.is_exact:
-            yield "revisions are in the right order, but not etcd's own numbers"
+            yield "the revisions are in the correct order, but their numbers differ from etcd's"
     elif found.wal is None:
-        yield "it has no log; if etcd keeps that elsewhere (--wal-dir), name it: ETCD_WAL_DIR=DIRECTORY"
+        yield "no WAL found; if etcd uses a separate --wal-dir, set ETCD_WAL_DIR to that directory"
     elif log.first - 1 > applied > 0:
-        yield "its log begins after what the database has; the entries between are missing"
+        yield "entries are missing between the end of the database and the start of the WAL"
     if log.problems:
-        yield f"its log is damaged, and begins behind that: {'; '.join(log.problems)}"
+        yield f"the WAL is damaged, so only the entries after the damage are used: {'; '.join(log.problems)}"
 
 
 def _open_database(path: Path, opened: ExitStack, context: Context) -> tuple[FileVersions, int]:
@@ -508,14 +514,14 @@ def _open_database(path: Path, opened: ExitStack, context: Context) -> tuple[Fil
         with path.open("rb") as file:
             peeked = peek(lambda offset, size: os.pread(file.fileno(), size, offset))
     except NothingWritten as error:
-        raise SnapshotDamaged("its database is empty") from error
+        raise SnapshotDamaged("the database is empty") from error
     except PeekFailed as error:
-        raise SnapshotDamaged(f"its database is damaged: {error}") from error
+        raise SnapshotDamaged(f"the database is damaged: {error}") from error
     examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
         raise SnapshotDamaged(
-            f"its database is damaged: {first.code} at {first.where}" if first else "its database is damaged"
+            f"the database is damaged: {first.code} at {first.where}" if first else "the database is damaged"
         )
     # Where it does not say which entries it has, none may be carried out twice.
     applied = sys.maxsize if peeked.consistent_index is None and peeked.revision > 1 else peeked.consistent_index or 0
@@ -564,13 +570,16 @@ def _readable(path: Path) -> Iterator[None]:
         yield
     except PermissionError as error:
         raise FileUnreadable(
-            "cannot be read: permission denied",
+            "cannot read the path: permission denied",
             subject=str(path),
-            next_step="It belongs to etcd's user or to root: run the same command with sudo",
+            next_step="The data directory is owned by the etcd user or by root. Run the same command with sudo.",
         ) from error
     except OSError as error:
         raise FileUnreadable(
-            f"cannot be read: {(error.strerror or str(error)).lower()}",
+            f"cannot read the path: {(error.strerror or str(error)).lower()}",
             subject=str(path),
-            next_step=f"Check that it is there and who may read it: ls -l {shlex.quote(str(path))}",
+            next_step=hint(
+                "Check that the path exists and that you have permission to read it:",
+                ShellCommand(f"ls -l {shlex.quote(str(path))}"),
+            ),
         ) from error

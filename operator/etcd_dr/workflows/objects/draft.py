@@ -22,6 +22,7 @@ from etcd_dr.domain.objects.stored import Step, StoredObject
 from etcd_dr.domain.objects.wanted import Wanted, is_kind
 from etcd_dr.domain.text import count
 from etcd_dr.errors import ApiDenied, RevisionUnavailable, SnapshotNotFound, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.kubernetes import ObjectServer
 from etcd_dr.workflows.objects.find import (
     ClusterChoice,
@@ -145,12 +146,15 @@ class ObjectsOrder:
         """Raise UsageError for what means nothing, or two things."""
         if self.wanted.is_all and not self.before_deletion:
             raise UsageError(
-                "says not what to restore",
-                next_step="Name objects (deployment/web), a namespace (-n shop), or undo what was deleted: --before-deletion",
+                "no objects were specified",
+                next_step="Specify objects (deployment/web) or a namespace (-n shop), or use --before-deletion to "
+                "restore recently deleted objects.",
             )
         if self.before_deletion and self.revision is not None:
             raise UsageError(
-                "are two moments", subject="--before-deletion and --revision", next_step="Leave one of them out."
+                "these options cannot be used together",
+                subject="--before-deletion and --revision",
+                next_step="Specify only one of the two options.",
             )
 
 
@@ -204,10 +208,10 @@ def draft_restore(order: ObjectsOrder, places: Places, *, server: ObjectServer, 
             draft = _draft(database.headline, find(order.wanted), find, server=server, terms=order.terms)
     if not draft.plan:
         if order.before_deletion:
-            raise _nothing_to_restore(f"{draft.place} has no such objects")
+            raise _nothing_to_restore(f"no matching objects found in {draft.place}")
         raise SnapshotNotFound(
-            f"{draft.place} has no such objects",
-            next_step="If they were deleted, run the same command with --before-deletion",
+            f"no matching objects found in {draft.place}",
+            next_step="If the objects were deleted, run the same command with --before-deletion.",
         )
     _check_rights(draft.plan, server)
     return draft
@@ -234,7 +238,7 @@ def _undo(order: ObjectsOrder, places: Places, server: ObjectServer, tell: Calla
         return known
     if not looked:
         raise places.nothing_read()
-    raise _nothing_to_restore(f"none of these was deleted in the minutes that are left in {' or '.join(looked)}")
+    raise _nothing_to_restore(f"no matching deletions found in the recent history of {' or '.join(looked)}")
 
 
 def _undo_from(
@@ -269,7 +273,10 @@ def _meant(
         if older is not None and older.brings_back and not older.is_everyday:
             names = [str(each.found.identity) for each in draft.plan if each.action in _MISSING]
             others = f" and {len(names) - 1} more" if len(names) > 1 else ""
-            tell(f"{names[0]}{others} went later, as such objects do by themselves, and is left out unless you name it")
+            tell(
+                f"Skipping the more recent deletion of {names[0]}{others}, because Kubernetes routinely deletes such "
+                "objects. To restore them, specify them by name."
+            )
             return older
     return draft
 
@@ -279,9 +286,9 @@ def _check_rights(plan: Sequence[Planned], server: ObjectServer) -> None:
     refused = [each for each in plan if each.action is ObjectAction.REFUSED and "forbidden" in each.reason]
     if refused and all(each in refused or each.action is ObjectAction.SKIP for each in plan):
         raise ApiDenied(
-            f"{without_request(refused[0].reason)} (and so for {count(len(refused), 'object')})",
+            f"{without_request(refused[0].reason)} ({count(len(refused), 'object')} affected)",
             subject=server.cluster,
-            next_step="See what you may do: kubectl auth can-i --list -n NAMESPACE",
+            next_step=hint("Check your permissions:", ShellCommand("kubectl auth can-i --list -n NAMESPACE")),
         )
 
 
@@ -290,15 +297,19 @@ def _check_cluster(minutes: Minutes, objects: ObjectHistory, server: ObjectServe
     live = live_system_uid(server)
     if objects.uid and live and objects.uid != live:
         raise UsageError(
-            f"{minutes.place} is not the etcd of {server.cluster}",
-            next_step="Name the kubeconfig of the same cluster: --kubeconfig FILE, --kube-context NAME. To bring objects into another "
-            "cluster, say so: --from now",
+            f"the source ({minutes.place}) belongs to a different cluster than {server.cluster}",
+            next_step="Select the matching cluster with --kubeconfig FILE or --kube-context NAME. To restore "
+            "objects into a different cluster, specify --from now.",
         )
 
 
 def _nothing_to_restore(why: str) -> SnapshotNotFound:
     return SnapshotNotFound(
         why,
-        next_step="Look for a typo: etcd-dr objects list --deleted. "
-        "What an older snapshot has: etcd-dr objects list -n NAMESPACE --at TIME",
+        next_step=hint(
+            "Check the spelling against the list of deleted objects:",
+            ShellCommand("etcd-dr objects list --deleted"),
+            "Alternatively, list the objects in an older snapshot:",
+            ShellCommand("etcd-dr objects list -n NAMESPACE --at TIME"),
+        ),
     )

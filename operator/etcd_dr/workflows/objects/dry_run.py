@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import product
 
-from etcd_dr.domain.objects.plan import ObjectAction, Planned
+from etcd_dr.domain.objects.plan import DryRunResult, ObjectAction, Planned
 from etcd_dr.domain.objects.preparing import (
     CLUSTER_IP,
     CLUSTER_IPS,
@@ -45,6 +45,7 @@ from etcd_dr.errors import (
     ResourceMissing,
     SnapshotDamaged,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.kubernetes import Document, ObjectServer
 from etcd_dr.workflows.objects.find import FoundObjects
 
@@ -62,7 +63,7 @@ def in_version_of(resource: Resource, found: StoredObject) -> StoredObject:
     """Return an object in the version of its collection. Raises ResourceInvalid where it cannot be translated."""
     served = as_served(found, resource)
     if served is None:
-        raise ResourceInvalid(f"{found.api_version} cannot be translated to {resource.api_version}")
+        raise ResourceInvalid(f"cannot convert {found.api_version} to {resource.api_version}")
     return served
 
 
@@ -77,7 +78,7 @@ def over_live(
     if found.own_kind == "Service":  # of other kinds the second field may be a text
         addresses = (live.get("spec") or {}).get("clusterIP"), found.body.text(SPEC, CLUSTER_IP)
         if addresses.count("None") == 1:  # Kubernetes 1.37 panics instead of saying so
-            raise ResourceInvalid("a Service with an address cannot become one without, nor the other way round")
+            raise ResourceInvalid("a Service cannot be changed to or from a headless Service")
     for _ in range(_ATTEMPTS):
         body = for_replace(served, live, keeps_replicas=scaled).encoded(api_version=resource.api_version)
         # It may speak of itself: the selector of a Job has its uid.
@@ -87,9 +88,9 @@ def over_live(
         except ResourceConflict:  # a controller has written to it since it was read
             read_again = server.get(resource, found.namespace, found.name)
             if read_again is None:
-                raise ResourceMissing(f"{found.identity} is gone") from None
+                raise ResourceMissing(f"{found.identity} no longer exists") from None
             live = read_again
-    raise ResourceConflict(f"{found.identity} is written to all the time")
+    raise ResourceConflict(f"{found.identity} is being modified continuously")
 
 
 def compare(
@@ -148,7 +149,7 @@ class _Comparison:
         for each in sorted(found.objects, key=lambda each: (each.namespace, each.kind, each.name)):
             resource = resources.of(each)
             if resource is None:
-                yield Difference(each.identity, State.UNKNOWN, problem="the server knows no such kind")
+                yield Difference(each.identity, State.UNKNOWN, problem="the API server does not support this kind")
                 continue
             # What is there now is listed in one version, whatever others objects are stored in.
             known[resources.of_kind(resource.group, resource.kind) or resource, each.namespace].add(each.name)
@@ -159,7 +160,7 @@ class _Comparison:
                 live = (there or {}).get(each.name)
                 # Its revision may tell that nothing was written since.
                 if live is None or live["metadata"].get("resourceVersion") != str(each.revision):
-                    yield Difference(each.identity, State.UNKNOWN, problem=f"it is encrypted with {each.encrypted}")
+                    yield Difference(each.identity, State.UNKNOWN, problem=f"encrypted with {each.encrypted}")
                 continue
             if there is None or (each.name in there and not _is_same(each, there[each.name])):
                 yield from self._compared(each, resource)
@@ -224,20 +225,20 @@ def _is_same(found: StoredObject, live: Document) -> bool:
     return (metadata.get("uid"), metadata.get("resourceVersion")) == (found.uid, str(found.revision))
 
 
-def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dict[Identity, str]:
+def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dict[Identity, DryRunResult]:
     """Run what a plan would create through the server, which keeps nothing, and return what it says of each object.
 
     While its namespace is missing, an object is tried in another one, whose quota and policies then count. `token` makes a name
     that nothing has there.
     """
-    resources, said = server.resources(), dict[Identity, str]()
+    resources, said = server.resources(), dict[Identity, DryRunResult]()
     missing = {each.identity.name for each in plan if each.action.writes and each.found.own_kind == "Namespace"}
     for planned in plan:
         found, resource = planned.found, resources.of(planned.found)
         if planned.action is not ObjectAction.CREATE or planned.is_in_the_way:
             continue
         if resource is None:
-            said[planned.identity] = "can be tried once its definition is there"
+            said[planned.identity] = DryRunResult("cannot be tested until its CRD exists")
             continue
         is_strange = found.namespace in missing
         if is_strange and found.own_kind == "Service":
@@ -246,10 +247,12 @@ def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dic
         body = (as_served(prepared, resource) or prepared).encoded(api_version=resource.api_version)
         try:
             server.create(resource, STAND_IN if is_strange else found.namespace, body, dry_run=True)
-            said[planned.identity] = "the server would take it"
+            said[planned.identity] = DryRunResult("dry run succeeded")
         except KubernetesError as error:
-            where = f" (tried in namespace {STAND_IN})" if is_strange else ""
-            said[planned.identity] = f"the server says no{where}: {error.message.replace(prepared.name, found.name)}"
+            where = f" in substitute namespace {STAND_IN}" if is_strange else ""
+            said[planned.identity] = DryRunResult(
+                f"dry run failed{where}: {error.message.replace(prepared.name, found.name)}", is_rejected=not is_strange
+            )
     return said
 
 
@@ -294,9 +297,11 @@ def show_object(found: StoredObject, server: ObjectServer | None, *, token: str)
     except Malformed as error:
         name = str(found.identity)
         raise SnapshotDamaged(
-            f"its bytes are damaged: {error}",
+            f"the stored object is damaged: {error}",
             subject=name,
-            next_step=f"See which other versions there are: etcd-dr objects history {name} -n NAMESPACE",
+            next_step=hint(
+                "List the other versions of the object:", ShellCommand(f"etcd-dr objects history {name} -n NAMESPACE")
+            ),
         ) from error
 
 
@@ -305,7 +310,7 @@ def _shown(found: StoredObject, server: ObjectServer | None, *, token: str) -> S
     if document is not None:
         return Shown(document)
     if server is None:
-        return Shown(by_numbers(found), "no API server is named")
+        return Shown(by_numbers(found), "no API server is configured")
     try:
         document = as_manifest(found, _translated(found, server, token=token))
     except KubernetesError as error:
@@ -321,7 +326,7 @@ def _translated(found: StoredObject, server: ObjectServer, *, token: str) -> Doc
     resource = server.resources().of(found)
     served = as_served(found, resource) if resource is not None else None
     if resource is None or served is None:
-        raise ResourceInvalid(f"the server knows no {found.kind} of {found.api_version}")
+        raise ResourceInvalid(f"the API server does not support {found.kind} in {found.api_version}")
     live = server.get(resource, found.namespace, found.name)
     if live is not None and "deletionTimestamp" not in live["metadata"]:
         try:
@@ -357,10 +362,10 @@ def _pod(found: StoredObject, _: Resource, server: ObjectServer, token: str, nam
     """Read a pod as the template of one: a pod itself would need its account and its priority class, and get a new token."""
     resource = server.resources().of_kind("", "PodTemplate")
     if resource is None:
-        raise ResourceInvalid("the server knows no PodTemplate")
+        raise ResourceInvalid("the API server does not support PodTemplate")
     spec = next(found.body.without(SPEC, Step(34, "ephemeralContainers")).parts(SPEC))
     if spec.is_json:
-        raise ResourceInvalid("a pod is stored in protobuf")
+        raise ResourceInvalid("expected the pod to be stored as protobuf")
     raw = encoded_field(1, _named(token, namespace)) + encoded_field(2, encoded_field(2, spec.content))
     made = server.create(resource, namespace, resource.holding(raw).encoded(), dry_run=True)
     return {"apiVersion": "v1", "kind": "Pod", "spec": made["template"]["spec"]}

@@ -227,7 +227,7 @@ class ClusterChoice:
             prefix = normal_prefix(self.prefix)
             found = next((each for each in clusters if each.keys.prefix == prefix), None)
             if found is None and clusters:
-                raise _not_one_of(clusters, f"no Kubernetes cluster has the prefix {prefix} here")
+                raise _not_one_of(clusters, f"no Kubernetes cluster in this etcd uses the prefix {prefix}")
             return found or replace(whole, keys=ClusterKeys(prefix))
         if len(clusters) < 2:
             return clusters[0] if clusters else whole
@@ -241,7 +241,7 @@ class ClusterChoice:
 def _not_one_of(clusters: Sequence[ObjectHistory], why: str) -> UsageError:
     named = [f"--etcd-prefix {shlex.quote(each.keys.prefix or '/')}" for each in clusters[:_MOST_NAMED]]
     more = f" (and {len(clusters) - _MOST_NAMED} more)" if len(clusters) > _MOST_NAMED else ""
-    return UsageError(why, next_step=f"Name the one that is meant: {', or '.join(named)}{more}")
+    return UsageError(why, next_step=f"Select a cluster with {' or '.join(named)}{more}.")
 
 
 @dataclass(frozen=True, slots=True)

@@ -219,7 +219,7 @@ class LoggedObjects:
                 with open_logged(moment, ports=self.ports, history=WHOLE_HISTORY) as database:
                     before = _forget_older(database.versions, key_of(deleted.record))
                     when = f" up to {moment_words(deleted.at)}" if deleted.at else ""
-                    yield self.followed(Minutes.of(database, place=f"the log of changes{when}"))
+                    yield self.followed(Minutes.of(database, place=f"the change log{when}"))
             before = min(before or deleted.revision, deleted.revision)
 
     def followed(self, minutes: Minutes) -> Minutes:
@@ -263,7 +263,8 @@ class LoggedObjects:
                 old = {key for key in keys if hash(key) not in left and wanted.may_have(key)}
         except UNUSABLE as error:
             self.tell(
-                f"what vanished between {moment_words(gap.since)} and {moment_words(gap.until)} is missing: {error}"
+                f"cannot determine which objects were deleted between {moment_words(gap.since)} and "
+                f"{moment_words(gap.until)}: {error}"
             )
             return
         new = {
@@ -347,7 +348,7 @@ class LoggedObjects:
             if since is None or segment.name.until >= since
         ]
         total = sum(segment.size_bytes for _, segment in parts)
-        with self.ports.context.phase("reading the log of changes", total_bytes=total):
+        with self.ports.context.phase("reading the change log", total_bytes=total):
             for (span, segment), found in zip(parts, self._read([each for _, each in parts], wanted), strict=True):
                 if segment is span.segments[-1]:
                     lowest = span.last + 1
@@ -389,9 +390,9 @@ def _picked(record: SegmentRecord, payload: bytes, wanted: Wanted) -> list[Chang
         return [each for each in changes if wanted.may_have(key_of(each.record))]
     except Malformed as error:
         raise SnapshotDamaged(
-            f"does not parse: {error}",
+            f"cannot parse the change log segment: {error}",
             subject=f"segment {record.name}",
-            next_step="Read snapshots alone, by naming one: --from SNAPSHOT",
+            next_step="To bypass the change log, specify a snapshot with --from SNAPSHOT.",
         ) from error
 
 
@@ -399,7 +400,7 @@ def _picked(record: SegmentRecord, payload: bytes, wanted: Wanted) -> list[Chang
 def open_logged(moment: Moment, *, ports: Toolset, history: KeptHistory = AS_KEPT) -> Iterator[LoggedDatabase]:
     """Lend the database of a moment between two snapshots. Raises as `open_moment`."""
     with open_moment(moment, ports=ports, history=history) as built, boltdb.open_versions(built.path) as versions:
-        name = f"{moment.snapshot.id} and {count(built.changes, 'change')} behind it"
+        name = f"{moment.snapshot.id} plus {count(built.changes, 'change')}"
         yield LoggedDatabase(versions, name, built.at)
 
 

@@ -21,6 +21,7 @@ from etcd_dr import boltdb
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.text import moment, plain
 from etcd_dr.errors import EtcdError, NoUsableMember, SnapshotDamaged, SnapshotNotFound
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.objects.find import (
     ClusterChoice,
     FoundObjects,
@@ -72,10 +73,14 @@ def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: 
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
         raise SnapshotDamaged(
-            f"the database is damaged: {first.code} at {first.where}" if first else "it could not be read to its end",
+            f"the database is damaged: {first.code} at {first.where}" if first else "cannot read the complete database",
             subject=name,
-            next_step=f"List everything that is wrong with it: etcd-dr snapshot status {name}. "
-            "Take another one: etcd-dr snapshot list",
+            next_step=hint(
+                "List all problems in the file:",
+                ShellCommand(f"etcd-dr snapshot status {name}"),
+                "Or choose another snapshot:",
+                ShellCommand("etcd-dr snapshot list"),
+            ),
         )
     with boltdb.open_versions(path) as versions:
         yield OpenDatabase(versions, name, taken_at)
@@ -125,13 +130,18 @@ def open_now(ports: Toolset) -> Iterator[OpenDatabase]:
             except EtcdError as error:
                 problems.append(f"{endpoint}: {error.message}")
                 continue
-            name, taken_at = f"etcd now, from {endpoint}", context.clock.now()
+            name, taken_at = f"live etcd at {endpoint}", context.clock.now()
             with open_examined(plain.path, name=name, taken_at=taken_at, context=context) as database:
                 yield database
                 return
     raise NoUsableMember(
-        f"none of {len(problems)} members gave its data ({'; '.join(problems)})",
-        next_step="See how they are: etcd-dr health. What is stored already: etcd-dr snapshot list",
+        f"cannot get a snapshot from any member ({'; '.join(problems)})",
+        next_step=hint(
+            "Check the members:",
+            ShellCommand("etcd-dr health"),
+            "Or choose a stored snapshot:",
+            ShellCommand("etcd-dr snapshot list"),
+        ),
     )
 
 
@@ -183,11 +193,11 @@ class Places:
     def nothing_read(self) -> NoUsableMember:
         """Return the error for a past that could not be looked at: it must not sound as if there was nothing in it."""
         return NoUsableMember(
-            "neither a member nor a stored snapshot could be read"
+            "cannot read from any member or stored snapshot"
             if self.knows_any()
-            else "no member and no store is known",
-            next_step="Name the members: --endpoints https://HOST:2379 --cacert FILE --cert FILE --key FILE. "
-            "Or where snapshots are: --store PLACE, --from FILE",
+            else "no etcd endpoints or store are configured",
+            next_step="Specify the members with --endpoints https://HOST:2379 --cacert FILE --cert FILE --key FILE, "
+            "or a snapshot source with --store PLACE or --from FILE.",
         )
 
 
@@ -277,8 +287,8 @@ def find_then(places: Places, wanted: Wanted, choice: ClusterChoice, *, revision
     if not looked:
         raise places.nothing_read()
     raise SnapshotNotFound(
-        f"revision {revision} is not in what is left in {' or '.join(looked)}",
-        next_step=f"See which versions there are: {_history_command(wanted, choice)}",
+        f"revision {revision} is not available in {' or '.join(looked)}",
+        next_step=hint("List the available versions:", ShellCommand(_history_command(wanted, choice))),
     )
 
 

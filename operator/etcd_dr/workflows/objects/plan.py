@@ -108,10 +108,10 @@ class Addresses:
         """Return why an address cannot be of this cluster, although that has some of its family; empty: nothing says so."""
         ranges = [each for each in self._ranges if each.version == ip_address(address).version]
         if ranges and not any(ip_address(address) in each for each in ranges):
-            return f"is of no range of this cluster, which has {', '.join(map(str, ranges))}"
+            return f"is outside this cluster's Service ranges ({', '.join(map(str, ranges))})"
         first = self._services.get("default/kubernetes", {}).get("clusterIP")
         if self._range_resource is None and first and not _may_follow(address, first):
-            return f"is of another range than those of this cluster, which begin at {first}"
+            return f"is outside this cluster's Service range, which starts at {first}"
         return ""
 
     def lost(self, found: StoredObject) -> str:
@@ -123,10 +123,8 @@ class Addresses:
         told |= {each: f"health check port {each}" for each in found.body.numbers(SPEC, HEALTH_PORT) if each}
         for each, what in told.items():
             if self._owners.get(each, itself) != itself:
-                return f"its {what} belongs to {self._owners[each]} now"
-        foreign = (
-            f"its address {each} {why}" for each in told if isinstance(each, str) and (why := self._foreign(each))
-        )
+                return f"{what} is now used by {self._owners[each]}"
+        foreign = (f"address {each} {why}" for each in told if isinstance(each, str) and (why := self._foreign(each)))
         return next(foreign, "")
 
     def refusal(self, found: StoredObject, *, is_there: bool) -> str:
@@ -282,13 +280,18 @@ class _Planner:
             return self._missing(found)
         there = self._namespace(found.name) if found.own_kind == "Namespace" else None
         if there is not None and "uid" not in there["metadata"]:
-            return Planned(found, ObjectAction.SKIP, "it may not be read; what is in it may be")
+            return Planned(
+                found, ObjectAction.SKIP, "no permission to read the namespace; its contents may still be readable"
+            )
         live = self._live(found, resource)
         if live is None:
             return self._missing(found)
         if _is_going(live):
             return Planned(
-                found, ObjectAction.CREATE, "is being deleted: is created once it is gone", is_in_the_way=True
+                found,
+                ObjectAction.CREATE,
+                "terminating; will be created after the deletion finishes",
+                is_in_the_way=True,
             )
         planned = self._existing(found, live, resource)
         is_another = found.uid not in ("", live["metadata"].get("uid"))
@@ -317,8 +320,12 @@ class _Planner:
         if resource is not None and is_open and not self._puts_back(found):
             live = self._live(found, resource)
             if live is not None and not _is_going(live):
-                return Planned(found, ObjectAction.EQUAL, f"what it was is encrypted with {found.encrypted}")
-        reason = f"is encrypted with {found.encrypted}: name the file that has this key with --encryption-config"
+                return Planned(
+                    found,
+                    ObjectAction.EQUAL,
+                    f"not compared, because the stored version is encrypted with {found.encrypted}",
+                )
+        reason = f"encrypted with {found.encrypted}; specify the file that contains this key with --encryption-config"
         return Planned(found, ObjectAction.REFUSED, reason)
 
     def _without_server(self, found: StoredObject, resource: Resource | None) -> Planned | None:
@@ -332,10 +339,12 @@ class _Planner:
             definition = self.decided.get(Identity("apiextensions.k8s.io", "CustomResourceDefinition", "", name))
             if definition is not None and definition.action is not ObjectAction.REFUSED:
                 planned = self._missing(found)
-                return planned if planned.reason else replace(planned, reason="after its definition")
-            return Planned(found, ObjectAction.REFUSED, f"the server knows no {found.kind} of {found.api_version}")
+                return planned if planned.reason else replace(planned, reason="will be created after its CRD")
+            return Planned(
+                found, ObjectAction.REFUSED, f"the API server does not support {found.kind} in {found.api_version}"
+            )
         if as_served(found, resource) is None or self._needs_webhook(found, resource):
-            reason = f"is stored as {found.api_version}, which cannot be translated to {resource.api_version}"
+            reason = f"cannot convert the stored version {found.api_version} to {resource.api_version}"
             return Planned(found, ObjectAction.REFUSED, reason)
         return None
 
@@ -361,16 +370,20 @@ class _Planner:
 
     def _missing(self, found: StoredObject) -> Planned:
         if said := finished_by(found):
-            again = "be taken again, of what its disk has by now" if said.endswith(".readyToUse") else "run again"
-            return self._ask(found, Word.RUN_AGAIN, f"had finished ({said}), and would {again}")
+            again = (
+                "take a new snapshot of the disk's current contents" if said.endswith(".readyToUse") else "run it again"
+            )
+            return self._ask(found, Word.RUN_AGAIN, f"already finished ({said}); restoring it would {again}")
         if found.own_kind == "PersistentVolumeClaim":
             return self._claim(found)
         if found.own_kind == "PersistentVolume" and found.body.text(SPEC, _RECLAIM_POLICY) == "Delete":
-            return Planned(found, ObjectAction.CREATE, "its disk may be gone: its reclaim policy is Delete")
+            return Planned(
+                found, ObjectAction.CREATE, "the disk may have been deleted, because the reclaim policy is Delete"
+            )
         if lacking := self.unfilled.get(found.uid) or self._lacking_claims(found):
-            reason = f"would start on an empty volume: the claim {lacking} is not there"
+            reason = f"would start on an empty volume, because PVC {lacking} does not exist"
             if Identity("", "PersistentVolumeClaim", found.namespace, lacking) not in self.decided:
-                reason += f"; for the data that it had, restore pvc/{lacking}, too"
+                reason += f"; to get the data back, also restore pvc/{lacking}"
             return self._ask(found, Word.EMPTY_VOLUMES, reason)
         return self._service(found) if found.own_kind == "Service" else Planned(found, ObjectAction.CREATE)
 
@@ -387,21 +400,22 @@ class _Planner:
             return Planned(found, ObjectAction.CREATE)
         decided = self.decided.get(Identity("", "PersistentVolume", "", name))
         if decided is not None and decided.action is ObjectAction.CREATE:
-            return Planned(found, ObjectAction.CREATE, f"with its volume {name}")
+            return Planned(found, ObjectAction.CREATE, f"restored with its volume {name}")
         resource = self.resources.of_kind("", "PersistentVolume")
         try:
             volume = self.server.get(resource, "", name) if resource is not None else None
         except ApiDenied:
-            return self._empty(found, f"whether its volume {name} is still there may not be read")
+            return self._empty(found, f"no permission to check whether volume {name} still exists")
         if volume is None or _is_going(volume):
             return self._empty(
                 found,
-                f"its volume {name} is gone, and it would get an empty one; if the disk still is there, restore pv/{name}, too",
+                f"would get an empty volume, because volume {name} no longer exists; if the disk still exists, also "
+                f"restore pv/{name}",
             )
         claim = volume["spec"].get("claimRef") or {}
         if claim and (claim.get("namespace"), claim.get("name")) != (found.namespace, found.name):
-            return self._empty(found, f"its volume {name} belongs to {claim.get('namespace')}/{claim.get('name')} now")
-        return Planned(found, ObjectAction.CREATE, f"its volume {name} is there")
+            return self._empty(found, f"volume {name} now belongs to {claim.get('namespace')}/{claim.get('name')}")
+        return Planned(found, ObjectAction.CREATE, f"volume {name} still exists")
 
     def _empty(self, found: StoredObject, reason: str) -> Planned:
         planned = self._ask(found, Word.EMPTY_VOLUMES, reason)
@@ -449,7 +463,9 @@ class _Planner:
         if found.own_kind in _SETTLED or (found.own_kind == "Secret" and found.body.text(SECRET_TYPE) == TOKEN_TYPE):
             return Planned(found, ObjectAction.EQUAL)
         if waits_for_volume(found, live):
-            return Planned(found, ObjectAction.PUT_BACK, "waits for its volume: is bound to it again", only_binds=True)
+            return Planned(
+                found, ObjectAction.PUT_BACK, "unbound; will be bound to its original volume", only_binds=True
+            )
         keeps_replicas = is_scaled(found, self.server)
         try:
             # It may have been written since it was read; what is returned is what was compared.
@@ -463,7 +479,7 @@ class _Planner:
         return Planned(
             found,
             ObjectAction.PUT_BACK if puts_back else ObjectAction.CHANGED,
-            told if puts_back else f"{told}; --put-back gives it its old state",
+            told if puts_back else f"{told}; use --put-back to revert",
             keeps_replicas=keeps_replicas,
             compared_version=version,
             shown=changes,
@@ -489,7 +505,7 @@ class _Planner:
         if isinstance(error, ResourceInvalid | ResourceConflict):
             return self._immutable(found, live, resource, error)
         if isinstance(error, ApiUnreachable) and not error.is_gone:  # such as a webhook that does not answer
-            return Planned(found, ObjectAction.CHANGED, f"exists, and could not be compared: {error.message}")
+            return Planned(found, ObjectAction.CHANGED, f"exists, but cannot be compared: {error.message}")
         raise error
 
     def _immutable(self, found: StoredObject, live: Document, resource: Resource, error: KubernetesError) -> Planned:
@@ -497,17 +513,17 @@ class _Planner:
         if (anew := claim_made_anew(found, live, self.server)) is not None:
             return Planned(found, ObjectAction.CHANGED, anew.cause, way_on=anew.way_on)
         if not self._puts_back(found) or found.own_kind not in _REPLACEABLE:
-            return Planned(found, ObjectAction.CHANGED, f"differs, and cannot be changed in place: {error.message}")
+            return Planned(found, ObjectAction.CHANGED, f"differs and cannot be updated in place: {error.message}")
         is_free = found.own_kind != "Service" or Word.NEW_ADDRESSES in self.terms.allowed
         if not is_free and (lost := self.addresses.lost(found)):
-            return Planned(found, ObjectAction.CHANGED, f"differs, and could not be created again: {lost}")
+            return Planned(found, ObjectAction.CHANGED, f"differs and cannot be recreated: {lost}")
         changes = changes_if_anew(found, live, resource, self.server)
         told = f"{changes_told(found.kind, changes) if changes else error.message}; "
         if Word.REPLACE in self.terms.allowed:
             uid, version = str(live["metadata"]["uid"]), str(live["metadata"]["resourceVersion"])
-            reason = f"{told}is deleted and created again"
+            reason = f"{told}will be deleted and recreated"
             return Planned(found, ObjectAction.PUT_BACK, reason, replaces=uid, compared_version=version, shown=changes)
-        return Planned(found, ObjectAction.ASK, f"{told}can only be deleted and created again", Word.REPLACE)
+        return Planned(found, ObjectAction.ASK, f"{told}must be deleted and recreated", Word.REPLACE)
 
 
 def _is_going(live: Document) -> bool:

@@ -37,8 +37,9 @@ from etcd_dr.domain.objects.holds import SLOW_WAY_ON, Hold
 from etcd_dr.domain.objects.plan import ObjectAction, Outcome, Planned, Restored, needed, owners, waves
 from etcd_dr.domain.objects.resources import Resource
 from etcd_dr.domain.objects.stored import Identity
-from etcd_dr.domain.text import count, duration
+from etcd_dr.domain.text import count, duration, plain
 from etcd_dr.errors import ApiUnreachable, Cancelled, KubernetesError
+from etcd_dr.hints import hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import Document, ObjectServer
 from etcd_dr.workflows.objects.draft import Draft
@@ -171,7 +172,7 @@ def restore_objects(plan: Sequence[Planned], *, ports: RestorePorts) -> tuple[Re
     except (ApiUnreachable, Cancelled):
         run.end_calls()
         done = sum(each.outcome.is_done for each in run.results.values())
-        ports.tell(f"{count(done, 'object')} brought back until then")
+        ports.tell(f"{count(done, 'object')} restored before the interruption")
         raise
     finally:
         run.calls.close()
@@ -247,11 +248,13 @@ class _Run:
         found = planned.found
         if lacking := next((each for each in needed(found) if each in self._failed), None):
             self._failed.add(planned.identity)
-            self._keep(Restored(planned, Outcome.FAILED, f"{lacking} could not be brought back"))
+            self._keep(Restored(planned, Outcome.FAILED, f"depends on {lacking}, which could not be restored"))
             return False
         earlier = next((each for each in (*needed(found), *owners(found)) if each in late), None)
         if earlier is not None:
-            self._holds[planned.identity] = self._holds.get(earlier, Hold())._replace(cause=f"needs {earlier} first")
+            self._holds[planned.identity] = self._holds.get(earlier, Hold())._replace(
+                cause=f"{earlier} must be restored first"
+            )
         return earlier is None
 
     def _hear(self) -> None:
@@ -262,7 +265,7 @@ class _Run:
     def _take(self, ended: Ended[Identity, Restored] | None) -> None:
         if ended is None:
             for each in self.calls.running:
-                self._holds[each] = Hold("has had no answer yet: a webhook may be slow")
+                self._holds[each] = Hold("the API server has not responded yet, possibly because of a slow webhook")
             return
         if ended.was_slow and ended.key not in self._slow:
             self._slow.append(ended.key)
@@ -289,10 +292,10 @@ class _Run:
         if first is None:
             return
         hold = self._holds[first]
-        why = "; ".join(filter(None, (f"{first} {hold.cause}", hold.way_on)))
+        why = hint(plain(f"waiting to restore {first}: {hold.cause}"), hold.way_on)
         if why not in self._told:  # a webhook that runs into its timeout is slow and refuses, in turns
             self._told.add(why)
-            self.ports.tell(f"waiting: {why}")
+            self.ports.tell(why)
 
     def _tell_slow(self) -> None:
         if not self._slow:
@@ -301,8 +304,8 @@ class _Run:
         resource = server.resources().of(self._planned[first].found)
         asked = _webhooks_for(resource, server) if resource is not None else ()
         more = f" and {count(len(self._slow) - 1, 'other object')}" if len(self._slow) > 1 else ""
-        why = f"it may have asked {', '.join(asked)}" if asked else SLOW_WAY_ON
-        self.ports.tell(f"the server was slow with {first}{more}: {why}")
+        why = f"Admission webhooks that may have caused the delay: {', '.join(asked)}" if asked else SLOW_WAY_ON
+        self.ports.tell(hint(plain(f"The API server responded slowly for {first}{more}."), why))
 
 
 def look_again(results: Iterable[Restored], *, server: ObjectServer) -> tuple[Restored, ...]:
@@ -335,11 +338,11 @@ def _seen_again(result: Restored, find: Callable[[str], Document | None]) -> Res
     try:
         live = find(result.planned.found.name)
     except KubernetesError as error:
-        return replace(result, detail=f"could not be looked at again: {error.message}")
+        return replace(result, detail=f"cannot verify that the object still exists: {error.message}")
     if live is None:
-        return result.gone_again("something removed it: see who, with the events of its namespace")
+        return result.gone_again("deleted after the restore; check the namespace's events for the cause")
     if live["metadata"].get("uid") != result.uid:
-        return result.gone_again("something has made another one in its place")
+        return result.gone_again("replaced by another object with the same name")
     return result
 
 
@@ -400,11 +403,14 @@ def carry_out_for_good(
     if made:
         took = duration(timedelta(seconds=clock.monotonic() - begun))
         ports.tell(
-            f"{count(made, 'object')} created in {took}; looking again in {LOOK_AGAIN_SECONDS:g} s whether they stay"
+            f"{count(made, 'object')} created in {took}; waiting {LOOK_AGAIN_SECONDS:g} s to verify that nothing is "
+            "deleted again"
         )
         try:
             ports.pause(LOOK_AGAIN_SECONDS)
         except Cancelled as error:
-            error.next_step = "What was created is there. Run the same command again to see whether all of it stays."
+            error.next_step = (
+                "The created objects were kept. Run the same command again to verify that they still exist."
+            )
             raise
     return replace(done, results=look_again(done.results, server=ports.server))

@@ -49,7 +49,7 @@ from etcd_dr.domain.objects.readable import changes_told
 from etcd_dr.domain.objects.resources import Resource, Resources
 from etcd_dr.domain.objects.rules import Word, is_adopted
 from etcd_dr.domain.objects.stored import MANAGERS, METADATA, SPEC, Body, Identity, Owner, Step, StoredObject
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import count, for_count
 from etcd_dr.errors import (
     ApiDenied,
     ApiSlow,
@@ -59,6 +59,7 @@ from etcd_dr.errors import (
     ResourceInvalid,
     ResourceMissing,
 )
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.kubernetes import Document, ObjectServer
 from etcd_dr.workflows.objects.dry_run import compare, in_version_of, seen
@@ -117,7 +118,11 @@ class ObjectWriter:
             raise
         self.uids[found.uid] = self.created[found.identity] = str(created["metadata"]["uid"])
         lost = [f"{o.kind.lower()}/{o.name}" for o in found.owners if o.uid not in owners and not is_adopted(found)]
-        detail = f"without its owner {', '.join(lost)}, which was not found" if lost else planned.reason
+        detail = (
+            f"created without its {for_count(len(lost), 'owner', 'owners')} {', '.join(lost)}, which could not be found"
+            if lost
+            else planned.reason
+        )
         return self.complete(replace(planned, reason=detail), created, resource)
 
     def would_create(self, found: StoredObject, resource: Resource) -> None:
@@ -132,10 +137,11 @@ class ObjectWriter:
     def complete(self, planned: Planned, created: Document, resource: Resource) -> Restored:
         """Add what a create leaves out. The object is there: what is refused here takes nothing from that."""
         found, place, detail = planned.found, (resource, planned.found.namespace, planned.found.name), planned.reason
+        unbound = Hold()
         if found.own_resource == DEFINITIONS:
             self._wait_until_served(found)
         elif found.own_kind == "PersistentVolumeClaim":
-            detail = self.bind(found, created) or detail
+            unbound = self.bind(found, created)
         if resource.has_status and found.body.is_json and found.body.content.get("status"):
             whole = Body({**created, "status": found.body.content["status"]})
             body = found.with_body(whole).encoded(api_version=resource.api_version)
@@ -143,7 +149,9 @@ class ObjectWriter:
                 created = self.server.replace(*place, with_new_uids(body, self.uids), status=True)
         with suppress(*_REFUSALS):
             self._name_managers(found, created, resource, written_as=_written_as(managed_fields(found)))
-        return Restored(planned, Outcome.CREATED, detail, str(created["metadata"]["uid"]))
+        return Restored(
+            planned, Outcome.CREATED, unbound.cause or detail, str(created["metadata"]["uid"]), way_on=unbound.way_on
+        )
 
     def put_back(self, planned: Planned, live: Document, resource: Resource) -> Restored:
         """Give a live object its old state."""
@@ -163,14 +171,14 @@ class ObjectWriter:
             self._name_managers(found, replaced, resource, written_as=OURS)
         return Restored(planned, Outcome.PUT_BACK, planned.reason, str(live["metadata"]["uid"]))
 
-    def bind(self, found: StoredObject, claim: Document) -> str:
+    def bind(self, found: StoredObject, claim: Document) -> Hold:
         """Lead the volume of a claim to its new uid: it would stay `Released`, and the claim `Pending`.
 
-        Returns what is left to do; empty: nothing.
+        Returns the manual step that remains, or an empty `Hold`.
         """
         name, resource = found.body.text(SPEC, VOLUME_NAME), self.resources.of_kind("", "PersistentVolume")
         if not name or resource is None:
-            return ""
+            return Hold()
         try:
             volume = self.server.get(resource, "", name)
             said = (volume["spec"].get("claimRef") or {}) if volume is not None else {}
@@ -180,8 +188,14 @@ class ObjectWriter:
                 self.server.merge(resource, "", name, {"spec": {"claimRef": {"uid": uid, "resourceVersion": None}}})
         except ApiDenied:
             patch = json.dumps({"spec": {"claimRef": {"uid": claim["metadata"]["uid"], "resourceVersion": None}}})
-            return f"waits until someone who may leads its volume to it: kubectl patch pv {name} -p '{patch}'"
-        return ""
+            return Hold(
+                f"no permission to bind volume {name} to this PVC",
+                hint(
+                    "Ask a user who can patch PersistentVolumes to bind the volume:",
+                    ShellCommand(f"kubectl patch pv {name} -p '{patch}'"),
+                ),
+            )
+        return Hold()
 
     def merge_account(self, found: StoredObject, resource: Resource) -> None:
         """Give the account that every new namespace has its pull secrets, labels and annotations again."""
@@ -266,8 +280,8 @@ def find_hold(live: Document, resource: Resource, server: ObjectServer) -> Hold:
         return what_holds(live, resource)
     hold, metadata = what_holds(held[0], defined), held[0]["metadata"]
     place = f" in namespace {metadata['namespace']}" if metadata.get("namespace") else ""
-    more = f", and {count(len(held) - 1, 'other one')} of its resources" if len(held) > 1 else ""
-    return hold._replace(cause=f"its resource {metadata['name']}{place} is held: {hold.cause}{more}")
+    more = f" ({count(len(held) - 1, 'other custom resource')} also blocked)" if len(held) > 1 else ""
+    return hold._replace(cause=f"custom resource {metadata['name']}{place} is {hold.cause}{more}")
 
 
 class Waits(Exception):
@@ -307,7 +321,7 @@ class Attempts:
         found = planned.found
         resource = self.writer.resource_of(found)
         if resource is None:
-            raise Waits(f"the server knows no {found.kind} yet")
+            raise Waits(f"the API server does not support {found.kind} yet")
         if not is_new:
             live = self.server.get(resource, found.namespace, found.name)
             return self._create(planned, resource) if live is None else self._there(planned, live, resource)
@@ -345,7 +359,7 @@ class Attempts:
             renewed = replace(planned, found=renew(planned.found))
             try:
                 if planned.takes_new_addresses:
-                    return replace(write(renewed), planned=planned, detail=f"got new addresses: {refusal.message}")
+                    return replace(write(renewed), planned=planned, detail=f"assigned new addresses: {refusal.message}")
                 ask(renewed)
             except (ApiDenied, ResourceInvalid):  # it is refused for another reason
                 raise refusal from None
@@ -356,18 +370,24 @@ class Attempts:
         found, writer, uid = planned.found, self.writer, str(live["metadata"]["uid"])
         if "deletionTimestamp" in live["metadata"]:
             hold = find_hold(live, resource, self.server)
-            raise Waits(f"is still being deleted{f': {hold.cause}' if hold.cause else ''}", hold.way_on)
+            raise Waits(f"the old object is still terminating{f': {hold.cause}' if hold.cause else ''}", hold.way_on)
         writer.uids[found.uid] = uid
         if writer.is_ours(found, live):  # what comes after the create had to wait
             return writer.complete(planned, live, resource)
         if planned.only_binds or (planned.action is ObjectAction.CREATE and waits_for_volume(found, live)):
-            left = writer.bind(found, live) if waits_for_volume(found, live) else ""
-            return Restored(planned, Outcome.EXISTS, left or "its volume leads to it", uid)
+            left = writer.bind(found, live) if waits_for_volume(found, live) else Hold()
+            return Restored(
+                planned,
+                Outcome.EXISTS,
+                left.cause or "the original volume is reserved for this PVC",
+                uid,
+                way_on=left.way_on,
+            )
         if planned.action is not ObjectAction.CREATE:
             return self._put_back(planned, live, resource)
         if found.own_kind == "ServiceAccount" and found.name == "default":
             writer.merge_account(found, resource)
-            return Restored(planned, Outcome.EXISTS, "came with its namespace", uid)
+            return Restored(planned, Outcome.EXISTS, "created with its namespace", uid)
         if (anew := claim_made_anew(found, live, self.server)) is not None:
             return Restored(planned, Outcome.EXISTS, anew.cause, uid, way_on=anew.way_on)
         return self._met(planned, live, resource)
@@ -375,7 +395,9 @@ class Attempts:
     def _put_back(self, planned: Planned, live: Document, resource: Resource) -> Restored:
         uid = str(live["metadata"]["uid"])
         is_another = planned.replaces not in ("", uid)
-        unseen = "was deleted and made again since" if is_another else self._edited_since(planned, live, resource)
+        unseen = (
+            "deleted and recreated after the comparison" if is_another else self._edited_since(planned, live, resource)
+        )
         if unseen:
             return Restored(planned, Outcome.CHANGED_SINCE, unseen, uid)
         return self._with_free_addresses(
@@ -391,7 +413,7 @@ class Attempts:
         try:
             changes = compare(planned.found, live, resource, self.server, scaled=planned.keeps_replicas)
         except ResourceInvalid:  # it is to be replaced, because it cannot be changed in place
-            return "was edited after it was compared"
+            return "modified after the comparison"
         return changes_told(planned.found.kind, [each for each in changes if each not in planned.shown])
 
     def _met(self, planned: Planned, live: Document, resource: Resource) -> Restored:
@@ -404,14 +426,19 @@ class Attempts:
         try:
             changes = compare(found, live, resource, self.server)
         except ResourceInvalid as error:
-            told = f"was made meanwhile, and differs in what cannot be changed: {error.message}"
+            told = f"created by another client and differs in an immutable field: {error.message}"
             return Restored(planned, differs, told, uid)
         except (ResourceConflict, ApiDenied) as error:
-            told = f"was made meanwhile, and could not be compared: {error.message}"
+            told = f"created by another client and cannot be compared: {error.message}"
             return Restored(planned, Outcome.EXISTS, told, uid)
         if not changes:
-            return Restored(planned, Outcome.EXISTS, "was made meanwhile, and is equal", uid)
-        return Restored(planned, differs, f"was made meanwhile, and differs: {changes_told(found.kind, changes)}", uid)
+            return Restored(planned, Outcome.EXISTS, "created by another client with identical content", uid)
+        return Restored(
+            planned,
+            differs,
+            f"created by another client with different content: {changes_told(found.kind, changes)}",
+            uid,
+        )
 
     def _refused(self, planned: Planned, error: KubernetesError) -> Restored:
         """Return the result of a refusal, or raise what is none: Waits for later, the error where the server is gone."""
@@ -425,11 +452,11 @@ class Attempts:
         if "being terminated" in message or isinstance(error, ResourceMissing):
             raise Waits(message) from error
         if isinstance(error, ResourceConflict):
-            raise Waits("was written by something else at the same moment") from error
+            raise Waits("modified concurrently by another client") from error
         # Admission looks for priority classes in a cache, which has new ones a moment later (plugin/pkg/admission/priority).
         for each in needed(planned.found):
             if each in self.writer.created and f"no {each.kind} with name {each.name} was found" in message:
-                raise Waits(f"the server knows no {each} yet") from error
+                raise Waits(f"the API server has not registered {each} yet") from error
         return Restored(planned, Outcome.FAILED, message)
 
 
@@ -469,13 +496,13 @@ class Namespaces:
         except ApiUnreachable as error:
             if error.is_gone:
                 raise
-            self._closed[name] = Hold(f"namespace {name} could not be read: {error.message}")
+            self._closed[name] = Hold(f"cannot read namespace {name}: {error.message}")
             return
         if live is None:
-            self._closed[name] = Hold(f"namespace {name} is not there")
+            self._closed[name] = Hold(f"namespace {name} does not exist")
         elif resource is not None and "deletionTimestamp" in live["metadata"]:
             hold = what_holds(live, resource)
-            cause = f"namespace {name} is still being deleted{f': {hold.cause}' if hold.cause else ''}"
+            cause = f"namespace {name} is still terminating{f': {hold.cause}' if hold.cause else ''}"
             self._closed[name] = Hold(cause, hold.way_on)
         else:
             self._open.add(name)
