@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from etcd_dr.cli.output import STYLE_OF, Page, table
+from etcd_dr.cli.output import STYLE_OF, Page, hint_block, table
 from etcd_dr.cli.recovery.session import NodeSearch, open_session
 from etcd_dr.cli.run import Run
 from etcd_dr.commands import Restore
 from etcd_dr.domain.documents import as_document
 from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed, passed, worst
+from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.errors import EtcdDrError
+from etcd_dr.hints import hint
 from etcd_dr.wiring.members import node_access
 from etcd_dr.wiring.recovery import restore_check_ports
 from etcd_dr.wiring.session import Choice, Session
@@ -29,7 +31,7 @@ def check_restore(run: Run, options: Restore, choice: Choice) -> int:
     choice = replace(choice, options=replace(choice.options, roll_back=True))
     with open_session(run, state_dir=options.state_dir, changes_cluster=True, nodes=NodeSearch.CHECKED) as session:
         cluster = session.layout.cluster
-        checks = [replace(check, next_step=run.paste.completed(check.next_step)) for check in _checks(session, choice)]
+        checks = [_for_table(check, run) for check in _checks(session, choice)]
     result = worst(checks)
     status, verdict = _VERDICTS[result]
 
@@ -38,11 +40,17 @@ def check_restore(run: Run, options: Restore, choice: Choice) -> int:
         yield table(("CHECK", "RESULT", "DETAIL"), rows)
         for check in checks:
             if check.next_step:
-                yield ["", *((line, "whole") for line in f"next ({check.name}): {check.next_step}".splitlines())]
+                yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
         yield ["", (f"{verdict} Nothing was changed.", STYLE_OF[result])]
 
     run.answer({"cluster": cluster, "result": result.value, "checks": as_document(checks)}, page)
     return status
+
+
+def _for_table(check: KitCheck, run: Run) -> KitCheck:
+    """Return the check with a one-line detail, and with all advice in its next step."""
+    next_step = hint(problem_advice(check.detail), check.next_step)
+    return replace(check, detail=problem_summary(check.detail), next_step=run.paste.completed(next_step))
 
 
 def _checks(session: Session, choice: Choice) -> Iterator[KitCheck]:
@@ -76,4 +84,4 @@ def _check_talos_role(session: Session) -> KitCheck:
     for node in node_access(session.target, session.context):
         if node.failure is not None:
             return failed("talosconfig", node.failure.message, node.failure.next_step)
-    return passed("talosconfig", "it has the role os:admin")
+    return passed("talosconfig", "the talosconfig has the os:admin role")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TypeVar
 
+from etcd_dr.cli.output import Part, draw, hint_block
 from etcd_dr.cli.recovery.session import open_session
 from etcd_dr.cli.recovery.wizard import Questions
 from etcd_dr.cli.run import Run, confirm
@@ -12,27 +13,34 @@ from etcd_dr.commands import RecoverRelease
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.recovery.journal import JournalProgress
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.text import plain
 from etcd_dr.errors import UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.wiring.session import Choice, Session
 from etcd_dr.workflows.recovery.run import end_hold
 
 Agreement = TypeVar("Agreement", bound=tuple[Session, Plan] | None)
 _SECONDS = 120.0
-_HELD = "new pods wait behind a scheduling gate, and so do those whose etcd kept ending; pods in which etcd runs go on"
+_HELD = (
+    "New pods wait at a scheduling gate, as do pods in which etcd was crashing. Pods with a running etcd are not "
+    "affected."
+)
 
 
 def hold(run: Run) -> None:
     with open_session(run) as session:
         is_new = _need_set(session).hold(stops_failing=True, deadline=_SECONDS)
         cluster = session.layout.cluster
-        lines = [
-            f"{_name(session)} is held{'' if is_new else ' already'}: {_HELD}",
-            run.paste.completed("next: etcd-dr recover assess"),
-            run.paste.completed(
-                "Until a recovery has ended, no pod of it starts anew. To end that: etcd-dr recover release"
-            ),
+        next_step = hint(
+            "Assess the cluster:",
+            ShellCommand("etcd-dr recover assess"),
+            "The hold lasts until a recovery ends. To release it earlier, run:",
+            ShellCommand("etcd-dr recover release"),
+        )
+        lines: list[Part] = [
+            f"Pod scheduling is {'now' if is_new else 'already'} blocked for {_name(session)}.",
+            _HELD,
+            hint_block(run.paste.completed(next_step)),
         ]
         run.answer({"cluster": cluster, "is_held": True, "was_held": not is_new}, lines)
 
@@ -42,17 +50,27 @@ def release(run: Run, options: RecoverRelease) -> None:
         plane, cluster = _need_set(session), session.layout.cluster
         if (unfinished := _unfinished(session)) is not None:
             raise UsageError(
-                f"recovery {unfinished} has not ended, and a release would start members on what it has left half done",
+                f"recovery {unfinished} has not finished, so releasing the hold would start members with partially "
+                "recovered data",
                 subject=_name(session),
-                next_step=f"Its end releases the set: etcd-dr recover resume {unfinished}\nSo does: etcd-dr recover abort {unfinished}",
+                next_step=hint(
+                    "The hold is released automatically when that recovery ends. To resume it, run:",
+                    ShellCommand(f"etcd-dr recover resume {unfinished}"),
+                    "To abort it instead, run:",
+                    ShellCommand(f"etcd-dr recover abort {unfinished}"),
+                ),
             )
         if waiting := plane.release(deadline=_SECONDS):
-            told = f"{', '.join(waiting)} will start, and without data may begin an empty cluster"
-            confirm(run, told, cluster=cluster, yes=options.yes, look_first="at their data: etcd-dr recover assess")
+            told = f"releasing the hold starts {', '.join(waiting)}. Pods without data may bootstrap an empty cluster"
+            look_first = hint("To check the pods' data first, run:", ShellCommand("etcd-dr recover assess"))
+            confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
             waiting = plane.release(starts_waiting=True, deadline=_SECONDS)
-        started = f"; started: {', '.join(waiting)}" if waiting else ""
+        started = f" Started: {', '.join(waiting)}." if waiting else ""
         document = {"cluster": cluster, "is_held": False, "started": list(waiting)}
-        run.answer(document, f"{_name(session)} has its own template and update strategy{started}")
+        run.answer(
+            document,
+            f"Released the hold on {_name(session)} and restored its pod template and update strategy.{started}",
+        )
 
 
 def agree_while_held(
@@ -63,17 +81,22 @@ def agree_while_held(
     if plane is None or not platform_named(plane.platform).makes_members_anew:
         return agree(session, questions, choice)
     if session.is_statefulset_held():
-        screen.line(f"{_name(session)} is already held: {_HELD}.")
+        draw(screen, f"Pod scheduling is already blocked for {_name(session)}.", _HELD)
         return agree(session, questions, choice)
-    screen.line("A StatefulSet starts etcd on an empty claim within seconds, and that may begin an empty cluster.")
-    screen.line(f"While it is held, {_HELD}.")
-    is_wanted = questions.choose(f"Hold {_name(session)} before anything else", ("yes", "no"), default="yes") == "yes"
+    draw(
+        screen,
+        "A StatefulSet starts etcd on an empty PVC within seconds, which can bootstrap an empty cluster.",
+        f"Blocking pod scheduling prevents this. {_HELD}",
+    )
+    is_wanted = (
+        questions.choose(f"Block pod scheduling for {_name(session)} now?", ("yes", "no"), default="yes") == "yes"
+    )
     has_held, agreed = is_wanted and plane.hold(stops_failing=True, deadline=_SECONDS), None
     try:
         agreed = agree(session, questions, choice)
     finally:
         for warning in end_hold(plane) if has_held and agreed is None else ():
-            screen.line(plain(session.completed(f"warning: {warning}")))
+            draw(screen, hint_block(session.completed(warning), label="warning: "))
     return agreed
 
 
@@ -81,9 +104,12 @@ def _need_set(session: Session) -> ControlPlane:
     plane = session.control_plane
     if plane is None or not platform_named(plane.platform).makes_members_anew:
         raise UsageError(
-            "is for etcd in the pods of a StatefulSet, and none is named",
-            subject="a hold",
-            next_step="Name it: --statefulset NAMESPACE/NAME. Other nodes need none: etcd-dr recover assess",
+            "`recover hold` and `recover release` apply only to etcd in a StatefulSet, and no StatefulSet is specified",
+            next_step=hint(
+                "Specify the StatefulSet with --statefulset NAMESPACE/NAME.",
+                "Other platforms do not need a hold. Start with the assessment:",
+                ShellCommand("etcd-dr recover assess"),
+            ),
         )
     return plane
 

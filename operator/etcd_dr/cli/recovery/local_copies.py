@@ -27,7 +27,9 @@ def copies_page(copies: Sequence[LocalCopy]) -> Page:
     yield ["", (f"Unencrypted copies of etcd's data remain on this machine ({total}):", "doubtful")]
     for copy in copies:
         yield f"  {size(copy.size_bytes):>8}  {copy.path}", "whole"
-    yield "They contain every key and value, including any Secrets, and may be the only copies of the old data."
+    yield (
+        "These copies contain every key and value, including any Secrets. They may be the only copies of the old data."
+    )
     yield "When you no longer need that data, delete them:"
     for directory in dict.fromkeys(copy.directory for copy in copies):
         yield f"  rm -r -- {shlex.quote(str(directory))}", "whole"

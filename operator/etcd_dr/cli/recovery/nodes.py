@@ -16,6 +16,7 @@ from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
 from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, Server
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreError, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.nodes.discover import ssh_node_flags
@@ -65,16 +66,18 @@ def _raise_if_not_over_ssh(manifest: Manifest) -> None:
     platform = manifest.source.platform.lower()
     if "talos" in (platform, manifest.source.kind):
         raise NothingPossible(
-            "this is a Talos cluster, which is restored through the Talos API and not over ssh",
-            next_step="Specify a talosconfig that has the role os:admin:\netcd-dr restore --talosconfig FILE",
+            "this is a Talos cluster, which must be restored through the Talos API instead of SSH",
+            next_step=hint(
+                "Specify a talosconfig that has the os:admin role:", ShellCommand("etcd-dr restore --talosconfig FILE")
+            ),
         )
     for distribution in DISTRIBUTIONS:
         if platform == distribution.program:
             raise restore_with_distribution(Server(distribution))
     if any(".svc." in f"{host}." for member in manifest.topology for host in hosts_of(member)):
         raise NothingPossible(
-            "this etcd runs in pods, which are reached through the Kubernetes API and not over ssh",
-            next_step="Specify its StatefulSet:\netcd-dr restore --statefulset NAMESPACE/NAME",
+            "this etcd cluster runs in pods, which must be accessed through the Kubernetes API instead of SSH",
+            next_step=hint("Specify its StatefulSet:", ShellCommand("etcd-dr restore --statefulset NAMESPACE/NAME")),
         )
 
 
@@ -94,8 +97,8 @@ def _confirm(
     flags = ssh_node_flags(nodes)
     if not run.stdin.isatty():
         raise UsageError(
-            "node addresses from the store must be confirmed, but there is no terminal",
-            next_step=f"If these are your control-plane nodes, add:\n{flags}",
+            "node addresses from the store must be confirmed, but standard input is not a terminal",
+            next_step=f"If these are your control-plane nodes, add `{flags}` to the command.",
         )
     addresses = {node.address for node in from_store}
     source = f"snapshot {manifest.id}" if manifest is not None else "the store"
@@ -107,8 +110,8 @@ def _confirm(
     draw(screen, table(("NODE", "ADDRESS", "SOURCE"), rows))
     screen.line("Anyone with write access to the store can change the addresses in a snapshot. Check them.")
     questions = Questions(run.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
-    if questions.choose("Connect to these nodes over ssh", ("yes", "no")) == "no":
+    if questions.choose("Connect to these nodes over SSH?", ("yes", "no")) == "no":
         raise Cancelled(
             "the node addresses were not confirmed, so nothing was changed",
-            next_step=f"To use other addresses, edit and add these flags:\n{flags}",
+            next_step=f"To use other addresses, edit these flags and add them to the command: `{flags}`",
         )

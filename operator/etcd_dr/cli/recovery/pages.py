@@ -10,46 +10,59 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import re
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import replace
 from datetime import datetime, timedelta
 from itertools import groupby
 from threading import Lock
 from urllib.parse import urlsplit
 
-from etcd_dr.cli.output import STYLE_OF, Cell, Page, Part, Screen, Table, facts, table
-from etcd_dr.cli.snapshots.verify import difference_lines
+from etcd_dr.cli.output import STYLE_OF, Cell, HintBlock, Page, Part, Screen, Table, facts, hint_block, hint_cell, table
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.nodes.owners import to_pause
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, Present, QuorumStatus
+from etcd_dr.domain.nodes.surroundings import Difference
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    MemberAssessment,
+    MemberVerdict,
+    Present,
+    QuorumStatus,
+    cause_label,
+)
 from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.estimates import duration_text
 from etcd_dr.domain.recovery.histories import histories, history_text
 from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.problems import problem_summary
 from etcd_dr.domain.recovery.report import RecoveryReport, found_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
 from etcd_dr.domain.recovery.steps import AwaitJoined, MembersWait, Step, TalosAwaitReady
-from etcd_dr.domain.text import ago, count, duration, moment, plain, size, without_host
+from etcd_dr.domain.text import ago, count, duration, for_count, moment, plain, size, without_host
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.paste import Paste
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 
 STANDING_WORDS = {
-    QuorumStatus.HELD: ("quorum is held", "good"),
-    QuorumStatus.MAY_RETURN: ("quorum is lost, and may return: nothing needs to be restored", "doubtful"),
-    QuorumStatus.LOST_FOR_GOOD: ("quorum is lost for good", "bad"),
-    QuorumStatus.CANNOT_TELL: ("whether quorum is lost for good cannot be told from here", "doubtful"),
+    QuorumStatus.HELD: ("the cluster has quorum", "good"),
+    QuorumStatus.MAY_RETURN: ("quorum is lost, but it can be regained without a restore", "doubtful"),
+    QuorumStatus.LOST_FOR_GOOD: ("quorum is permanently lost", "bad"),
+    QuorumStatus.CANNOT_TELL: ("cannot determine whether quorum is permanently lost", "doubtful"),
 }
 WAY_WORDS = {
     Way.NOTHING: "do nothing",
-    Way.RESERVE: "reserve the volumes of deleted claims",
-    Way.START: "start what is down",
-    Way.REPAIR: "remove the cause",
-    Way.REPLACE: "replace the failed member",
-    Way.REBUILD: "rebuild from a survivor's data",
+    Way.RESERVE: "reattach the volumes of deleted PVCs",
+    Way.START: "start the stopped members",
+    Way.REPAIR: "repair the members",
+    Way.REPLACE: "replace a failed member",
+    Way.REBUILD: "rebuild from a surviving member",
     Way.RESTORE: "restore a snapshot",
 }
+_STATE_LABELS = {"under-way": "in progress", "open": "started", "to-do": "pending"}
+_NAME_PREFIX = re.compile(r"(\S+): (.*)", re.DOTALL)
 _AS_IT_IS = Paste()
 _ASSESSMENT = (
     "cluster assessed_at platform cluster_id standing=quorum reason would_tell etcd_version highest_revision_seen "
@@ -62,45 +75,95 @@ _MEMBER = (
 _WAITS = (MembersWait, AwaitJoined, TalosAwaitReady)
 _STEP_WORDS = {EntryKind.DONE: "done", EntryKind.FAILED: "FAILED", EntryKind.UNDONE: "undone"}
 _RUN_WORDS = {
-    EntryKind.BEGUN: "recovery {id} begins",
-    EntryKind.RESUMED: "recovery {id} is resumed",
-    EntryKind.ABORTING: "recovery {id} is being aborted",
-    EntryKind.FINISHED: "recovery {id} is finished",
-    EntryKind.ABORTED: "recovery {id} is aborted",
+    EntryKind.BEGUN: "recovery {id} started",
+    EntryKind.RESUMED: "recovery {id} resumed",
+    EntryKind.ABORTING: "aborting recovery {id}",
+    EntryKind.FINISHED: "recovery {id} finished",
+    EntryKind.ABORTED: "recovery {id} aborted",
 }
 
 
+def with_options(part: Part, complete: Callable[[str], str]) -> Part:
+    """Return a page with `complete` applied to each of its hints, so that their commands can be pasted."""
+    if isinstance(part, HintBlock):
+        return replace(part, text=complete(part.text))
+    if part is None or isinstance(part, str | int | tuple | Table):
+        return part
+    return [with_options(each, complete) for each in part]
+
+
+def unfinished_recovery_hint(recovery_id: str) -> str:
+    """Return what the user can do about a recovery that has not finished."""
+    return hint(
+        "Check its progress:",
+        ShellCommand(f"etcd-dr recover status {recovery_id}"),
+        "To resume it, run:",
+        ShellCommand(f"etcd-dr recover resume {recovery_id}"),
+        "To abort it instead, run:",
+        ShellCommand(f"etcd-dr recover abort {recovery_id}"),
+    )
+
+
+def _headline(assessment: Assessment) -> tuple[str, str]:
+    """Return the most important fact and its style. Missing data comes before the quorum."""
+    if assessment.data_warning:
+        return assessment.data_warning, "bad"
+    words, style = STANDING_WORDS[assessment.quorum]
+    if not assessment.is_held:
+        return words, style
+    if assessment.alarms:
+        return f"{words}, but it has an active alarm ({', '.join(assessment.alarms)})", "bad"
+    names = [m.name for m in assessment.members if m.id is not None and (m.cause or not m.verdict.answers)]
+    if names:
+        return f"{words}, but {', '.join(names)} {for_count(len(names), 'needs', 'need')} attention", "doubtful"
+    return words, style
+
+
 def standing_lines(assessment: Assessment, lock: RecoveryLock | None = None, *, paste: Paste | None = None) -> Page:
-    """Yield how the quorum stands, and what must be known before anything is done. `lock` is of a recovery that has not ended.
+    """Yield the headline, and what must be known before anything is done. `lock` is of a recovery that has not ended.
 
     `paste` completes the command that restores missing data. Omit it if the running command offers that restore.
     """
-    words, style = STANDING_WORDS[assessment.quorum]
+    words, style = _headline(assessment)
     setback = assessment.setback
-    if setback is not None and assessment.is_held:
-        words, style = "the cluster is missing data, although it has quorum", "bad"
-    elif setback is not None:
-        words = "quorum is lost, and would return with less than there was"
     yield f"{assessment.cluster}: {words}", style
     if setback is not None:
-        yield setback.finding, "bad"
-        yield setback.advice
-        if setback.command and paste is not None:
-            yield ["To restore the data from the store, run:", f"  {paste.completed(setback.command)}"]
-    yield assessment.reason
-    yield from ((line, "bad") for told in assessment.urgent for line in told.splitlines())
+        yield f"{setback.finding[:1].upper()}{setback.finding[1:]}.", "bad"
+        yield hint_block(setback.advice, label="")
+        if paste is not None:
+            yield hint_block(paste.completed(setback.restore_hint), label="")
+    yield from (hint_block(urgent, label="URGENT: ", style="bad") for urgent in assessment.urgent)
     dispute = "" if setback is not None and assessment.dispute == setback.reason else assessment.dispute
-    yield from ((told, "bad") for told in (dispute, history_text(assessment)) if told)
+    yield _warnings([dispute, history_text(assessment)])
+    yield f"Quorum status: {assessment.reason}" if assessment.data_warning else assessment.reason
     if unpaused := to_pause(assessment.owners):
-        yield ["", ("No recovery begins until this is paused:", "doubtful")]
-        yield from ((line, "whole") for told in unpaused for line in told.splitlines())
+        yield _listed("Pause the following before you start a recovery:", unpaused, style="doubtful")
     if lock is not None:
-        which, began = lock.recovery_id, ago(lock.since, now=assessment.assessed_at)
-        told = (
-            f"{lock.by} began a recovery of it {began} that has not ended, and another one is refused until it has: "
-            f"etcd-dr recover status {which}; then etcd-dr recover resume {which}, or etcd-dr recover abort {which}"
+        problem = (
+            f"recovery {lock.recovery_id} has not finished and blocks any new recovery. {lock.by} started it "
+            f"{ago(lock.since, now=assessment.assessed_at)}"
         )
-        yield told, "bad"
+        yield _warnings([hint(problem, unfinished_recovery_hint(lock.recovery_id))])
+
+
+def _warnings(warnings: Iterable[str], *, style: str = "bad") -> list[HintBlock]:
+    return [hint_block(warning, label="warning: ", style=style) for warning in warnings]
+
+
+def _notes(notes: Iterable[str]) -> list[HintBlock]:
+    return [hint_block(note, label="note: ") for note in notes]
+
+
+def _manual_steps(steps: Iterable[str], *, indent: str = "") -> list[HintBlock]:
+    return [hint_block(step, label=f"{indent}manual step: ", style="doubtful") for step in merged(steps)]
+
+
+def _effects(candidate: Candidate) -> list[HintBlock]:
+    return [_list_item(effect) for effect in merged(f"{each.node}: {each.effect}" for each in candidate.effects)]
+
+
+def _list_item(text: str) -> HintBlock:
+    return hint_block(text, label="- ")
 
 
 def assessment_page(
@@ -129,13 +192,13 @@ def members_page(assessment: Assessment, *, in_full: bool = True) -> Page:
     yield _member_table(assessment.members, is_missing_data=assessment.setback is not None)
     if in_full:
         for member in assessment.members:
-            yield ["", f"{member.name or member.node}:", *(f"  {sentence}" for sentence in member.evidence)]
+            yield _listed(f"{member.name or member.node}:", member.evidence)
     else:
-        yield from _member_problems(assessment.members)
-    yield _listed("what would tell:", [*merged(assessment.would_tell, named="MEMBER")])
+        yield map(_list_item, _member_problems(assessment.members))
+    yield _listed("To find out whether quorum is permanently lost:", [*merged(assessment.would_tell, named="MEMBER")])
     source, *notes = assessment.notes or ("",)
     if not in_full:
-        yield from notes
+        yield _notes(notes)
         return
     known = []
     if assessment.cluster_id is not None:
@@ -143,10 +206,10 @@ def members_page(assessment: Assessment, *, in_full: bool = True) -> Page:
     if assessment.etcd_version:
         known.append(f"etcd {assessment.etcd_version}")
     if assessment.highest_revision_seen:  # 0 where only Talos was asked, which tells none
-        known.append(f"highest revision ever seen {assessment.highest_revision_seen}")
+        known.append(f"highest known revision {assessment.highest_revision_seen}")
     if assessment.last_alive_at is not None:
-        known.append(f"last known to serve {ago(assessment.last_alive_at, now=assessment.assessed_at)}")
-    yield ["", *([", ".join(known)] if known else []), source, *notes]
+        known.append(f"last known to be available {ago(assessment.last_alive_at, now=assessment.assessed_at)}")
+    yield ["", *([", ".join(known)] if known else []), _notes([source, *notes])]
 
 
 def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
@@ -165,7 +228,7 @@ def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
 def _member_table(members: Iterable[MemberAssessment], *, is_missing_data: bool) -> Table:
     def verdict(member: MemberAssessment) -> Cell:
         if is_missing_data and member.verdict is MemberVerdict.HEALTHY:
-            return ", ".join(filter(None, ("running, data missing", member.cause))), "bad"
+            return ", ".join(filter(None, ("running, data missing", cause_label(member.cause)))), "bad"
         return _verdict(member), STYLE_OF[member.verdict]
 
     rows = (
@@ -179,17 +242,17 @@ def _member_table(members: Iterable[MemberAssessment], *, is_missing_data: bool)
         )
         for member in members
     )
-    headings = ("MEMBER", "NODE", "VERDICT", "REVISION", "TERM", "DATABASE")
+    headings = ("MEMBER", "NODE", "STATUS", "REVISION", "TERM", "DATABASE")
     return table(headings, rows, right=headings[3:], unknown="-")
 
 
 def _verdict(member: MemberAssessment) -> str:
     role = "" if member.is_voter or member.verdict is MemberVerdict.LEARNER else ", learner"
     if member.id is None and not member.is_voter:
-        role = ", no member"  # a configured node that the member list does not know
-    cause = f", {member.cause}" if member.cause else ""
+        role = ", not a member"  # a configured node that the member list does not know
+    cause = f", {cause_label(member.cause)}" if member.cause else ""
     is_refused = member.refuses_us and member.verdict in (MemberVerdict.DOWN, MemberVerdict.UNKNOWN)
-    return f"{'refuses us' if is_refused else member.verdict.value}{role}{cause}"
+    return f"{'connection rejected' if is_refused else member.verdict.label}{role}{cause}"
 
 
 def candidate_page(
@@ -215,12 +278,13 @@ def candidate_page(
         if not candidate.is_possible and not is_said:
             impossible.setdefault(candidate.obstacle, []).append(candidate)
     if impossible:
-        yield [*([""] if possible else []), "not possible:"]
+        yield [*([""] if possible else []), "Methods that are not possible:"]
     told: set[str] = set()
     for obstacle, alike in impossible.items():
-        yield f"  {_method_names(alike)}: {obstacle}"
+        reason = problem_summary(obstacle) if obstacle in known else obstacle
+        yield _list_item(f"{_method_names(alike)}: {reason}")
         hands = [need for each in alike for need in each.manual_steps if need not in told]
-        yield from ((f"    by hand: {need}", "doubtful") for need in merged(dict.fromkeys(hands)))
+        yield _manual_steps(dict.fromkeys(hands), indent="  ")
         told.update(hands)
 
 
@@ -230,7 +294,7 @@ def _method_names(candidates: Sequence[Candidate]) -> str:
     for way in dict.fromkeys(candidate.way for candidate in candidates):
         targets = ", ".join(each.target for each in candidates if each.way is way and each.target)
         names.append(f"{WAY_WORDS[way]} ({targets})" if targets else WAY_WORDS[way])
-    return "; ".join(names)
+    return ", ".join(names)
 
 
 def candidate_block(
@@ -240,38 +304,48 @@ def candidate_block(
     paste: Paste | None = _AS_IT_IS,
     known: Collection[str] = (),
     in_full: bool = True,
-) -> Table:
+) -> list[HintBlock]:
     """Return one candidate that is possible: what is done, what it loses, and the command that makes its plan."""
-    mark = "   <- recommended" if candidate.is_recommended and number is not None else ""
-    lines: list[Cell] = [(f"{way_title(candidate)}{mark}", "strong")]
-    lines.append((f"loses: {loss_words(candidate.loss)}", loss_style(candidate.loss)))
-    lines += [(f"warning: {warning}", "bad") for warning in candidate.warnings]
-    lines += [(f"only with your confirmation: {reason}", "doubtful") for reason in candidate.because]
+    mark = " (recommended)" if candidate.is_recommended and number is not None else ""
+    reasons = [problem_summary(reason) if reason in known else reason for reason in candidate.because]
+    blocks = [
+        hint_block(loss_words(candidate.loss), label="data loss: ", style=loss_style(candidate.loss)),
+        *_warnings(candidate.warnings),
+        *(hint_block(reason, label="requires confirmation: ", style="doubtful") for reason in reasons),
+    ]
     if candidate.command and number is not None and paste is not None:
-        lines.append(paste.completed(candidate.command))
-    lines += [(f"by hand: {told}", "doubtful") for told in merged(candidate.manual_steps)]
-    lines += [f"note: {reason}" for reason in candidate.reasons if reason not in (*known, *candidate.warnings)]
+        command = ShellCommand(paste.command(candidate.command))
+        blocks.append(hint_block(hint("To plan this recovery, run:", command), label=""))
+    blocks += _manual_steps(candidate.manual_steps)
+    blocks += _notes(reason for reason in candidate.reasons if reason not in (*known, *candidate.warnings))
     if in_full:
         if candidate.summary != way_title(candidate):
-            lines.append(candidate.summary)
-        lines += merged(f"{each.node}: {each.effect}" for each in candidate.effects)
+            blocks.append(hint_block(candidate.summary, label="summary: "))
+        blocks += _effects(candidate)
         if candidate.expected_seconds:  # doing nothing takes no time, and was not measured
-            lines.append(f"takes: about {duration_text(candidate.expected_seconds)}, from measured rates")
-    return facts(zip([number, *[None] * len(lines)], lines, strict=False))
+            estimate = f"about {duration_text(candidate.expected_seconds)}, based on measured rates"
+            blocks.append(hint_block(estimate, label="estimated time: "))
+    label = "  " if number is None else f"{number}  "
+    title = hint_block(f"{way_title(candidate)}{mark}", label=label, style="strong")
+    return [title, *(replace(block, label=" " * len(label) + block.label) for block in blocks)]
 
 
 def merged(sentences: Iterable[str], *, named: str = "") -> Iterator[str]:
-    """Yield sentences that begin with a name and a colon, what is the same of several once.
+    """Yield the texts, and combine those that differ only in a leading `NAME: `.
 
-    `named` is what stands for the name in the rest of a sentence where that is told of several.
+    `named` replaces the name in the rest of a text that is combined.
     """
-    alike: dict[str, list[str]] = {}
-    for sentence in sentences:
-        name, colon, text = sentence.partition(": ")
-        alike.setdefault(f"{colon}{text.replace(f' {name}', f' {named}') if named else text}", []).append(sentence)
-    for text, found in alike.items():
-        names = ", ".join(sentence.partition(": ")[0] for sentence in found)
-        yield f"{names}{text}" if len(found) > 1 else found[0]
+    groups: dict[str, list[tuple[str, str]]] = {}
+    for sentence in dict.fromkeys(sentences):
+        match = _NAME_PREFIX.fullmatch(sentence)
+        if match is None:
+            groups[sentence] = [("", sentence)]
+            continue
+        name, text = match.groups()
+        shared = text.replace(f" {name}", f" {named}") if named else text
+        groups.setdefault(f": {shared}", []).append((name, sentence))
+    for shared, group in groups.items():
+        yield ", ".join(name for name, _ in group) + shared if len(group) > 1 else group[0][1]
 
 
 def loss_words(loss: Loss) -> str:
@@ -280,13 +354,13 @@ def loss_words(loss: Loss) -> str:
     numbers += [count(loss.revisions, "revision")] if loss.revisions else []
     numbers += [count(loss.keys, "key")] if loss.keys else []
     missing = [number for number in numbers if number not in loss.text]
-    return plain(": ".join(filter(None, (", ".join(missing), loss.text))))
+    return plain(f"{loss.text} (total: {', '.join(missing)})" if missing else loss.text)
 
 
 def way_title(candidate: Candidate) -> str:
     """Return what a way does, with whom or what."""
     if candidate.moment is not None:
-        return f"restore the cluster as it was at {moment(candidate.moment.at)}"
+        return f"restore the cluster to {moment(candidate.moment.at)}"
     if candidate.way in (Way.REBUILD, Way.RESTORE) and candidate.target:
         return f"{WAY_WORDS[candidate.way]} ({candidate.target})"
     return candidate.summary
@@ -352,7 +426,7 @@ def status_document(status: RecoveryStatus) -> dict[str, object]:
 def answer_lines(plan: Plan) -> list[Part]:
     """Return what the plan does, and what it loses."""
     loss = plan.chosen.loss
-    return [(way_title(plan.chosen), "strong"), (f"loses: {loss_words(loss)}", loss_style(loss))]
+    return [(way_title(plan.chosen), "strong"), (f"data loss: {loss_words(loss)}", loss_style(loss))]
 
 
 def plan_page(plan: Plan, *, known: Collection[str] = (), in_full: bool = False) -> Page:
@@ -361,20 +435,28 @@ def plan_page(plan: Plan, *, known: Collection[str] = (), in_full: bool = False)
     `known` are sentences that stand elsewhere on the page.
     """
     chosen, given_up = plan.chosen, plan.chosen.given_up
-    yield from ((f"warning: {warning}", "bad") for warning in chosen.warnings)
-    yield from merged(f"{each.node}: {each.effect}" for each in chosen.effects)
-    yield from ((f"by hand: {told}", "doubtful") for told in merged(chosen.manual_steps))
-    yield from (f"note: {reason}" for reason in chosen.reasons if reason not in (*known, *chosen.warnings))
+    yield _warnings(chosen.warnings)
+    yield _effects(chosen)
+    yield _manual_steps(chosen.manual_steps)
+    yield _notes(reason for reason in chosen.reasons if reason not in (*known, *chosen.warnings))
     rows = [("recovery", plan.recovery_id), ("digest", str(plan.digest)), *_source_rows(plan)] if in_full else []
-    rows += [("trusted by you", f"{each}, for which no trusted signer vouches") for each in plan.trusted_unsigned]
+    rows += [("unsigned snapshot", f"{each} (accepted with --trust-unsigned)") for each in plan.trusted_unsigned]
     if rows:
         yield facts(rows)
-    yield _listed("what came later and is given up:", [*given_up.lines] if given_up is not None else [])
-    yield _listed("discarded writes:", _discarded_writes_lines(plan))
-    yield _listed("what has changed since the snapshot:", [*difference_lines(plan.surroundings)])
+    yield _listed("The restore undoes these later changes:", [*given_up.lines] if given_up is not None else [])
+    yield _listed("Discarded writes:", _discarded_writes_lines(plan))
+    yield _listed("Environment differences since the snapshot:", [*map(_difference_hint, plan.surroundings)])
     if in_full:
         yield ["", facts(_step_rows(plan.steps))]
-    yield _listed("afterwards, by hand:", plan.afterwards)
+    yield _listed("Manual steps after the recovery:", plan.afterwards)
+
+
+def _difference_hint(difference: Difference) -> str:
+    return hint(
+        difference.summary,
+        f"Before the recovery: {difference.before}" if difference.before else "",
+        f"After the recovery: {difference.after}" if difference.after else "",
+    )
 
 
 def _discarded_writes_lines(plan: Plan) -> list[str]:
@@ -383,23 +465,32 @@ def _discarded_writes_lines(plan: Plan) -> list[str]:
         return []
     lines = ["The cluster keeps accepting writes until etcd is stopped. Those writes are discarded too."]
     if plan.safety_snapshot_step is None:
-        return [*lines, "This plan takes no safety snapshot. The discarded writes remain only in the old data."]
+        return [
+            *lines,
+            "This plan takes no safety snapshot. The discarded writes remain only in the old data directories.",
+        ]
     return [
         *lines,
         "A safety snapshot of the current data is stored first, unless you use --without-store.",
-        "The final report shows its ID. To download it, run: etcd-dr snapshot fetch ID --to discarded.db",
+        hint(
+            "The final report shows the snapshot's ID. To download the snapshot, run:",
+            ShellCommand("etcd-dr snapshot fetch ID --to discarded.db"),
+        ),
     ]
 
 
 def _source_rows(plan: Plan) -> Iterator[tuple[str, str]]:
     if plan.source is not None:
-        behind = " and the log of changes" if plan.chosen.moment is not None else ""
+        behind = " and the change log" if plan.chosen.moment is not None else ""
         revision = f"{behind}, revision {plan.source.revision}" if plan.source.revision is not None else behind
         signed = f", signed by {plan.source.signed_by}" if plan.source.signed_by else ""
-        yield "data from", f"{plan.source.kind} {plan.source.name}{revision}{signed}"
+        yield (
+            "data source",
+            f"{'member' if plan.source.kind == 'survivor' else 'snapshot'} {plan.source.name}{revision}{signed}",
+        )
     if plan.expected is not None:
-        yield "new cluster id", plan.expected.cluster_id
-        yield "new member ids", ", ".join(f"{member.name} {member.id}" for member in plan.expected.members)
+        yield "new cluster ID", plan.expected.cluster_id
+        yield "new member IDs", ", ".join(f"{member.name} {member.id}" for member in plan.expected.members)
 
 
 def _step_rows(steps: Sequence[Step]) -> Iterator[tuple[Cell, Cell]]:
@@ -418,35 +509,41 @@ def _step_words(step: Step) -> str:
     return f"{step.title} ({step.node})" if step.node and step.node not in step.title else step.title
 
 
-def _listed(heading: str, lines: Sequence[str]) -> list[Part]:
-    return ["", heading, *(f"  {line}" for line in lines)] if lines else []
+def _listed(heading: str, hints: Sequence[str], *, style: str = "") -> list[Part]:
+    return ["", (heading, style), *map(_list_item, hints)] if hints else []
 
 
 def outcome_page(outcome: RecoveryOutcome, *, report_path: str, paste: Paste = _AS_IT_IS) -> Page:
     """Yield the end of a recovery: what was measured and lost, and what is left to do. Its report is at `report_path`."""
     plan, report, is_finished = outcome.plan, outcome.report, outcome.state is RecoveryState.FINISHED
     if not is_finished:
-        yield f"recovery {plan.recovery_id} is aborted: the old state is back in its place", "doubtful"
+        yield f"recovery {plan.recovery_id} was aborted, and the previous state was restored", "doubtful"
     elif plan.way is Way.RESERVE and not report.verification:
-        yield f"{plan.cluster} has its volumes back, and does not serve yet", "doubtful"
+        yield f"the volumes of {plan.cluster} are reattached, but the cluster is not available yet", "doubtful"
     elif report.still_out:
-        yield f"{plan.cluster} serves and is verified; not back yet: {', '.join(report.still_out)}", "doubtful"
+        yield (
+            (
+                f"{plan.cluster} is available and verified, but {', '.join(report.still_out)} "
+                f"{for_count(len(report.still_out), 'is', 'are')} not recovered yet"
+            ),
+            "doubtful",
+        )
     else:
         yield f"{plan.cluster} is recovered and verified", "good"
     yield facts(_outcome_rows(outcome, report_path=report_path, paste=paste))
-    yield _listed("left to do by hand:", [*map(paste.completed, report.afterwards)] if is_finished else ())
-    yield from ((f"warning: {paste.completed(warning)}", "doubtful") for warning in outcome.warnings)
+    yield _listed("Remaining manual steps:", [*map(paste.completed, report.afterwards)] if is_finished else ())
+    yield _warnings(map(paste.completed, outcome.warnings), style="doubtful")
 
 
-def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -> Iterator[tuple[str, str]]:
+def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -> Iterator[tuple[str, Cell]]:
     report, found = outcome.report, outcome.report.verification
     yield "recovery", outcome.plan.recovery_id
     if report.recovery_seconds is not None:
         yield "recovery time", _recovery_time(report)
     if outcome.state is RecoveryState.FINISHED:
-        yield "loss, as planned", loss_words(report.planned_loss)
+        yield "expected data loss", loss_words(report.planned_loss)
         if outcome.plan.way in (Way.RESTORE, Way.REBUILD):
-            yield "loss, as found", found_loss(report) or "the exact number of revisions is unknown"
+            yield "measured data loss", found_loss(report) or "the exact number of revisions is unknown"
         if safety := report.safety_snapshot:
             yield (
                 "safety snapshot",
@@ -455,48 +552,56 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -
         if found.get("hash") is not None:
             members = "1 member" if found.get("members") == 1 else f"{found.get('members')} members"
             told = f"{found['hash']} on {members} at revision {found.get('revision')}"
-            yield "HashKV", f"{told}{', as predicted' if found.get('is_as_predicted') else ''}"
+            yield "HashKV", f"{told}{', as expected' if found.get('is_as_predicted') else ''}"
         if found.get("written_at_revision") is not None:
-            yield "write and read", f"through the quorum, at revision {found['written_at_revision']}"
-        yield from (("Kubernetes", told) for told in _kubernetes_words(report.kubernetes))
+            yield "write and read test", f"passed at revision {found['written_at_revision']}"
+        yield from (("Kubernetes", hint_cell(told)) for told in _kubernetes_words(report.kubernetes))
     for number, (node, path) in enumerate(sorted(report.set_aside.items())):
         yield "" if number else "old data", f"{node}: {path}"
     yield "report", report_path
-    yield "every step", paste.completed(f"etcd-dr recover status {outcome.plan.recovery_id}")
+    yield "step details", (paste.command(f"etcd-dr recover status {outcome.plan.recovery_id}"), "whole")
 
 
 def past_page(outcome: RecoveryOutcome, present: Present | None, *, now: datetime) -> Page:
     """Yield a recovery that was over before this command, as history, and below it what is seen now."""
     plan, ended_at = outcome.plan, outcome.report.ended_at
     when = f" {ago(ended_at, now=now)} ({moment(ended_at)})" if ended_at is not None else ""
-    yield f"nothing to do: recovery {plan.recovery_id} of {plan.cluster} was {outcome.state.value}{when}", "weak"
+    yield (
+        (
+            f"nothing to do: recovery {plan.recovery_id} of {plan.cluster} already "
+            f"{'finished' if outcome.state is RecoveryState.FINISHED else 'ended with an abort'}{when}"
+        ),
+        "weak",
+    )
     yield from present_lines(plan.cluster, present)
-    yield f"every step of it: etcd-dr recover status {plan.recovery_id}"
-    yield from ((f"warning: {warning}", "doubtful") for warning in outcome.warnings)
+    yield hint_block(
+        hint("To see its steps, run:", ShellCommand(f"etcd-dr recover status {plan.recovery_id}")), label=""
+    )
+    yield _warnings(outcome.warnings, style="doubtful")
 
 
 def present_lines(cluster: str, present: Present | None) -> Page:
     """Yield how the cluster stands now, and the command that goes on from here."""
     if present is None:
-        yield f"{cluster} now: not looked at, because the configuration names neither members nor nodes"
+        yield f"current status of {cluster}: not checked, because no members or nodes are configured"
         return
     words, style = STANDING_WORDS[present.quorum]
-    yield f"{cluster} now: {words}", style if present.is_well else "bad"
+    yield f"current status of {cluster}: {present.data_warning or words}", style if present.is_well else "bad"
     yield present.reason
     if present.next_step:
-        yield f"next: {present.next_step}"
+        yield hint_block(hint("To see the recovery methods, run:", ShellCommand(present.next_step)))
 
 
 def _kubernetes_words(found: Facts) -> Iterator[str]:
     """Yield what a person has to know of the last look at Kubernetes."""
     if found.get("pod_ran_on"):
-        yield f"a new pod ran on {found['pod_ran_on']}"
+        yield f"a test pod ran on {found['pod_ran_on']}"
     if found.get("pod_refused"):
-        yield f"a new pod was not tried, because the cluster admits none like it: {found['pod_refused']}"
+        yield f"the test pod was skipped because the cluster does not admit it: {found['pod_refused']}"
     if found.get("not_asked"):
-        yield f"was not asked: {found['not_asked']}. See for yourself: kubectl get nodes"
+        yield hint(f"not checked: {found['not_asked']}", "Check the nodes manually:", ShellCommand("kubectl get nodes"))
     if found.get("silent_nodes"):
-        yield f"not heard of yet: {found['silent_nodes']}"
+        yield f"nodes that have not reported yet: {found['silent_nodes']}"
 
 
 def _recovery_time(report: RecoveryReport) -> str:
@@ -504,7 +609,7 @@ def _recovery_time(report: RecoveryReport) -> str:
     if report.kubernetes_seconds is None:
         return until_etcd
     until_kubernetes = duration(timedelta(seconds=report.kubernetes_seconds))
-    return f"{until_etcd} until etcd was verified, {until_kubernetes} until a new pod ran"
+    return f"{until_etcd} until etcd was verified, {until_kubernetes} until a test pod ran"
 
 
 def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
@@ -513,7 +618,7 @@ def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
         (
             status.recovery_id,
             status.way,
-            (status.state.value, STYLE_OF[status.state]),
+            (_state_label(status.state.value), STYLE_OF[status.state]),
             f"{status.done_count}/{len(status.steps)}",
             ago(status.begun_at, now=now) if status.begun_at else None,
             ago(status.ended_at, now=now) if status.ended_at else None,
@@ -521,9 +626,21 @@ def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
         )
         for status in statuses
     )
-    headings = ("RECOVERY", "WAY", "STATE", "STEPS", "BEGUN", "ENDED", "BY")
+    headings = ("RECOVERY", "METHOD", "STATE", "STEPS", "STARTED", "ENDED", "BY")
     yield table(headings, rows, right=("STEPS",), unknown="-")
-    yield from (f"next: {command}" for status in statuses for command in status.commands)
+    yield from map(_next_commands, statuses)
+
+
+def _state_label(state: str) -> str:
+    return _STATE_LABELS.get(state, state)
+
+
+def _next_commands(status: RecoveryStatus) -> HintBlock:
+    if not status.commands:
+        return hint_block("")
+    is_aborting = status.state is RecoveryState.ABORTING
+    action = "Finish aborting the recovery:" if is_aborting else "Resume or abort the recovery:"
+    return hint_block(hint(action, *map(ShellCommand, status.commands)))
 
 
 def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
@@ -532,40 +649,43 @@ def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
     rows = (
         (
             step.title,
-            (step.state, STYLE_OF.get(step.state, "")),
+            (_state_label(step.state), STYLE_OF.get(step.state, "")),
             duration(timedelta(seconds=step.seconds)) if step.seconds is not None else None,
         )
         for step in status.steps
     )
-    yield ["", table(("STEP", "STATE", "TOOK"), rows, right=("TOOK",), unknown="-")]
+    yield ["", table(("STEP", "STATE", "DURATION"), rows, right=("DURATION",), unknown="-")]
     for step in status.steps:
-        if step.state == "open" and step.title.startswith("by hand"):
+        if step.state == "open" and step.kind == "by-hand":
             where = f" on {step.node}" if step.node else ""
-            yield ["", (f"waits for you{where}: {step.detail}", "doubtful")]
+            yield ["", (f"Waiting for a manual step{where}:", "doubtful"), hint_block(step.detail, label="  ")]
     if status.last_failure is not None and not status.state.is_over:
-        yield ["", (f"failed: {status.last_failure.detail}", "bad")]
+        yield ["", hint_block(status.last_failure.detail, label="failed: ", style="bad")]
     if status.commands:
-        yield ["", *(f"next: {command}" for command in status.commands)]
+        yield ["", _next_commands(status)]
+    elif status.ended_at is not None:
+        current = hint("To see the current status of the cluster, run:", ShellCommand("etcd-dr recover assess"))
+        yield ["", hint_block(current, label="")]
 
 
 def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, str]]:
     yield "recovery", status.recovery_id
-    yield "way", status.way
-    yield "state", status.state.value
+    yield "method", status.way
+    yield "state", _state_label(status.state.value)
     yield "plan", status.plan_digest
-    yield "made by", status.made_by
+    yield "created by", status.made_by
     if status.begun_at is not None:
-        yield "begun", ago(status.begun_at, now=now)
+        yield "started", ago(status.begun_at, now=now)
     if status.ended_at is not None:
         yield (
             "ended",
-            f"{ago(status.ended_at, now=now)} ({moment(status.ended_at)}); what is there now: etcd-dr recover assess",
+            f"{ago(status.ended_at, now=now)} ({moment(status.ended_at)})",
         )
     if status.lock is not None:
-        held = f"{status.lock.by} from {status.lock.place}, taken {ago(status.lock.since, now=now)}"
-        yield "lock", held if status.lock.recovery_id == status.recovery_id else f"another recovery: {held}"
+        held = f"held by {status.lock.by} from {status.lock.place}, acquired {ago(status.lock.since, now=now)}"
+        yield "lock", held if status.lock.recovery_id == status.recovery_id else f"{held} for another recovery"
     if status.lag:
-        yield "mirror", f"the store lacks the last {status.lag} entries"
+        yield "journal", f"the copy in the store is {count(status.lag, 'entry', 'entries')} behind"
 
 
 class RunPage:
@@ -600,6 +720,6 @@ class RunPage:
             self._done.add(entry.step)
             done = f"[{len(self._done):>2}/{len(self._plan.steps)}]"
         took = f" in {duration(timedelta(seconds=entry.seconds))}" if entry.seconds is not None else ""
-        detail = f": {entry.detail}" if entry.kind is EntryKind.FAILED else ""
+        detail = f": {problem_summary(entry.detail)}" if entry.kind is EntryKind.FAILED else ""
         words = plain(_step_words(self._plan.step(entry.step)))
         self._screen.line(f"{done} {words}: {_STEP_WORDS[entry.kind]}{took}{plain(detail)}")

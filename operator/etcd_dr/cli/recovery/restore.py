@@ -15,7 +15,15 @@ from functools import partial
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery import dry_run
 from etcd_dr.cli.recovery.hold import agree_while_held
-from etcd_dr.cli.recovery.pages import answer_lines, assessment_page, candidate_block, plan_page, said_of_members
+from etcd_dr.cli.recovery.pages import (
+    answer_lines,
+    assessment_page,
+    candidate_block,
+    plan_page,
+    said_of_members,
+    unfinished_recovery_hint,
+    with_options,
+)
 from etcd_dr.cli.recovery.run import execute_plan
 from etcd_dr.cli.recovery.session import NodeSearch, open_session
 from etcd_dr.cli.recovery.wizard import Questions, ask_about_unseen, ask_for_confirmation, confirm_needs
@@ -26,6 +34,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import refusal_of
 from etcd_dr.errors import NodeUnreachable, NothingPossible, RecoveryLocked, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.session import Choice, Look, Session, parse_plan_choice
 
 
@@ -34,8 +43,10 @@ def restore(run: Run, options: Restore) -> int:
         raise UsageError(
             "restore takes the ID of a snapshot in the store, not a file",
             subject=options.snapshot,
-            next_step="Import the file into a store, then restore the ID that the import prints:\n"
-            f"etcd-dr snapshot import {shlex.quote(options.snapshot)}",
+            next_step=hint(
+                "Import the file into a store, then restore the snapshot ID that the import prints:",
+                ShellCommand(f"etcd-dr snapshot import {shlex.quote(options.snapshot)}"),
+            ),
         )
     choice = parse_plan_choice(PlanChoice(**{**vars(options), "way": Way.RESTORE.value}))
     run.target(asks_members=False).need_store()
@@ -43,9 +54,9 @@ def restore(run: Run, options: Restore) -> int:
         return dry_run.check_restore(run, options, choice)
     if not options.yes and not run.stdin.isatty():
         raise UsageError(
-            "a restore must be confirmed, but there is no terminal",
-            next_step="Run the command in a terminal, or add --yes. To only check that a restore could start, add "
-            "--dry-run.",
+            "a restore must be confirmed, but standard input is not a terminal",
+            next_step="Run the command in a terminal, or add --yes. To check the prerequisites without restoring, "
+            "add --dry-run.",
         )
     with open_session(
         run,
@@ -104,13 +115,15 @@ def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, c
     alternatives = _alternatives(look)
     if alternatives and not choice.options.roll_back:
         _show_methods(screen, alternatives)
-        hints = ["Run this command in a terminal to choose a method:", command.replace(" --yes", "")]
+        next_step = hint(
+            "To choose a method, run this command in a terminal:", ShellCommand(command.replace(" --yes", ""))
+        )
         if _restore_candidate(look).is_possible:
-            hints += ["To restore the snapshot anyway, run:", f"{command} --roll-back"]
+            next_step = hint(next_step, "To restore the snapshot anyway, run:", ShellCommand(f"{command} --roll-back"))
         raise NothingPossible(
             "another recovery method loses less data than a restore, so nothing was changed",
             subject=look.assessment.cluster,
-            next_step="\n".join(hints),
+            next_step=next_step,
         )
     _raise_if_restore_is_blocked(look, choice, command=command)
     _raise_if_members_cannot_be_stopped(look)
@@ -126,11 +139,9 @@ def _assess(session: Session, screen: Screen, choice: Choice) -> Look:
         raise RecoveryLocked(
             f"recovery {recovery_id}, started by {look.lock.by}, has not finished",
             subject=look.assessment.cluster,
-            next_step=f"Check its progress:\netcd-dr recover status {recovery_id}\n"
-            f"Then continue it:\netcd-dr recover resume {recovery_id}\n"
-            f"Or undo it:\netcd-dr recover abort {recovery_id}",
+            next_step=unfinished_recovery_hint(recovery_id),
         )
-    draw(screen, assessment_page(look.assessment))
+    draw(screen, with_options(assessment_page(look.assessment), session.completed))
     return look
 
 
@@ -176,9 +187,12 @@ def _raise_if_restore_is_blocked(look: Look, choice: Choice, *, command: str) ->
         raise NothingPossible(
             "the cluster has quorum, and a restore would discard every write after the restore point",
             subject=look.assessment.cluster,
-            next_step="To restore only a deleted namespace, run:\n"
-            "etcd-dr objects restore -n NAMESPACE --before-deletion\n"
-            f"To roll back the entire cluster, run:\n{command} --roll-back",
+            next_step=hint(
+                "To restore only a deleted namespace, run:",
+                ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
+                "To roll back the entire cluster, run:",
+                ShellCommand(f"{command} --roll-back"),
+            ),
         )
     if look.key_error is not None:
         raise look.key_error
@@ -190,13 +204,13 @@ def _raise_if_members_cannot_be_stopped(look: Look) -> None:
     for member in look.assessment.members:
         if member.is_live and member.node_state.value is None:
             failure = member.node_state.failure
-            causes.append(f"{member.name}: {failure.message if failure else 'its node is not known'}")
+            causes.append(f"{member.name}: {failure.message if failure else 'its node is unknown'}")
     if causes:
         raise NodeUnreachable(
-            f"etcd is running on nodes that cannot be accessed, so it cannot be stopped there ({'; '.join(causes)})",
+            f"cannot stop etcd on nodes that are not accessible ({'; '.join(causes)})",
             subject=look.assessment.cluster,
-            next_step="Fix the access to these nodes, then run the command again. To restore without these nodes, "
-            "first shut them down.",
+            next_step="Fix access to these nodes, then run the command again. To restore without these nodes, shut "
+            "them down first.",
         )
 
 

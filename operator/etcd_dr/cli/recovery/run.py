@@ -9,11 +9,10 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import replace
 from pathlib import Path
 
 from etcd_dr.adapters.local_copies import find_local_copies
-from etcd_dr.cli.output import Page, Screen
+from etcd_dr.cli.output import Page, Part, Screen, hint_block
 from etcd_dr.cli.process import whoami
 from etcd_dr.cli.recovery.hold import agree_while_held
 from etcd_dr.cli.recovery.local_copies import copies_document, copies_page
@@ -33,6 +32,7 @@ from etcd_dr.cli.recovery.pages import (
     status_document,
     status_page,
     status_table,
+    with_options,
 )
 from etcd_dr.cli.recovery.session import NodeSearch, open_session
 from etcd_dr.cli.recovery.wizard import Questions, agree_on_plan, confirm_plan
@@ -46,7 +46,6 @@ from etcd_dr.commands import (
     RecoverStatus,
 )
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.journal import (
     MAX_PLAN_BYTES,
@@ -59,6 +58,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.source_choice import flags_naming
 from etcd_dr.domain.recovery.steps import ByHand
 from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.wiring.session import NAME_A_KEY, NO_CHOICE, Choice, Session, parse_plan_choice, parse_statements
 from etcd_dr.workflows.recovery.journal import OnEntry, known_plan
@@ -81,7 +81,7 @@ def said_again(choice: Choice, chosen: Candidate) -> str:
     named = flags_naming(options.selector, chosen.target, chosen.moment) if restores else ""
     words = named.split()
     if not named and options.way is not None and (options.way is Way.RESERVE or not options.roll_back):
-        words += ["--way", options.way.value]
+        words += ["--method", options.way.value]
     words += ["--member", options.member] if options.member else []
     words += options.switches
     lists = {"--volume": options.volumes, "--put-back": options.put_back, "--trust-unsigned": options.trust_unsigned}
@@ -97,10 +97,8 @@ def assess(run: Run, options: RecoverAssess) -> None:
         look = session.look(choice)
         known = said_of_members(look.assessment)
         ways = candidate_page(look.candidates, paste=run.paste, known=known, in_full=options.verbose)
-        page = assessment_page(
-            _to_paste(run, look.assessment), look.lock, ways=[ways], in_full=options.verbose, paste=run.paste
-        )
-        run.answer(assessment_document(look.assessment, look.candidates), page)
+        page = assessment_page(look.assessment, look.lock, ways=[ways], in_full=options.verbose, paste=run.paste)
+        run.answer(assessment_document(look.assessment, look.candidates), _with_options(run, page))
 
 
 def plan(run: Run, options: RecoverPlan) -> None:
@@ -111,26 +109,29 @@ def plan(run: Run, options: RecoverPlan) -> None:
         said, known = said_again(choice, made.chosen), said_of_members(look.assessment)
         if look.key_error is not None and made.way is Way.RESTORE:
             said += f" {NAME_A_KEY}"
-        ways = [
+        ways: list[Part] = [
             answer_lines(made),
-            run.paste.completed(f"next: etcd-dr recover run{said}"),
+            hint_block(hint("To start this recovery, run:", ShellCommand(f"etcd-dr recover run{said}"))),
             "",
             plan_page(made, known=known, in_full=options.verbose),
         ]
-        more = [f"Nothing was changed. Every step, its check and the other ways: etcd-dr recover plan{said} --verbose"]
+        more = hint(
+            "Nothing was changed. To see every step and the other recovery methods, run:",
+            ShellCommand(f"etcd-dr recover plan{said} --verbose"),
+        )
         if options.verbose:
             ways += ["", candidate_page(look.candidates, paste=run.paste, known=known)]
-            more = [
-                f"Nothing was changed. Without questions: etcd-dr recover plan{said} -o json > plan.json",
-                "                                 etcd-dr recover run --plan plan.json --yes",
-            ]
-        page = assessment_page(_to_paste(run, look.assessment), look.lock, ways=ways, in_full=options.verbose)
-        run.answer(plan_document(made), [page, "", map(run.paste.completed, more)])
+            more = hint(
+                "Nothing was changed. To run this recovery without prompts, save the plan and run it:",
+                ShellCommand(f"etcd-dr recover plan{said} -o json > plan.json"),
+                ShellCommand("etcd-dr recover run --plan plan.json --yes"),
+            )
+        page = assessment_page(look.assessment, look.lock, ways=ways, in_full=options.verbose)
+        run.answer(plan_document(made), _with_options(run, [page, "", hint_block(more, label="")]))
 
 
-def _to_paste(run: Run, assessment: Assessment) -> Assessment:
-    """Return the assessment with the commands completed that have no time to lose."""
-    return replace(assessment, urgent=tuple(map(run.paste.completed, assessment.urgent)))
+def _with_options(run: Run, page: Part) -> Part:
+    return with_options(page, run.paste.completed)
 
 
 def run_recovery(run: Run, options: RecoverRun) -> None:
@@ -138,15 +139,14 @@ def run_recovery(run: Run, options: RecoverRun) -> None:
     made = _read_plan(options.plan) if options.plan is not None else None
     if made is not None and choice != NO_CHOICE:
         raise UsageError(
-            "cannot be combined with options that choose a plan",
-            subject="--plan",
-            next_step="Leave these out, or say them where the plan is made: etcd-dr recover plan --help",
+            "--plan cannot be combined with options that select a plan",
+            next_step="Remove those options, or pass them to `etcd-dr recover plan` when you create the plan.",
         )
     if made is None and options.yes:
-        raise UsageError("requires --plan", subject="--yes", next_step=_plan_first(choice))
+        raise UsageError("--yes requires --plan", next_step=_plan_first(choice))
     if not options.yes and not run.stdin.isatty():
         raise UsageError(
-            "a recovery needs a confirmation, and there is no terminal to ask on", next_step=_plan_first(choice)
+            "a recovery must be confirmed, but standard input is not a terminal", next_step=_plan_first(choice)
         )
     screen = Screen(run.stderr)
     with open_session(
@@ -161,9 +161,9 @@ def run_recovery(run: Run, options: RecoverRun) -> None:
         if made is not None:
             if made.cluster != cluster:
                 raise UsageError(
-                    f"is for cluster {made.cluster}, this is {cluster}",
+                    f"the plan is for cluster {made.cluster}, but the selected cluster is {cluster}",
                     subject=f"plan {made.short_digest}",
-                    next_step=f"Name the plan's cluster: --cluster {made.cluster}",
+                    next_step=f"Select the plan's cluster with --cluster {made.cluster}.",
                 )
             session.need_nodes(made)
             session.check_encryption(made)
@@ -193,9 +193,11 @@ def execute_plan(run: Run, session: Session, plan: Plan, *, ask_for_hands: Calla
 
 
 def _plan_first(choice: Choice) -> str:
-    return (
-        f"Make a plan and read it: etcd-dr recover plan{choice.typed} -o json > plan.json\n"
-        "Then carry it out: etcd-dr recover run --plan plan.json --yes"
+    return hint(
+        "Create a plan and review it:",
+        ShellCommand(f"etcd-dr recover plan{choice.typed} -o json > plan.json"),
+        "Then run the plan:",
+        ShellCommand("etcd-dr recover run --plan plan.json --yes"),
     )
 
 
@@ -227,9 +229,14 @@ def resume(run: Run, options: RecoverResume) -> int:
             return _tell_past(run, session, past_recovery(max(session.journal().recovery_ids()), session.journal()))
         if (lock := unused_lock(recovery_id, ports)) is not None:
             raise RecoveryError(
-                f"never began: {lock.by} was cut off before anything was done, and only its lock is left",
+                f"the recovery was interrupted before its first step, and only the lock of {lock.by} remains",
                 subject=f"recovery {recovery_id}",
-                next_step=f"Release the lock: etcd-dr recover abort {recovery_id}\nThen begin anew: etcd-dr recover run",
+                next_step=hint(
+                    "Release the lock:",
+                    ShellCommand(f"etcd-dr recover abort {recovery_id}"),
+                    "Then start a new recovery:",
+                    ShellCommand("etcd-dr recover run"),
+                ),
             )
         made = known_plan(recovery_id, ports.journal)
         session.need_nodes(made)
@@ -251,7 +258,7 @@ def resume(run: Run, options: RecoverResume) -> int:
 
 
 def abort(run: Run, options: RecoverAbort) -> int:
-    look_first = "at how far it is: etcd-dr recover status"
+    look_first = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
     with _open_unfinished(run, options) as session:
         ports, cluster = session.ports(trust_unsigned=options.trust_unsigned or ()), session.layout.cluster
         recovery_id = session.unfinished(options.recovery)
@@ -261,18 +268,28 @@ def abort(run: Run, options: RecoverAbort) -> int:
             return _tell_past(run, session, past) or (0 if is_taken_back else UsageError.exit_status)
         lock = unused_lock(recovery_id, ports)
         if lock is not None:
-            told = f"recovery {recovery_id} never began: the lock that {lock.by} took from {lock.place} is released"
+            told = (
+                f"recovery {recovery_id} never started. Aborting it releases the lock that {lock.by} acquired from "
+                f"{lock.place}"
+            )
             confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
             release_unused_lock(recovery_id, ports)
             state = RecoveryState.ABORTED.value
+            told = (
+                f"recovery {recovery_id} never started, and the lock that {lock.by} acquired from {lock.place} was "
+                "released"
+            )
             run.answer({"recovery_id": recovery_id, "cluster": cluster, "state": state, "warnings": [told]}, told)
             return 0
         made = known_plan(recovery_id, ports.journal)
         session.need_nodes(made)
-        effect = "aborted: old data gets its place back, and what was written since is moved aside with the new"
+        effect = (
+            "moves the old data back into place. The new data is moved aside, including all writes since the "
+            "recovery started"
+        )
         if platform_named(made.platform).has_machine_api:
-            effect = "ended where it is: what was done to Talos nodes, a wipe above all, cannot be undone"
-        told = f"recovery {recovery_id} is going to be {effect}"
+            effect = "stops it at the current step. Changes to Talos nodes, including wipes, cannot be undone"
+        told = f"aborting recovery {recovery_id} {effect}"
         confirm(run, told, cluster=made.cluster, yes=options.yes, look_first=look_first)
         on_entry = _shown(run, RunPage(Screen(run.stderr), made))
         outcome = abort_recovery(recovery_id, ports, by=whoami(), take_over=options.take_over, on_entry=on_entry)
@@ -287,19 +304,22 @@ def status(run: Run, options: RecoverStatus) -> int:
         if options.recovery is not None:
             meant = session.unfinished(options.recovery) or options.recovery
             one = read_recovery(meant, journal, archive=archive)
-            run.answer(status_document(one), lambda: status_page(one, now=now))
+            run.answer(status_document(one), lambda: _with_options(run, status_page(one, now=now)))
             return 0
         found = read_recoveries(journal, archive=archive)
         is_history = bool(found) and all(each.state.is_over for each in found)
         present = session.look_now() if is_history else None
 
         def page() -> Page:
-            yield (status_table(found, now=now) if found else f"no recovery of {cluster} is known in {journal.place}")
+            yield (status_table(found, now=now) if found else f"No recoveries of {cluster} found in {journal.place}.")
             if is_history:
-                yield ["", "all of them are over", present_lines(cluster, present)]
+                yield ["", "No recovery is in progress.", present_lines(cluster, present)]
 
         documents = [status_document(each) for each in found]
-        run.answer({"cluster": cluster, "now": present_document(present), "recoveries": documents}, page)
+        run.answer(
+            {"cluster": cluster, "now": present_document(present), "recoveries": documents},
+            lambda: _with_options(run, page()),
+        )
         return NoUsableMember.exit_status if present is not None and present.is_down else 0
 
 
@@ -308,7 +328,7 @@ def _tell_past(run: Run, session: Session, outcome: RecoveryOutcome) -> int:
     present, now = session.look_now(), session.context.clock.now()
     copies = find_local_copies(recoveries_dir(session.state_dir, session.layout.cluster))
     document = outcome_document(outcome, present) | copies_document(copies)
-    run.answer(document, [past_page(outcome, present, now=now), copies_page(copies)])
+    run.answer(document, [_with_options(run, past_page(outcome, present, now=now)), copies_page(copies)])
     return 0 if present is None or present.is_well else NoUsableMember.exit_status
 
 
@@ -329,7 +349,7 @@ def _read_plan(path: Path) -> Plan:
             return parse_plan_file(file.read(MAX_PLAN_BYTES + 1), subject=str(path))
     except OSError as error:
         raise FileUnreadable(
-            f"cannot be read: {(error.strerror or str(error)).lower()}",
+            f"cannot read the plan file: {(error.strerror or str(error)).lower()}",
             subject=str(path),
-            next_step="Make a plan with: etcd-dr recover plan -o json > plan.json",
+            next_step=hint("To create a plan file, run:", ShellCommand("etcd-dr recover plan -o json > plan.json")),
         ) from error

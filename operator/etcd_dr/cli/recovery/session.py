@@ -23,6 +23,7 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
+from etcd_dr.hints import hint
 from etcd_dr.paste import Paste
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import ObjectStore
@@ -121,9 +122,9 @@ def _with_nodes(
         if search is NodeSearch.REQUIRED or has_nothing_else:
             raise
         if search is NodeSearch.OPTIONAL:
-            hint = run.paste.completed(error.next_step)
-            for line in f"note: continuing without the nodes: {error}\n{hint}".splitlines():
-                run.note(plain(line))
+            run.note(
+                hint(f"note: continuing without node access: {plain(str(error))}", run.paste.completed(error.next_step))
+            )
         if target.chart_secrets is not None and target.lacks_client_certificate:
             target = target.but(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
         return target, error
@@ -150,7 +151,7 @@ def usual_state_dir(environment: Mapping[str, str]) -> Path:
     said = environment.get("XDG_STATE_HOME", "")
     if os.path.isabs(said):  # noqa: PTH117 - it is text
         return Path(said) / "etcd-dr"
-    return home_directory(instead="Name a directory that outlives this: --state-dir DIR") / ".local/state/etcd-dr"
+    return home_directory(instead="Specify a persistent directory with --state-dir DIR") / ".local/state/etcd-dr"
 
 
 def _name(target: Target, store: ObjectStore | None, context: Context, *, needs_store: bool) -> str:
@@ -164,5 +165,5 @@ def _name(target: Target, store: ObjectStore | None, context: Context, *, needs_
         raise RecoveryError(
             f"cannot read the cluster's name from the store: {error.message}",
             subject=store.url(),
-            next_step=f"{error.next_step}\nTo continue without reading the store, add --cluster NAME.".lstrip(),
+            next_step=hint(error.next_step, "To continue without reading the store, add --cluster NAME."),
         ) from error

@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, TextIO, TypeVar
 
-from etcd_dr.cli.output import Screen, draw
+from etcd_dr.cli.output import Screen, draw, hint_block
 from etcd_dr.cli.process import STOP_WORDS, read_answer
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
@@ -26,6 +26,7 @@ from etcd_dr.cli.recovery.pages import (
     plan_page,
     said_of_members,
     way_title,
+    with_options,
 )
 from etcd_dr.cli.snapshots.show import parse_choice
 from etcd_dr.commands import Meant
@@ -33,10 +34,12 @@ from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, Stat
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, Way
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.planner import refusal_of
+from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.domain.recovery.steps import ByHand
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector
 from etcd_dr.domain.text import moment, plain
 from etcd_dr.errors import Cancelled, NothingPossible, UsageError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.wiring.session import Choice, Look, Session
 
@@ -59,7 +62,9 @@ class Questions:
         retry_command: str = "etcd-dr recover run",
     ) -> None:
         self.screen = screen
-        self.retry_hint = f"To start again, run: {retry_command}" if retry_command else "Run the command again."
+        self.retry_hint = (
+            hint("To start again, run:", ShellCommand(retry_command)) if retry_command else "Run the command again."
+        )
         self._stdin = stdin
         self._subject = subject
         self._cancellation = cancellation
@@ -71,46 +76,48 @@ class Questions:
 
     def choose(self, question: str, answers: Sequence[str], *, default: str | None = None) -> str:
         """Return one of `answers`; an empty line is the default. `q` and the end of the input raise Cancelled."""
-        hint = "/".join(f"[{answer}]" if answer == default else answer for answer in answers)
+        choices = "/".join(f"[{answer}]" if answer == default else answer for answer in answers)
         while True:
-            said = self._line(f"{question} ({hint}, q to stop): ").lower()
+            said = self._line(f"{question} ({choices}, q to quit): ").lower()
             if not said and default is not None:
                 return default
             if said in answers:
                 return said
             if said in STOP_WORDS:
                 raise self._stopped()
-            self.screen.line(f"That is none of: {', '.join(answers)}, q")
+            self.screen.line(f"Invalid answer. Enter one of: {', '.join(answers)}, q")
 
     def ask(self, question: str, parse: Callable[[str], Answer]) -> Answer:
         """Return what `parse` makes of the answer; where it raises UsageError, its reason is shown and the question
         asked again.
         """
         while True:
-            said = self._line(f"{question} (q to stop): ")
+            said = self._line(f"{question} (q to quit): ")
             if said.lower() in STOP_WORDS:
                 raise self._stopped()
             try:
                 return parse(said)
             except UsageError as error:
-                self.screen.line(plain(f"{error}. {error.next_step}"))
+                draw(self.screen, hint_block(hint(f"{plain(str(error))}.", error.next_step), label=""))
 
     def confirm_by_typing(self, question: str, wanted: str) -> None:
         """Return once exactly `wanted` was typed: any other word is no confirmation, and asked again."""
         while (said := self._line(f"{question}: ")) != wanted:
             if said.lower() in STOP_WORDS:
                 raise self._stopped()
-            self.screen.line(f"That is not it, and nothing was changed. Type: {wanted}   (or q to stop)")
+            self.screen.line(
+                f"The input does not match. Nothing was changed. Type '{wanted}' to continue, or q to quit."
+            )
 
     def has_done(self, step: ByHand) -> bool:
         """Show a step that is done by hand, and return whether the user says that it is done: else they stop here."""
-        task, _, command = step.instruction.partition(": ")
-        self.screen.line()
-        draw(self.screen, (f"By hand{f' on {step.node}' if step.node else ''}: {task}", "strong"))
-        if command:
-            self.screen.line(f"  {plain(command)}")
+        draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))
+        if "\n" in step.instruction:
+            draw(self.screen, hint_block(step.instruction, label="  "))
+        else:  # Not wrapped, because earlier releases put the command on this line.
+            draw(self.screen, (f"  {step.instruction}", "whole"))
         try:
-            return self.choose("When that is done, type", ("done",)) == "done"
+            return self.choose("Type 'done' when you have completed this step", ("done",)) == "done"
         except Cancelled:
             return False
 
@@ -124,7 +131,9 @@ class Questions:
         return said.strip()
 
     def _stopped(self) -> Cancelled:
-        return Cancelled("was stopped before anything was changed", subject=self._subject, next_step=self.retry_hint)
+        return Cancelled(
+            "the recovery was canceled before any changes were made", subject=self._subject, next_step=self.retry_hint
+        )
 
 
 def agree_on_plan(session: Session, questions: Questions, choice: Choice) -> tuple[Session, Plan] | None:
@@ -132,8 +141,8 @@ def agree_on_plan(session: Session, questions: Questions, choice: Choice) -> tup
 
     The session that is returned has the key that was asked for on the way.
     """
-    _title(questions.screen, 1, "What is known")
-    questions.screen.line("Looking at the members, the nodes and the store. Nothing is changed by looking.")
+    _title(questions.screen, 1, "Assessment")
+    draw(questions.screen, "Checking the members, the nodes and the store. This check makes no changes.")
     look = _look(session, questions, choice)
     asked = ask_about_unseen(look, questions, choice)
     if asked != choice:
@@ -154,7 +163,11 @@ def agree_on_plan(session: Session, questions: Questions, choice: Choice) -> tup
         candidate = next(each for each in look.candidates if each.way is Way.RESTORE)
         draw(questions.screen, candidate_block(candidate))
         if not candidate.is_possible:
-            raise NothingPossible(candidate.obstacle, subject=look.assessment.cluster, next_step=questions.retry_hint)
+            raise NothingPossible(
+                problem_summary(candidate.obstacle),
+                subject=look.assessment.cluster,
+                next_step=hint(problem_advice(candidate.obstacle), questions.retry_hint),
+            )
     if candidate.needs:
         choice = confirm_needs(candidate, questions, choice)
         look = session.look(choice)
@@ -171,14 +184,16 @@ def _ask_for_key(session: Session, look: Look, questions: Questions, choice: Cho
         path = Path(said).expanduser()
         if said and not path.is_file():
             raise UsageError(
-                "is no file", subject=said, next_step="Name the file with the age key (AGE-SECRET-KEY-...)"
+                "file not found",
+                subject=said,
+                next_step="Specify the file that contains the age identity (AGE-SECRET-KEY-...).",
             )
         return path if said else None
 
     while look.key_error is not None:
         questions.screen.line()
-        questions.screen.line(plain(f"No available key decrypts the snapshot: {look.key_error}"))
-        path = questions.ask("Which file has the key (nothing: go on without it)", parse)
+        draw(questions.screen, plain(f"No available key can decrypt the snapshot: {look.key_error}"))
+        path = questions.ask("Path to the age identity file, or Enter to continue without it", parse)
         if path is None:
             break
         session = session.with_identity(path)
@@ -189,7 +204,7 @@ def _ask_for_key(session: Session, look: Look, questions: Questions, choice: Cho
 def _look(session: Session, questions: Questions, choice: Choice) -> Look:
     look = session.look(choice)
     questions.stop_if_cancelled()
-    draw(questions.screen, assessment_page(look.assessment, look.lock))
+    draw(questions.screen, with_options(assessment_page(look.assessment, look.lock), session.completed))
     return look
 
 
@@ -200,13 +215,21 @@ def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice
         if member.verdict not in _CANNOT_BE_SEEN or member.name in statements:
             continue
         questions.screen.line()
-        questions.screen.line(f"Member {member.name} cannot be asked, and its node cannot be seen from here.")
-        questions.screen.line(
-            "If its data still exists, starting it may be all that is needed: a restore would lose writes."
+        draw(
+            questions.screen,
+            f"Member {member.name} cannot be queried, and its node cannot be inspected from this machine.",
+        )
+        draw(
+            questions.screen,
+            "If its data still exists, starting the member may be enough. A restore would lose recent writes.",
         )
         if not member.node:
-            questions.screen.line("If this is a copy, and it serves in the original, say l: nothing is done to it.")
-        question = f"Do you know about the data of {member.name}? l: lost for good, i: intact, u: not known"
+            draw(
+                questions.screen,
+                "If you are recovering a copy of a cluster and this member belongs to the original, answer l. The "
+                "member will not be changed.",
+            )
+        question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
         answer = questions.choose(question, ("l", "i", "u"), default="u")
         if answer in _STATEMENTS:
             statements[member.name or member.node] = _STATEMENTS[answer]
@@ -214,7 +237,7 @@ def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice
 
 
 def _choose(look: Look, questions: Questions, options: PlanOptions) -> Candidate | None:
-    _title(questions.screen, 2, "The ways to recover, least destructive first")
+    _title(questions.screen, 2, "Recovery methods")
     known = said_of_members(look.assessment)
     draw(questions.screen, candidate_page(look.candidates, paste=None, known=known, in_full=False))
     possible = {str(number): c for number, c in enumerate(look.candidates, start=1) if c.is_possible}
@@ -222,10 +245,10 @@ def _choose(look: Look, questions: Questions, options: PlanOptions) -> Candidate
         raise refusal_of(look.candidates, look.assessment)
     default = next((number for number, candidate in possible.items() if _is_preferred(candidate, options)), None)
     questions.screen.line()
-    questions.screen.line("Nothing was changed so far, and nothing is changed by choosing.")
-    chosen = possible[questions.choose("Which way", tuple(possible), default=default)]
+    draw(questions.screen, "Nothing has been changed. You can review the plan before the recovery starts.")
+    chosen = possible[questions.choose("Choose a method", tuple(possible), default=default)]
     if chosen.way is Way.NOTHING:
-        questions.screen.line("Nothing needs to be done.")
+        draw(questions.screen, "No recovery is needed.")
         return None
     return chosen
 
@@ -239,11 +262,12 @@ def _ask_for_moment(look: Look, candidate: Candidate, questions: Questions, opti
     if not goes_back or log is None or log.newest is None or candidate.moment is not None:
         return None
     questions.screen.line()
-    questions.screen.line(
-        f"The cluster can go back to any moment that the log of changes has, until {moment(log.newest.until)}."
+    draw(
+        questions.screen,
+        f"You can restore to any point in time that the change log covers, up to {moment(log.newest.until)}.",
     )
     return questions.ask(
-        "Which one (a time such as 10:42, a revision, or nothing for the newest snapshot)", _parse_moment_or_revision
+        "Enter a time (such as 10:42) or a revision, or press Enter for the newest snapshot", _parse_moment_or_revision
     )
 
 
@@ -276,10 +300,12 @@ def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) ->
         options = replace(options, selector=shown)
     questions.screen.line()
     for reason in candidate.because:
-        questions.screen.line(f"This way needs your confirmation: {reason}")
+        draw(questions.screen, hint_block(reason, label="Confirmation required: "))
     for said in candidate.needs:
-        if questions.choose(f"Do you confirm: {said}", ("yes", "no")) == "no":
-            raise Cancelled("was not confirmed, so nothing was changed", subject=said, next_step=questions.retry_hint)
+        if questions.choose(f"Continue with {said}?", ("yes", "no")) == "no":
+            raise Cancelled(
+                "the option was not confirmed, so nothing was changed", subject=said, next_step=questions.retry_hint
+            )
         option, _, value = said.rpartition(" ")
         if option in _STATEMENTS:
             statements[value] = _STATEMENTS[option]
@@ -287,7 +313,7 @@ def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) ->
             options = replace(options, selector=parse_selector(value))
         elif option == "--volume":
             options = replace(options, volumes=(*options.volumes, value))
-        elif option:  # --way WAY --member MEMBER
+        elif option:  # --method METHOD --member MEMBER
             options = replace(options, member=value)
         else:  # a flag, such as --roll-back
             flag: dict[str, Any] = {said.removeprefix("--").replace("-", "_"): True}
@@ -298,13 +324,13 @@ def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) ->
 def confirm_plan(plan: Plan, questions: Questions) -> None:
     """Show a plan and have it confirmed. Raises Cancelled."""
     screen = questions.screen
-    _title(screen, 3, "The plan")
+    _title(screen, 3, "Plan")
     draw(screen, (way_title(plan.chosen), "strong"), plan_page(plan, known=plan.chosen.reasons))
-    question = "Go on to the confirmation, or see the reason, the check and the undo of each step"
+    question = "Enter 'go' to continue to the confirmation, or 'see' to show every step"
     while questions.choose(question, ("go", "see"), default="go") == "see":
         draw(screen, plan_page(plan, in_full=True))
-    _title(screen, 4, "Your confirmation")
-    screen.line(f"It loses: {loss_words(plan.chosen.loss)}")
+    _title(screen, 4, "Confirmation")
+    draw(screen, hint_block(loss_words(plan.chosen.loss), label="Data loss: "))
     ask_for_confirmation(plan, questions)
 
 
@@ -312,16 +338,23 @@ def ask_for_confirmation(plan: Plan, questions: Questions) -> None:
     """Return after the user has typed the cluster's name and the plan's digest. Raises Cancelled."""
     screen = questions.screen
     if any(step.kind == "talos-wipe" for step in plan.steps):
-        screen.line("Nodes are WIPED, which cannot be undone. Before that their data is copied here; every step is")
-        screen.line("written down before and after, and an interrupted recovery can be resumed.")
+        draw(
+            screen,
+            ("This recovery WIPES nodes. A wipe cannot be undone.", "bad"),
+            "The etcd data on those nodes is copied to this machine first.",
+            "Every step is recorded in a journal, so you can resume an interrupted recovery.",
+        )
     else:
-        screen.line("Nothing is deleted: old data is moved aside, every step is written down before and after,")
-        screen.line("and the recovery can be interrupted with Ctrl-C, and then resumed or aborted.")
-    screen.line("If you stop here, nothing was changed.")
+        draw(
+            screen,
+            "No data directory is deleted. Old data that is replaced is moved aside.",
+            "Every step is recorded in a journal. You can interrupt the recovery with Ctrl-C, then resume or abort it.",
+        )
+    screen.line("If you quit now, nothing is changed.")
     wanted = f"{plan.cluster} {plan.short_digest}"
-    questions.confirm_by_typing(f"Type the cluster's name and the plan's number to begin ({wanted})", wanted)
+    questions.confirm_by_typing(f"To start the recovery, type the cluster name and the plan digest ({wanted})", wanted)
 
 
 def _title(screen: Screen, number: int, text: str) -> None:
     screen.line()
-    draw(screen, (f"{number}  {text}", "strong"))
+    draw(screen, (f"Step {number} of 4: {text}", "strong"))

@@ -49,6 +49,7 @@ from etcd_dr.domain.snapshots.hidden_findings import hidden_warnings
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.text import COMPARE_CLOCKS, ahead_words, count, is_ahead
 from etcd_dr.errors import AccessDenied, ConfigError, MemberNotAsked, TlsRefused, UsageError
+from etcd_dr.hints import ShellCommand, hint
 
 _OF_K3S = re.compile(r"-[0-9a-f]{8}$", re.ASCII)
 """What k3s and RKE2 put behind the node's name. Where the data is gone, nothing else on the node tells it."""
@@ -89,7 +90,10 @@ def assess(gathered: Gathered) -> Assessment:
             *_notes(gathered, table, members, doubt),
             *_disputed(view, table, members),
             *(
-                f"{node}: its data was last written at {ahead_words(at, now=gathered.at)}: {COMPARE_CLOCKS}"
+                hint(
+                    f"the data on {node} has a modification time in the future: {ahead_words(at, now=gathered.at)}",
+                    COMPARE_CLOCKS,
+                )
                 for node, at in ahead.items()
             ),
         ),
@@ -158,7 +162,12 @@ def _cluster_id(gathered: Gathered, view: ClusterView) -> tuple[int | None, str]
         best, votes = found.most_common(1)[0]
         if votes >= quorum_size(len(gathered.looks)) or not known:
             stored = ", ".join(map(id_text, known))
-            return best, f"the store knows this cluster as {stored}, its data says {id_text(best)}" if known else ""
+            return (
+                best,
+                f"the store has cluster ID {stored}, but the data on the nodes has cluster ID {id_text(best)}"
+                if known
+                else "",
+            )
     return (known[-1] if known else None), ""
 
 
@@ -167,9 +176,11 @@ def _check_statements(gathered: Gathered, table: MemberTable) -> None:
     unknown = sorted(gathered.statements.keys() - names)
     if unknown:
         raise UsageError(
-            f"no member or node has this name; there are: {', '.join(sorted(names)) or 'none'}",
+            f"unknown member or node (known names: {', '.join(sorted(names)) or 'none'})",
             subject=", ".join(unknown),
-            next_step="Name members as this lists them: etcd-dr recover plan",
+            next_step=hint(
+                "Specify a name from the member table of this command:", ShellCommand("etcd-dr recover assess")
+            ),
         )
 
 
@@ -198,11 +209,11 @@ def list_members(gathered: Gathered, view: ClusterView, *, cluster_id: int | Non
     """
     manifest = None
     if view.members is not None:
-        members, source = view.members.members, f"the member list of {view.members_from}"
+        members, source = view.members.members, f"the response of {view.members_from}"
     else:
         manifest = next((s.manifest for s in reversed(gathered.snapshots) if s.manifest.topology), None)
         members = _topology(manifest) if manifest else ()
-        source = f"the manifest of snapshot {manifest.id}" if manifest else "how the nodes start etcd"
+        source = f"the manifest of snapshot {manifest.id}" if manifest else "the etcd settings on the nodes"
     newest = _newest_database(gathered, view, cluster_id)
     is_newest = manifest is None or (newest is not None and newest.revision >= manifest.database.revision)
     if view.members is None and newest is not None and newest.members and is_newest:
@@ -378,7 +389,10 @@ def _gather_evidence(gathered: Gathered, view: ClusterView, cluster_id: int | No
     alarms = alarm_kinds(view)
     is_held, because = quorum.verdict.is_held, quorum.reason
     if not is_held and _follows_though_corrupt(view, alarms):
-        is_held, because = True, "a majority follows one leader; reads are refused because of the alarm CORRUPT"
+        is_held, because = (
+            True,
+            "a majority of the members follow one leader, but reads are rejected because of the CORRUPT alarm",
+        )
     ids = tuple(dict.fromkeys([*gathered.marker_cluster_ids, *([cluster_id] if cluster_id is not None else [])]))
     evidence = ClusterEvidence(
         gathered=gathered,
@@ -435,14 +449,17 @@ def _urgent(members: Sequence[MemberAssessment]) -> Iterator[str]:
     for member in members:
         if member.cause is not Cause.FILES_GONE:
             continue
-        advice = (
-            f"save the data of {member.name} now, before anything else: copy what it holds open, on {member.node}: "
+        advice = hint(
+            f"Save the data of {member.name} now. Its data files were deleted, and etcd still has them open.",
+            f"Copy the open database by running this command on {member.node}:",
+            ShellCommand(COPY_HELD_OPEN),
         )
-        advice += COPY_HELD_OPEN
         if member.verdict.answers:
-            advice += (
-                "\nonly then ask it for a snapshot, which older releases cannot send and may end from: "
-                f"etcd-dr snapshot save --endpoint {member.endpoint} {member.name}.db"
+            advice = hint(
+                advice,
+                "Take a snapshot only after the copy has finished. Older etcd releases cannot send a snapshot in "
+                "this state and may crash:",
+                ShellCommand(f"etcd-dr snapshot save --endpoint {member.endpoint} {member.name}.db"),
             )
         yield advice
 
@@ -453,8 +470,12 @@ def _hold_first(members: Sequence[MemberAssessment]) -> Iterator[str]:
     is_free = any(report.statefulset is not None and not report.statefulset.is_held for report in reports)
     if is_free and (empty := [m.node for m in members if m.verdict is MemberVerdict.WIPED]):
         yield (
-            f"the StatefulSet starts {', '.join(empty)} without data again and again, which may begin an empty cluster; "
-            "stop that first: etcd-dr recover hold"
+            hint(
+                f"The StatefulSet keeps starting {', '.join(empty)} without data, which can bootstrap an empty "
+                "cluster.",
+                "Block pod scheduling before you do anything else:",
+                ShellCommand("etcd-dr recover hold"),
+            )
         )
 
 
@@ -469,8 +490,11 @@ def _expired_own(gathered: Gathered) -> Iterator[str]:
     for certificate in gathered.observation.own_certificates.value or ():
         if certificate.role is CertificateRole.CLIENT and certificate.not_after <= gathered.at:
             yield (
-                f"our own client certificate ({certificate.source}) expired at {exact_time_document(certificate.not_after)}: "
-                "no member answers us until it is renewed, whatever its state"
+                hint(
+                    f"the client certificate of etcd-dr ({certificate.source}) expired at "
+                    f"{exact_time_document(certificate.not_after)}",
+                    "Renew the certificate. Until then, even healthy members reject connections from etcd-dr.",
+                )
             )
 
 
@@ -479,9 +503,10 @@ def _hidden_by_proxy(view: ClusterView) -> str:
     proxy = next((endpoint.endpoint for endpoint in view.answering if endpoint.is_proxy), None)
     if proxy is None:
         return ""
-    return (
-        f"{proxy} is a gRPC proxy, which hides the individual members. "
-        "Specify the client URL of each member: etcd-dr recover assess --endpoints URL,URL,URL"
+    return hint(
+        f"{proxy} is a gRPC proxy, which hides the individual members",
+        "Specify the client URL of each member:",
+        ShellCommand("etcd-dr recover assess --endpoints URL,URL,URL"),
     )
 
 
@@ -490,7 +515,9 @@ def _unknown_if_not_reached(member: MemberAssessment) -> MemberAssessment:
     node = member.node_state.value
     if member.verdict is not MemberVerdict.DOWN or member.tried or (node is not None and node.is_running is False):
         return member
-    return replace(member, verdict=MemberVerdict.UNKNOWN, evidence=("it cannot be checked through the gRPC proxy",))
+    return replace(
+        member, verdict=MemberVerdict.UNKNOWN, evidence=("the member cannot be checked through the gRPC proxy",)
+    )
 
 
 def _blinded(gathered: Gathered, *, is_held: bool) -> str:
@@ -505,75 +532,92 @@ def _blinded(gathered: Gathered, *, is_held: bool) -> str:
     if any(e.latest_status is not None for e in endpoints) and not may_hold_it:
         return ""
     if unasked:
-        return f"members were not asked, and may serve everyone else: {unasked[0].message}. {unasked[0].next_step}"
+        return hint(
+            f"the members were not queried and may be serving other clients: {unasked[0].message}", unasked[0].next_step
+        )
     untrusted = [failure for _, failure in failures if failure.code == TlsRefused.code]
     if untrusted and (expired := next(_expired_own(gathered), "")):
         return expired
     states = [look.node_state.value for look in gathered.looks if look.node_state.value is not None]
     ours = next((failure for _, failure in failures if failure.code == ConfigError.code), None)
     if ours is not None and any(state.is_running is True for state in states):
-        return (
-            f"members run, and cannot be asked for a reason on this machine: {ours.message}. {ours.next_step}".rstrip()
+        return hint(
+            f"the members are running, but a problem on this machine prevents querying them: {ours.message}",
+            ours.next_step,
         )
     for endpoint, failure in failures:
         # A learner takes no login of anybody, whether there is a majority or not.
         is_learner = endpoint.http.metrics.value is not None and endpoint.http.metrics.value.is_learner
         if failure.code == AccessDenied.code and not waits_for_majority(endpoint) and (may_hold_it or not is_learner):
-            return (
-                f"{endpoint.endpoint} runs and refuses our login, and may serve everyone else: {failure.message}. "
-                f"{failure.next_step}"
-            ).rstrip()
+            return hint(
+                f"{endpoint.endpoint} rejected the login and may be serving other clients: {failure.message}",
+                failure.next_step,
+            )
     # One that has expired is renewed, whatever we are set to trust; and fewer than a majority serve nobody.
     doubtful = next((failure for failure in untrusted if "expired" not in failure.message), None)
     if doubtful is None or len(untrusted) < quorum_size(len(endpoints)):
         return ""
-    return (
-        "members run and no secure connection to them comes about, so they may serve everyone else: "
-        f"{doubtful.message}. Either they are wrong there, or our own settings are. {doubtful.next_step}"
-    ).rstrip()
+    return hint(
+        f"the members are running, but the TLS handshake failed: {doubtful.message}",
+        "The members may be serving other clients. The TLS settings are wrong either on the members or on this "
+        "machine.",
+        doubtful.next_step,
+    )
 
 
 def _disputed(view: ClusterView, table: MemberTable, members: Sequence[MemberAssessment]) -> Iterator[str]:
     """Say whom the member list is wrong about, and what was counted instead."""
     for each in view.disputed:
-        witness = "its own metrics" if each.witness is VoteWitness.METRICS else "raft's configuration in a database"
-        listed, really = ("a voter", "a learner that never votes") if each.never_votes else ("a learner", "a voter")
-        yield f"{each.member.label} is {listed} in the member list, and {really} by {witness}: that counts"
+        witness = (
+            "its metrics" if each.witness is VoteWitness.METRICS else "the Raft configuration in a member's database"
+        )
+        listed, really = ("a voting member", "a learner") if each.never_votes else ("a learner", "a voting member")
+        yield (
+            f"the member list shows {each.member.label} as {listed}, but it is {really} according to {witness}. This "
+            f"assessment counts it as {really}"
+        )
     version = EtcdVersion.parse(next((member.version for member in members if member.version), None) or "")
     for advice in advise(table.removed, owner="a member", version=version):
-        yield f"{advice.summary}. They are not counted here. {advice.next_step}"
+        yield hint(advice.summary, "This assessment does not count removed members.", advice.next_step)
 
 
 def _log_notes(gathered: Gathered) -> Iterator[str]:
     if gathered.log.failure is not None:
-        yield f"the log of changes could not be listed, so no moment between snapshots is offered: {gathered.log.failure}"
+        yield f"point-in-time recovery is unavailable because the change log cannot be listed: {gathered.log.failure}"
     if gathered.log.value is None or gathered.catalogue.value is None:
         return
     if covered := gathered.log.value.covered(gathered.catalogue.value.snapshots):
         widest = replace(covered[-1], since=covered[0].since)
-        gaps = f", but for {count(len(covered) - 1, 'gap')}," if len(covered) > 1 else ""
-        yield f"{widest.words(now=gathered.at)}{gaps} can be had again: etcd-dr recover run --at TIME"
+        gaps = f" (with {count(len(covered) - 1, 'gap')})" if len(covered) > 1 else ""
+        yield hint(
+            f"the change log covers {widest.words(now=gathered.at)}{gaps}",
+            "To restore to a point in time, run:",
+            ShellCommand("etcd-dr recover run --at TIME"),
+        )
 
 
 def _notes(gathered: Gathered, table: MemberTable, members: Sequence[MemberAssessment], doubt: str) -> Iterator[str]:
-    yield f"the members are those of {table.source}"
+    yield f"the member list is taken from {table.source}"
     if doubt:
-        yield f"{doubt}: it may have been recovered by other means"
+        yield f"{doubt}. The cluster may have been recovered outside etcd-dr"
     if gathered.catalogue.failure is not None:
-        yield f"the store could not be asked: {gathered.catalogue.failure}"
+        yield f"cannot read the store: {gathered.catalogue.failure}"
     else:
         yield from _log_notes(gathered)
     if gathered.catalogue.value is not None and (unsigned := len(gathered.catalogue.value.unsigned)):
-        are = "snapshot in the store is" if unsigned == 1 else "snapshots in the store are"
-        yield f"{unsigned} {are} left out, because no trusted signer vouches for them; see them with: etcd-dr snapshot list"
+        yield hint(
+            f"ignoring {count(unsigned, 'snapshot')} without a trusted signature",
+            "To list the snapshots, run:",
+            ShellCommand("etcd-dr snapshot list"),
+        )
     yield from hidden_warnings(gathered.catalogue.value, is_critical=False)
     if gathered.marker_problem:
-        yield f"the store does not say which cluster ids are ours: {gathered.marker_problem}"
+        yield f"cannot read the cluster's known IDs from the store: {gathered.marker_problem}"
     if gathered.in_progress:
         yield gathered.in_progress
     yield from _expired_own(gathered)
     for member in members:
         if member.contradiction:
-            yield f"{member.name}: {member.contradiction}; what is seen counts"
+            yield f"{member.name}: {member.contradiction}. The declaration is ignored"
         if member.id is None and not member.is_voter:
-            yield f"node {member.node} has no member in the list"
+            yield f"node {member.node} is not in the member list"

@@ -30,8 +30,10 @@ from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.raised_revisions import Written, revisions_between
+from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.text import count
+from etcd_dr.hints import ShellCommand, hint
 
 
 class Statement(StrEnum):
@@ -69,6 +71,11 @@ class MemberVerdict(StrEnum):
     """Cannot be seen; a person says that it will not come back."""
 
     @property
+    def label(self) -> str:
+        """The verdict as it is displayed."""
+        return _VERDICT_LABELS.get(self, self.value)
+
+    @property
     def is_lost_for_good(self) -> bool:
         return self in (MemberVerdict.DAMAGED, MemberVerdict.FOREIGN, MemberVerdict.WIPED, MemberVerdict.SAID_LOST)
 
@@ -86,6 +93,32 @@ class MemberVerdict(StrEnum):
     @property
     def answers(self) -> bool:
         return self in (MemberVerdict.HEALTHY, MemberVerdict.ANSWERS, MemberVerdict.LEARNER)
+
+
+_VERDICT_LABELS = {
+    MemberVerdict.ANSWERS: "running without quorum",
+    MemberVerdict.NEVER_STARTED: "never started",
+    MemberVerdict.SAID_INTACT: "declared intact",
+    MemberVerdict.FOREIGN: "different cluster",
+    MemberVerdict.SAID_LOST: "declared lost",
+}
+_CAUSE_LABELS = {
+    Cause.CERTIFICATE_EXPIRED: "certificate expired",
+    Cause.DISK_FULL: "disk full",
+    Cause.NO_SPACE: "quota exceeded",
+    Cause.FALSE_CORRUPT: "false CORRUPT alarm",
+    Cause.MANIFEST_WRONG: "misconfigured",
+    Cause.ADDRESS_CHANGED: "address changed",
+    Cause.FORCES_NEW_CLUSTER: "--force-new-cluster is set",
+    Cause.FILES_GONE: "data files deleted",
+    Cause.LEARNER_BEHIND: "catching up",
+    Cause.LEARNER_STUCK: "cannot be promoted",
+}
+
+
+def cause_label(cause: Cause) -> str:
+    """Return a cause as it is displayed."""
+    return _CAUSE_LABELS.get(cause, cause.value)
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,9 +189,9 @@ class MemberAssessment:
         """Why its etcd may not be started on its node, whatever data it gets; empty: it may."""
         if self.launch is None or not self.launch.forces_new_cluster:
             return ""
-        return (
-            f"{self.node} would start etcd with --force-new-cluster, which throws the others out: take it out of "
-            f"{self.launch.forces_new_cluster} first"
+        return hint(
+            f"{self.node} would start etcd with --force-new-cluster, which removes all other members",
+            f"Remove that flag from {self.launch.forces_new_cluster} first.",
         )
 
     @property
@@ -230,9 +263,13 @@ class Setback:
 
     @property
     def reason(self) -> str:
-        """The finding, the advice and the command in one line."""
-        restore = f"To restore from the store, run: {self.command}" if self.command else ""
-        return ". ".join(filter(None, (self.finding, self.advice, restore)))
+        """The finding, the advice and the command as one problem description."""
+        return hint(self.finding, self.advice, self.restore_hint)
+
+    @property
+    def restore_hint(self) -> str:
+        """How to restore the missing data. Empty if the store does not have it."""
+        return hint("To restore the data from the store, run:", ShellCommand(self.command)) if self.command else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,6 +324,20 @@ class Assessment:
         return self.quorum is QuorumStatus.HELD
 
     @property
+    def data_warning(self) -> str:
+        """A headline if the cluster is missing data or its members disagree. It takes precedence over the quorum."""
+        if self.setback is not None and self.is_held:
+            return "DATA LOSS: the cluster is running without its earlier data"
+        if self.setback is not None:
+            return "DATA LOSS: quorum is lost, and the members would restart without the cluster's earlier data"
+        if not self.is_held:
+            return ""
+        own_revision = self.own_revision or 0
+        if ahead := [m.name for m in self.rivals if m.is_outlived or (m.revision or 0) > own_revision]:
+            return f"POSSIBLE DATA LOSS: the running cluster may be missing the data on {', '.join(ahead)}"
+        return "the members have conflicting data" if self.dispute else ""
+
+    @property
     def is_talos(self) -> bool:
         """Whether the nodes have no shell: they are rebooted, wiped and bootstrapped through Talos' machine API."""
         return platform_named(self.platform).has_machine_api
@@ -317,15 +368,17 @@ class Assessment:
         if len(set(lists.values())) < 2:
             return ""
         named = "; ".join(f"{node} lists {', '.join(map(id_text, ids))}" for node, ids in lists.items())
-        return (
-            f"the nodes' member lists differ: {named}. There may be two clusters: save both "
-            "(etcd-dr snapshot save --endpoint NODE), decide which one lives, and wipe the other's nodes by hand"
+        return hint(
+            f"the nodes have different member lists, so there may be two clusters ({named})",
+            "Save a snapshot of each cluster:",
+            ShellCommand("etcd-dr snapshot save --endpoint NODE"),
+            "Then decide which cluster to keep, and manually wipe the nodes of the other cluster.",
         )
 
     @property
     def identity_label(self) -> str:
         """What `cluster_id` is, for a person: Talos has no call for etcd's, so one is derived from its own."""
-        return "identity derived from Talos' cluster" if self.is_talos else "etcd cluster id"
+        return "cluster ID (derived from the Talos cluster)" if self.is_talos else "etcd cluster ID"
 
     @property
     def voters(self) -> tuple[MemberAssessment, ...]:
@@ -479,23 +532,30 @@ def judge_voters(
     if not voters:
         return QuorumFinding(
             QuorumStatus.CANNOT_TELL,
-            "it is not known who the voters are",
-            ("Name the nodes or the endpoints in the configuration, or give access to the store: etcd-dr members",),
+            "the voting members are unknown",
+            (
+                hint(
+                    "Add the nodes or the endpoints to the configuration, or provide access to the store. Then list "
+                    "the members:",
+                    ShellCommand("etcd-dr members"),
+                ),
+            ),
         )
     needed = quorum_size(len(voters))
     able = [m for m in voters if m.verdict.may_vote_again]
     lost = [m for m in voters if m.verdict.is_lost_for_good]
     unknown = [m for m in voters if m not in able and m not in lost]
     counted = (
-        f"{count(len(voters), 'voter')}, {needed} needed: {_count(able, 'with their data')}, {_count(lost, 'lost')}"
+        f"quorum requires {needed} of {count(len(voters), 'voting member')}: {_count(able, 'with data')}, "
+        f"{_count(lost, 'lost')}"
     )
     if unknown:
         counted += f", {_count(unknown, 'unknown')}"
     if len(able) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in able):
         return QuorumFinding(
             QuorumStatus.LOST_FOR_GOOD,
-            f"{counted}; each of them has another address than the others know, so none finds another. With the old "
-            "addresses back they would, and nothing would be lost",
+            f"{counted}. The members cannot reach each other because all of their addresses have changed. If you "
+            "restore the old addresses, the cluster regains quorum without data loss",
         )
     if len(able) >= needed:
         return _not_seen(blinded) if blinded else QuorumFinding(QuorumStatus.MAY_RETURN, counted)
@@ -507,8 +567,14 @@ def judge_voters(
 def _not_seen(blinded: str) -> QuorumFinding:
     return QuorumFinding(
         QuorumStatus.CANNOT_TELL,
-        f"it may be held, and cannot be seen from here: {blinded}",
-        ("Put that right, and look again: etcd-dr recover assess",),
+        f"the cluster may have quorum, but it cannot be checked from this machine: {problem_summary(blinded)}",
+        (
+            hint(
+                problem_advice(blinded),
+                "Fix this problem, then run the assessment again:",
+                ShellCommand("etcd-dr recover assess"),
+            ),
+        ),
     )
 
 
@@ -518,19 +584,25 @@ def _count(members: Sequence[MemberAssessment], what: str) -> str:
 
 
 def _would_tell(member: MemberAssessment) -> str:
-    where = f"node {member.node}" if member.node else "the node it ran on"
-    lost = f"if it can never come back, say so: --lost {member.name}"
-    say = f"{lost}; if its disk is safe: --intact {member.name}"
-    state = member.node_state.value
+    name, state = member.name, member.node_state.value
+    lost = f"If the member is permanently lost, specify --lost {name}."
+    intact = f"If its data is intact, specify --intact {name}."
     if state is not None:
-        why = state.problem or "nothing says how etcd is started there"
-        return (
-            f"{member.name}: {where} was reached, but {why}. Put that right, with what etcd-dr doctor says, and look again: "
-            f"etcd-dr recover assess. Or {lost}"
+        return hint(
+            f"{name}: Fix the problem on node {member.node}: {state.problem or 'no etcd manifest or unit was found'}.",
+            "Diagnose the node, then run the assessment again:",
+            ShellCommand("etcd-dr doctor"),
+            ShellCommand("etcd-dr recover assess"),
+            lost,
         )
-    if member.verdict is MemberVerdict.UNKNOWN and not member.node:
-        return f"{member.name}: name {where} in the configuration so that it can be looked at, or {say}"
-    return f"{member.name}: make {where} reachable so that it can be looked at (etcd-dr doctor), or {say}"
+    if not member.node:
+        return hint(f"{name}: Add the member's node to the configuration so that it can be inspected.", lost, intact)
+    return hint(
+        f"{name}: Make node {member.node} reachable so that it can be inspected. To diagnose the connection, run:",
+        ShellCommand("etcd-dr doctor"),
+        lost,
+        intact,
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -545,6 +617,7 @@ class Present:
     quorum: QuorumStatus
     reason: str
     next_step: str = ""
+    data_warning: str = ""
 
     @property
     def is_well(self) -> bool:
@@ -559,9 +632,9 @@ class Present:
     @classmethod
     def of(cls, assessment: Assessment) -> Present:
         seen_at, quorum, reason = assessment.assessed_at, assessment.quorum, assessment.reason
-        less = assessment.setback.reason if assessment.setback is not None else assessment.dispute
-        if quorum is QuorumStatus.HELD and not less:
+        problem = assessment.setback.finding if assessment.setback else problem_summary(assessment.dispute)
+        if quorum is QuorumStatus.HELD and not problem:
             return cls(seen_at, quorum, reason)
         if quorum is QuorumStatus.CANNOT_TELL:
             return cls(seen_at, quorum, reason, "etcd-dr recover assess")
-        return cls(seen_at, quorum, f"{reason}; {less}" if less else reason, "etcd-dr recover run")
+        return cls(seen_at, quorum, combine_problems([problem, reason]), "etcd-dr recover run", assessment.data_warning)

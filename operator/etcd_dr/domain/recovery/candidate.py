@@ -17,6 +17,7 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 from etcd_dr.domain.records import Digest
 from etcd_dr.domain.recovery.losses import GivenUp, KeptRecord, Loss
 from etcd_dr.domain.snapshots.selection import Selector
+from etcd_dr.hints import ShellCommand, hint
 
 
 class LogMoment(BaseModel):
@@ -29,13 +30,13 @@ class LogMoment(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
-    revision: int = Field(description="the last one that is in it")
-    at: AwareDatetime = Field(description="everything that was written until then is in it")
-    stretch: str = Field(description="the id of the snapshot that the recording began behind")
-    changes: int = Field(ge=0, description="events behind the snapshot; 0: nothing was written since")
-    size_bytes: int = Field(ge=0, description="of these changes, as etcd stores them")
+    revision: int = Field(description="the last revision that is included")
+    at: AwareDatetime = Field(description="all writes up to this time are included")
+    stretch: str = Field(description="the ID of the snapshot from which continuous recording started")
+    changes: int = Field(ge=0, description="the number of changes after the snapshot; 0 if there were no writes")
+    size_bytes: int = Field(ge=0, description="the size of these changes in etcd's database")
     digest: Digest = Field(
-        description="SHA-256 over the key and the value of each record that is put behind the snapshot"
+        description="the SHA-256 digest of the keys and values of all records that are applied to the snapshot"
     )
 
 
@@ -101,7 +102,7 @@ NO_TERMS = Terms()
 
 
 class Candidate(BaseModel):
-    """One option. `obstacle` says why it is not possible; empty: it is. `is_recommended` is true for at most one.
+    """One option. `obstacle` says why it is not possible (see `problems`); empty: it is. `is_recommended` is true for at most one.
 
     `needs` are the flags that confirm it, such as `--lost cp2` or `--roll-back`, and `because` why they are needed; a
     plan is stored without both, since they were given by then.
@@ -155,8 +156,8 @@ class Candidate(BaseModel):
         if not self.is_possible or self.way is Way.NOTHING:
             return ""
         flags = " ".join(filter(None, dict.fromkeys((self.named, *self.switches, *self.needs))))
-        is_told = self.is_recommended or self.named or "--way" in flags or "--roll-back" in flags
-        way = "" if is_told else f" --way {self.way.value}"
+        is_told = self.is_recommended or self.named or "--method" in flags or "--roll-back" in flags
+        way = "" if is_told else f" --method {self.way.value}"
         names_member = self.way in (Way.REPLACE, Way.REBUILD) and self.target and not self.is_recommended
         member = f" --member {self.target}" if names_member and "--member" not in flags else ""
         return f"etcd-dr recover plan{way}{member}{f' {flags}' if flags else ''}"
@@ -226,8 +227,13 @@ class LostFiles:
             rest = [path for path in paths if path not in planned]
             if rest:
                 sentences.append(
-                    f"Files of {node} are missing that the snapshot has beside the database: {', '.join(rest)}. "
-                    f"Fetch them and put them back: etcd-dr snapshot fetch {self.snapshot_id or 'latest-verified'} --companions DIRECTORY"
+                    hint(
+                        f"These companion files are missing on {node}: {', '.join(rest)}.",
+                        "Download them from the snapshot, then copy them to the node:",
+                        ShellCommand(
+                            f"etcd-dr snapshot fetch {self.snapshot_id or 'latest-verified'} --companions DIRECTORY"
+                        ),
+                    )
                 )
         return tuple(sentences)
 

@@ -101,7 +101,7 @@ def short_of_room(assessment: Assessment, needed: Mapping[str, int]) -> list[str
     """Return a sentence for each node that was seen to have fewer bytes free than it needs."""
     disks = {m.node: m.node_state.value.disk for m in assessment.members if m.node_state.value is not None}
     return [
-        f"{node} has {megabytes(disk.free_bytes)} free and needs {megabytes(needed[node])}"
+        f"not enough disk space on {node} ({megabytes(disk.free_bytes)} free, {megabytes(needed[node])} required)"
         for node, disk in disks.items()
         if disk is not None and disk.free_bytes < needed.get(node, 0)
     ]

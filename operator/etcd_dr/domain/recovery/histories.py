@@ -38,7 +38,7 @@ from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.text import count
 
 SMALL_BYTES = 256 << 20
-_KEPT = "the old data is moved aside, not deleted"
+_KEPT = "The old data is moved aside, not deleted"
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,11 +60,11 @@ class History:
 
     def __str__(self) -> str:
         named = f"etcd cluster {id_text(self.cluster_id)}" if self.cluster_id is not None else "an unknown cluster"
-        at = f"revision {self.revision}" if self.revision is not None else "its revision is not known"
+        at = f"revision {self.revision}" if self.revision is not None else "revision unknown"
         if self.is_serving:
-            at += ", it serves"
+            at += ", serving requests"
         elif self.last_written_at is not None:
-            at += f", last written {self.last_written_at:%Y-%m-%dT%H:%M:%SZ}"
+            at += f", last write at {self.last_written_at:%Y-%m-%dT%H:%M:%SZ}"
         return f"{named} on {', '.join(self.members)} ({at})"
 
 
@@ -125,7 +125,11 @@ def blocking_rivals(assessment: Assessment) -> tuple[MemberAssessment, ...]:
 def history_text(assessment: Assessment) -> str:
     """Return the histories in one sentence; empty where there is one."""
     found = histories(assessment)
-    return f"there is data of {len(found)} histories: {'; '.join(map(str, found))}" if len(found) > 1 else ""
+    return (
+        f"the members have data from {len(found)} different cluster histories: {'; '.join(map(str, found))}"
+        if len(found) > 1
+        else ""
+    )
 
 
 def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
@@ -133,30 +137,32 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
     if own := revisions_of_its_own(assessment, member):
         others = _highest(_own(assessment))
         return Loss(
-            text=f"at least {count(own, 'revision')} that only {member.name} has: it is at revision {member.revision}, "
-            f"the others at {others}; {_KEPT}"
+            text=f"at least {count(own, 'revision')} that only {member.name} has. That member is at revision "
+            f"{member.revision}, and the other members are at revision {others}. {_KEPT}"
         )
     if member not in assessment.rivals:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
-        text = f"nothing that the majority has; the data of {member.name}, which differs, is kept"
+        text = f"none of the majority's data. The divergent data on {member.name} is kept as a copy"
         return Loss(seconds=0.0, revisions=0, text=text) if differs else NO_LOSS
     revision = f" (revision {member.revision})" if member.revision is not None else ""
-    return Loss(text=f"all data that only {member.name} has{revision}, which is from a different history; {_KEPT}")
+    return Loss(
+        text=f"all data that only {member.name} has{revision}, which is from a different cluster history. {_KEPT}"
+    )
 
 
 def loss_of_going_back(assessment: Assessment, rival: MemberAssessment) -> Loss:
     """Return what is given up when this cluster's own data makes way for a rival's."""
     own = _own(assessment)
-    unapplied = f"the writes that {rival.name} had not applied"
+    unapplied = f"writes that {rival.name} had not yet applied"
     if not own:
-        return Loss(text=f"nothing that is known; at most {unapplied}")
+        return Loss(text=f"none known. Only {unapplied} could be lost")
     names, revision = ", ".join(m.name for m in own), _highest(own)
     if revision == UNWRITTEN:
         return Loss(
-            text=f"nothing that is known, because no key was written to the cluster on {names}; at most {unapplied}"
+            text=f"none known, because no key was written to the cluster on {names}. Only {unapplied} could be lost"
         )
     at = f" (revision {revision})" if revision is not None else ""
-    return Loss(text=f"all data that only the cluster on {names} has{at}, and possibly {unapplied}; {_KEPT}")
+    return Loss(text=f"all data that only the cluster on {names} has{at}, and any {unapplied}. {_KEPT}")
 
 
 def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
@@ -164,7 +170,10 @@ def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
     others = _others(assessment)
     if not others:
         return loss
-    text = f"{loss.text}; and what another history holds: {'; '.join(map(str, others))}, which is set aside"
+    text = (
+        f"{loss.text}. The new cluster also excludes the data of {' and '.join(map(str, others))}. That data is "
+        "moved aside"
+    )
     return Loss(seconds=loss.seconds, text=text)
 
 
@@ -203,7 +212,7 @@ def _by_hash(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
         return Divergence(alike=frozenset(values))
     what = f"hash at revision {place[0]}"
     told = f"{what}: {', '.join(f'{view.label(member)}: {value}' for member, value in sorted(values.items()))}"
-    odd = {m: f"its {what} is {v}, the majority's is {common}" for m, v in values.items() if v != common}
+    odd = {m: f"the member's {what} is {v}, but the majority has {common}" for m, v in values.items() if v != common}
     return _differing(view, odd, told, alike=values.keys() - odd.keys(), has_majority=votes * 2 > len(values))
 
 
@@ -229,7 +238,7 @@ def _by_revision(view: ClusterView) -> Divergence:
     odd = {member for member, others in unlike.items() if len(others) * 2 > len(seen)}
     alike = seen - odd
     has_majority = len(alike) * 2 > len(seen) and not any(unlike[member] & alike for member in alike)
-    text = f"its data is not the majority's ({told})"
+    text = f"the member's data differs from the majority's data ({told})"
     return _differing(view, dict.fromkeys(odd, text), told, alike=(), has_majority=has_majority)
 
 
@@ -237,9 +246,9 @@ def _differing(
     view: ClusterView, odd: Mapping[int, str], told: str, *, alike: Collection[int], has_majority: bool
 ) -> Divergence:
     if not has_majority:
-        return Divergence(dispute=f"the members' data differs, and no majority says whose is right ({told})")
+        return Divergence(dispute=f"the members have different data, and no majority agrees on one version ({told})")
     if any(status.is_leader and status.member_id in odd for _, status in view.statuses):
-        return Divergence(dispute=f"the leader's data differs from the majority's ({told})")
+        return Divergence(dispute=f"the leader's data differs from the majority's data ({told})")
     return Divergence(odd, frozenset(alike))
 
 

@@ -26,6 +26,7 @@ from etcd_dr.domain.records import canonical_json, invalid_record, parse_version
 from etcd_dr.domain.recovery.losses import KeptRecord
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import JournalDamaged, ManifestInvalid, ManifestVersionUnknown
+from etcd_dr.hints import ShellCommand, hint
 
 MAX_PLAN_BYTES = 4 << 20
 MAX_ENTRY_BYTES = 256 << 10
@@ -185,9 +186,11 @@ def checked_entries(entries: Iterable[JournalEntry], *, recovery_id: str, subjec
     ordered = tuple(sorted(entries, key=lambda entry: entry.number))
     for expected, entry in enumerate(ordered, start=1):
         if entry.number != expected:
-            raise damaged(f"entry {expected} is missing: the next one is {entry.number}", subject=subject)
+            raise damaged(f"journal entry {expected} is missing (the next entry is {entry.number})", subject=subject)
         if entry.recovery_id != recovery_id:
-            raise damaged(f"entry {expected} belongs to recovery {entry.recovery_id}", subject=subject)
+            raise damaged(
+                f"journal entry {expected} belongs to a different recovery ({entry.recovery_id})", subject=subject
+            )
     return ordered
 
 
@@ -201,7 +204,7 @@ def damaged(message: str, *, subject: str) -> JournalDamaged:
     return JournalDamaged(
         message,
         subject=subject,
-        next_step=f"It was changed after it was written, or written by another program. Look at it: {subject}",
+        next_step=f"The record was modified after it was written, or another program wrote it. Inspect {subject}.",
     )
 
 
@@ -235,23 +238,29 @@ def parse_plan_file(body: bytes, *, subject: str) -> Plan:
     (they could mean something that would be left undone), and for a digest that is not the plan's.
     """
     if len(body) > MAX_PLAN_BYTES:
-        raise _damaged(subject, "it is too large to be a plan")
+        raise _damaged(subject, "the file is too large")
     try:
         document = parse_versioned(body, subject=subject, known=_VERSION)
         said = document.pop("digest", None)
         plan = validated(document, Plan, subject=subject)
     except ManifestInvalid as error:
-        raise _damaged(subject, f"it {error.message}") from error
+        raise _damaged(subject, (error.message)) from error
     if json.dumps(document, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode() != canonical_json(plan):
-        raise _damaged(subject, "it has fields or spellings that this version does not write")
+        raise _damaged(subject, "the file contains fields or value formats that this version of etcd-dr does not write")
     if said is not None and said != str(plan.digest):
-        raise _damaged(subject, f"its digest is {plan.short_digest}…, it says {str(said)[:80]}: it was changed by hand")
+        raise _damaged(
+            subject,
+            f"the plan was modified after it was created (computed digest {plan.short_digest}…, recorded digest "
+            f"{str(said)[:80]})",
+        )
     return plan
 
 
 def _damaged(subject: str, reason: str) -> JournalDamaged:
     return JournalDamaged(
-        f"is not a plan that can be carried out: {reason}",
+        f"invalid plan file: {reason}",
         subject=subject,
-        next_step="Make a plan anew, and confirm that one: etcd-dr recover plan -o json > plan.json",
+        next_step=hint(
+            "Create a new plan, and use that plan instead:", ShellCommand("etcd-dr recover plan -o json > plan.json")
+        ),
     )

@@ -38,12 +38,12 @@ class LaterWrites:
 
     @property
     def clause(self) -> str:
-        """The count as a clause to append to a sentence. Empty if there is nothing to report."""
+        """The count as a further sentence, to append to a text without a final period. Empty if there is nothing to report."""
         if self.unknown_because:
-            return f"; the number of revisions is unknown, because {self.unknown_because}"
+            return f". The number of lost revisions is unknown, because {self.unknown_because}"
         if self.is_exact:
-            return f"; {count(self.at_least, 'revision')} so far"
-        return f"; at least {count(self.at_least, 'revision')}" if self.at_least else ""
+            return f". So far, the loss is {count(self.at_least, 'revision')}"
+        return f". The loss is at least {count(self.at_least, 'revision')}" if self.at_least else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +71,7 @@ def writes_after_restore_point(
     if not all(_continues(assessment, base, each) for each in later):
         return LaterWrites(unknown_because="the cluster was restored or bootstrapped again after this snapshot")
     if assessment.setback is not None or not all(shares_history(assessment, member, base) for member in members):
-        return LaterWrites(unknown_because="the members' data and the snapshot are from different histories")
+        return LaterWrites(unknown_because="the members' data and the snapshot are from different cluster histories")
     if members and all(_was_created_after(member, base) for member in members):
         # A cluster that was bootstrapped again keeps its IDs, and can catch up with the snapshot's revision.
         return LaterWrites(unknown_because="every member's data directory was created after the snapshot")
@@ -89,14 +89,14 @@ def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], sur
     for snapshot in newest:
         if not shares_history(assessment, survivor, snapshot) and not follows_recovery(assessment, survivor, snapshot):
             return LaterWrites(
-                unknown_because=f"{survivor.name} and snapshot {snapshot.id} are from different histories"
+                unknown_because=f"{survivor.name} and snapshot {snapshot.id} are from different cluster histories"
             )
     members = [member for member in assessment.members if member.is_witness]
     lower_bound = assessment.revisions_between(
         survivor.revision, _highest_revision(assessment, snapshots, members, newest)
     )
     if lower_bound is None:
-        return LaterWrites(unknown_because=f"{survivor.name} has no data from the last recovery")
+        return LaterWrites(unknown_because=f"the data on {survivor.name} predates the last recovery")
     return LaterWrites(lower_bound)
 
 

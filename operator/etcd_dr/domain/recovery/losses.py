@@ -47,7 +47,7 @@ class Loss(KeptRecord):
     """The data that a recovery method loses.
 
     A number is never lower than the true loss when the plan is made, and is None if that cannot be guaranteed. A lower
-    bound appears only in `text`, which completes the sentence "It loses ...".
+    bound appears only in `text`, which follows the label "data loss:".
     """
 
     seconds: float | None = None
@@ -55,16 +55,21 @@ class Loss(KeptRecord):
     keys: int | None = None
     text: str
 
+    @property
+    def summary(self) -> str:
+        """The first sentence of `text`."""
+        return self.text.partition(". ")[0]
 
-NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="nothing")
+
+NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="none")
 
 
 def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites, *, pace: float | None) -> Loss:
     """Return the loss of restoring a snapshot. `pace` is in revisions per second, and is used only for an estimate."""
     if is_ahead(snapshot.taken_at, now=assessment.assessed_at):
         text = (
-            "everything written after it was taken, and how long ago that was is not known: it is of "
-            f"{ahead_words(snapshot.taken_at, now=assessment.assessed_at)}, so one of the two clocks is wrong"
+            "all writes after the snapshot was taken. Its age is unknown because of clock skew: it is dated "
+            f"{ahead_words(snapshot.taken_at, now=assessment.assessed_at)}"
         )
         return Loss(revisions=later.revisions, text=text + later.clause)
     last_write = None if assessment.is_held else writes_ended_at(assessment)
@@ -72,12 +77,12 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     if last_write is not None and seconds == 0 and not later.clause:
         return NO_LOSS
     clock = " by the store's clock" if snapshot.clock_lead else ""
-    text = f"at most {duration_text(seconds)}: everything written after {moment(snapshot.taken_at)}{clock}"
+    text = f"up to {duration_text(seconds)} of writes (all writes after {moment(snapshot.taken_at)}{clock})"
     if last_write is not None:
-        text += f", until the members' last write at {moment(last_write)}"
+        text += f". The last write was at {moment(last_write)}"
     elif not assessment.is_held:
-        text += " (counted until now, because the time of the last write is unknown)"
-    estimate = f", about {pace * seconds:,.0f} revisions at the fastest pace seen" if pace else ""
+        text += ". The time of the last write is unknown, so this duration is measured up to now"
+    estimate = f". At the highest observed write rate, that is about {pace * seconds:,.0f} revisions" if pace else ""
     return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.clause or estimate))
 
 
@@ -87,14 +92,14 @@ def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at
     so_far = f" (up to {count(setback.new_revisions, 'revision')} so far)" if setback.new_revisions else ""
     return Loss(
         seconds=seconds,
-        text=f"at most {duration_text(seconds)}: all writes since the cluster lost its data{so_far}, and an unknown "
-        f"number of writes between {moment(at)} and that loss",
+        text=f"up to {duration_text(seconds)} of writes. This includes all writes since the cluster lost its "
+        f"data{so_far}. It also includes an unknown number of writes between {moment(at)} and that loss",
     )
 
 
 def with_missing_data(loss: Loss, setback: Setback) -> Loss:
     """Return the loss of a method that does not bring back the data that the cluster has already lost."""
-    return Loss(text=setback.lost if loss.revisions == 0 else f"{setback.lost}; also {loss.text}")
+    return Loss(text=setback.lost if loss.revisions == 0 else f"{setback.lost}. Additional loss: {loss.text}")
 
 
 def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: LaterWrites) -> Loss:
@@ -106,43 +111,48 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
     """
     if survivor.revision is None:
         return Loss(
-            text="nothing that can be seen; its revision is known once its data is here, before any node is changed"
+            text="none known. The member's revision is determined after its data is downloaded, before any node is "
+            "changed"
         )
     if later.unknown_because:
-        return Loss(text=f"all data that {survivor.name} lacks{later.clause}")
+        return Loss(text=f"all data that {survivor.name} does not have{later.clause}")
     if later.at_least:
         written = survivor.written_at
         last = assessment.last_alive_at
         seconds = max(0.0, (last - written).total_seconds()) if written and last else None
         return Loss(
             seconds=seconds,
-            text=f"at least {count(later.at_least, 'revision')}, seen elsewhere and never applied on {survivor.name}",
+            text=f"at least {count(later.at_least, 'revision')} that the cluster had and {survivor.name} never applied",
         )
     missing = []
     if len(assessment.voters) > 1:
-        missing.append(f"writes that others confirmed in their last moments and {survivor.name} had not applied")
+        missing.append(f"the last acknowledged writes, if {survivor.name} had not yet applied them")
     if not survivor.verdict.answers:
-        missing.append("what etcd had not yet brought from its log into its database: usually a tenth of a second")
-    return Loss(text=f"nothing that can be seen; at most {', and '.join(missing)}") if missing else NO_LOSS
+        missing.append("writes that etcd had not yet flushed from its WAL to its database (usually the last 0.1 s)")
+    return Loss(text=f"none known. You could lose {', and '.join(missing)}") if missing else NO_LOSS
 
 
 def loss_behind_log(assessment: Assessment, later: LaterWrites, *, at: datetime, pause: timedelta | None) -> Loss:
     """Return what is lost where the end of the log is restored: what came between that and the disaster. `pause` as in `LogReading`."""
-    there = f"everything until {moment(at)} stays"
+    there = f"All writes up to {moment(at)} are restored"
     ended = writes_ended_at(assessment)
     if ended is not None and ended <= at and not later.at_least and not later.unknown_because:
-        return Loss(seconds=0.0, revisions=0, text=f"nothing: {there}, and the members wrote nothing later")
+        return Loss(seconds=0.0, revisions=0, text=f"none. {there}, and there were no later writes")
     if ended is not None:
         seconds = max(0.0, (ended - at).total_seconds())
         return Loss(
             seconds=seconds,
             revisions=later.revisions,
-            text=f"what was written in the last {duration_text(seconds)} before the disaster{later.clause}; {there}",
+            text=f"the last {duration_text(seconds)} of writes before the failure. {there}{later.clause}",
         )
-    usual = f", {duration_text(pause.total_seconds())} at most if the log was written until the end" if pause else ""
+    usual = (
+        f". If recording ran until the failure, at most {duration_text(pause.total_seconds())} of writes are lost"
+        if pause
+        else ""
+    )
     return Loss(
         revisions=later.revisions,
-        text=f"what was written between {moment(at)} and the disaster{usual}{later.clause}; {there}",
+        text=f"any writes between {moment(at)} and the failure. All earlier writes are restored{usual}{later.clause}",
     )
 
 
@@ -150,7 +160,7 @@ def loss_of_going_to(assessment: Assessment, later: LaterWrites, *, at: datetime
     """Return what is lost where a person names the moment."""
     ended = writes_ended_at(assessment) or assessment.assessed_at
     seconds = max(0.0, (ended - at).total_seconds())
-    text = f"{duration_text(seconds)}: everything that was written after {moment(at)}, revision {revision}"
+    text = f"{duration_text(seconds)} of writes (all writes after {moment(at)}, revision {revision})"
     return Loss(seconds=seconds, revisions=later.revisions, text=text + later.clause)
 
 
@@ -170,13 +180,13 @@ def writes_ended_at(assessment: Assessment) -> datetime | None:
 class GivenUpKind(KeptRecord):
     """One kind in one namespace. The names are the newest of each."""
 
-    kind: str = Field(description="as in `kubectl get`: `deployments.apps`")
-    namespace: str = Field(description="empty: it has none")
-    gone_again: int = Field(default=0, description="made since")
+    kind: str = Field(description="the resource type as used by `kubectl get`, such as `deployments.apps`")
+    namespace: str = Field(description="empty for cluster-scoped objects")
+    gone_again: int = Field(default=0, description="the number of objects created after the restore point")
     gone_again_names: tuple[str, ...] = ()
-    as_before: int = Field(default=0, description="changed since")
+    as_before: int = Field(default=0, description="the number of objects modified after the restore point")
     as_before_names: tuple[str, ...] = ()
-    comes_back: int = Field(default=0, description="deleted since")
+    comes_back: int = Field(default=0, description="the number of objects deleted after the restore point")
     comes_back_names: tuple[str, ...] = ()
 
     @property
@@ -188,33 +198,33 @@ class GivenUp(KeptRecord):
     """What came behind the moment, as far as it is known. `kinds` has those with most objects first."""
 
     since: AwareDatetime
-    until: AwareDatetime = Field(description="what was written later is not in this list")
+    until: AwareDatetime = Field(description="writes after this time are not listed")
     revisions: int
     kinds: tuple[GivenUpKind, ...] = ()
-    more_kinds: int = Field(default=0, description="how many rows were left out")
-    summed_up: int = Field(default=0, description="changes of Events and Leases")
-    notes: tuple[str, ...] = Field(default=(), description="what else is not in this list, and why")
+    more_kinds: int = Field(default=0, description="the number of omitted rows")
+    summed_up: int = Field(default=0, description="the number of changes to Events and Leases")
+    notes: tuple[str, ...] = Field(default=(), description="other changes that are not listed, and why")
 
     @property
     def lines(self) -> Iterator[str]:
         """Yield it for people, a line for each kind."""
         for row in self.kinds:
             place = f" in {row.namespace}" if row.namespace else ""
-            yield f"{row.kind}{place}: {'; '.join(_effects(row))}"
+            yield f"{row.kind}{place}: {', '.join(_effects(row))}"
         if self.more_kinds:
-            yield f"and {count(self.more_kinds, 'more kind')} (with -o json: up to {_MOST_ROWS})"
+            yield f"and {count(self.more_kinds, 'more resource type')} (-o json lists up to {_MOST_ROWS})"
         if self.summed_up:
-            yield f"{count(self.summed_up, 'change')} of Events and Leases"
+            yield f"{count(self.summed_up, 'change')} to Events and Leases"
         if not (self.kinds or self.summed_up or self.notes):
-            yield "nothing that is known of"
+            yield "no known changes"
         yield from self.notes
 
 
 def _effects(row: GivenUpKind) -> Iterator[str]:
     for number, words, names in (
-        (row.comes_back, "deleted since, back again", row.comes_back_names),
-        (row.gone_again, "made since, gone again", row.gone_again_names),
-        (row.as_before, "changed since, as before again", row.as_before_names),
+        (row.comes_back, "will be recreated", row.comes_back_names),
+        (row.gone_again, "will be deleted", row.gone_again_names),
+        (row.as_before, "will be reverted", row.as_before_names),
     ):
         if number:
             more = ", ..." if number > len(names) else ""

@@ -24,7 +24,7 @@ from typing import Any
 from etcd_dr.domain.cluster import MemberStatus, id_text, quorum_size
 from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.health.cluster_view import ClusterView, listed_alarms, refuses_us, waits_for_majority
-from etcd_dr.domain.health.faults import ONLY_LOG, Noted, has_only_its_log, is_full, noted, sought_in_vain
+from etcd_dr.domain.health.faults import Noted, has_only_its_log, is_full, noted, sought_in_vain
 from etcd_dr.domain.health.log_causes import (
     Cause,
     LogFinding,
@@ -46,7 +46,9 @@ from etcd_dr.domain.recovery.histories import Divergence
 from etcd_dr.domain.recovery.new_cluster import member_id
 from etcd_dr.domain.recovery.setbacks import own_snapshots
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
+from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, TlsRefused
+from etcd_dr.hints import ShellCommand, hint
 
 _READY_SHARE = 0.9  # a learner may be promoted from here on (server/etcdserver/server.go, readyPercentThreshold)
 _FIRST_START = timedelta(minutes=10)  # within which all pods of a new set are taken to have started
@@ -99,8 +101,8 @@ class ClusterEvidence:
         if data.peek.revision <= logged and (data.peek.term or 0) <= term:
             return ""
         return (
-            f"is at revision {data.peek.revision}, and the cluster that serves under the same id is at {revision}: that one "
-            "began anew without its data, or was restored"
+            f"is at revision {data.peek.revision}, but the running cluster with the same ID is at revision "
+            f"{revision}. The running cluster was bootstrapped again with empty data, or was restored"
         )
 
     def older_than_the_quorum(self, data: DataState) -> str:
@@ -122,8 +124,9 @@ class ClusterEvidence:
         if len(young) < quorum_size(len(gathered.looks)):
             return ""
         return (
-            f"is older than the data of {', '.join(young)}, which were started on empty claims under their old ids: either "
-            "they began an empty cluster, and only this member has what was before; or they were let in and have it too"
+            f"is older than the data on {', '.join(young)}. Those members were started on empty PVCs with their old "
+            "IDs. If they bootstrapped an empty cluster, only this member has the earlier data. If they rejoined "
+            "the existing cluster, they also have that data"
         )
 
     def is_accused(self, member_id: int | None) -> bool:
@@ -157,10 +160,13 @@ class ClusterEvidence:
         """Return the sentence that says whose cluster something is of, which is not this one."""
         note = ""
         if self.predates_recovery(cluster_id, revision):
-            note = " (this cluster before an earlier recovery)"
+            note = " (the ID of this cluster before an earlier recovery)"
         elif cluster_id in self.known_ids:
             note = " (the store lists that ID for this cluster, so this data may be the newest)"
-        return f"{subject} etcd cluster {id_text(cluster_id)}{note}, this one is {id_text(self.cluster_id or 0)}"
+        return (
+            f"{subject} etcd cluster {id_text(cluster_id)}{note}, but the expected cluster ID is "
+            f"{id_text(self.cluster_id or 0)}"
+        )
 
 
 def judge_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAssessment:
@@ -225,20 +231,22 @@ class _Case:
         self._read_status(status)
         revision = f"revision {status.revision}, " if status.revision else ""
         self._evidence.append(
-            f"it answers at {seen.endpoint}: {revision}term {status.raft_term}, "
-            f"applied index {status.raft_applied_index}"
+            f"the member is responding at {seen.endpoint} ({revision}term {status.raft_term}, applied index "
+            f"{status.raft_applied_index})"
         )
-        self._contradict(Statement.LOST, "it answers")
+        self._contradict(Statement.LOST, "it is responding")
         if status.is_learner:
             self._verdict = MemberVerdict.LEARNER
-            self._evidence.append("it is a learner and does not vote")
+            self._evidence.append("the member is a learner and does not vote")
             leading = max((s.raft_index for _, s in self._cluster.view.statuses if not s.is_learner), default=0)
             if leading and status.raft_applied_index < _READY_SHARE * leading:
                 self._note(noted(Cause.LEARNER_BEHIND, share=status.raft_applied_index / leading))
         else:
             self._verdict = MemberVerdict.HEALTHY if self._takes_part(seen, status) else MemberVerdict.ANSWERS
             self._evidence.append(
-                f"it follows leader {self._cluster.view.label(status.leader_id)}" if status.leader_id else "no leader"
+                f"the member's leader is {self._cluster.view.label(status.leader_id)}"
+                if status.leader_id
+                else "the member has no leader"
             )
         self._can_be_source = True
         self._doubt(status)
@@ -259,13 +267,13 @@ class _Case:
         if differs and data is not None and (older := self._cluster.older_than_the_quorum(data)):
             # It takes the entries of a cluster that began anew once that has as many as it had, and serves with both.
             self._found["is_outlived"] = True
-            self._foreign(f"its data differs from the others', and {older}")
+            self._foreign(f"the member's data differs from the rest of the cluster and {older}")
         elif status.member_id in divergence.odd:
             self._damaged(divergence.odd[status.member_id])
         elif "CORRUPT" in kinds and status.member_id in divergence.alike:
             self._note(noted(Cause.FALSE_CORRUPT))
         elif "CORRUPT" in kinds:
-            self._damaged("it has the alarm CORRUPT, and no hash shows that the alarm is false")
+            self._damaged("the member has a CORRUPT alarm, and no hash comparison shows that the alarm is false")
         if "NOSPACE" in kinds:
             self._note(noted(Cause.NO_SPACE))
 
@@ -280,17 +288,18 @@ class _Case:
 
     # 2.
     def judge_foreign(self, status: MemberStatus) -> None:
-        self._contradict(Statement.INTACT, f"it answers as a member of etcd cluster {id_text(status.cluster_id)}")
+        self._contradict(Statement.INTACT, f"it responds as a member of etcd cluster {id_text(status.cluster_id)}")
         self._read_status(status)
         began_anew = status.cluster_id == self._cluster.cluster_id
         self._found |= {"is_live": True, "began_anew": began_anew}
         if began_anew:
             self._foreign(
-                f"it serves a cluster of its own under the same id, at revision {status.revision}, and knows none of the "
-                "others: it began anew without its data, or was made to with --force-new-cluster"
+                f"the member is running a separate cluster with the same cluster ID, at revision {status.revision}. "
+                "Its member list contains none of the other members. It was bootstrapped again with empty data, or "
+                "started with --force-new-cluster"
             )
         else:
-            self._of_another_cluster(status.cluster_id, "it answers as a member of")
+            self._of_another_cluster(status.cluster_id, "the member belongs to")
 
     def _of_another_cluster(self, cluster_id: int, subject: str) -> None:
         revision = self._found.get("revision")
@@ -303,12 +312,12 @@ class _Case:
         data, findings, member = state.data, self._read_log(state), self._row.member
         if data is None:
             reason = f": {state.problem}" if state.problem else ""
-            self._evidence.append(f"{state.name} was reached, but its data directory could not be looked at{reason}")
+            self._evidence.append(f"node {state.name} is reachable, but its data directory cannot be inspected{reason}")
             self._judge_by_statement()
         elif data.lives_in_process:
             # Its files were deleted, and it is silent: what its process holds may be the last copy.
             self._read_numbers(data)
-            self._damaged(f"{state.name}: its process runs and does not answer")
+            self._damaged(f"{state.name}: etcd is running but not responding")
             self._judge_database(data, is_spoilt=False)
             self._note(_deleted_files(state))
             self._contradict(Statement.INTACT, f"its files were deleted from {data.directory}")
@@ -317,7 +326,8 @@ class _Case:
         elif self._row.is_voter and member and not member.name:
             self._verdict = MemberVerdict.NEVER_STARTED
             self._evidence.append(
-                f"it was added to the list and never started: {state.name} has no data yet, and its vote counts already"
+                f"the member was added to the cluster but never started. Node {state.name} has no data yet, but the "
+                "member already counts toward quorum"
             )
         else:
             self._wiped(state, data)
@@ -336,18 +346,19 @@ class _Case:
         self._verdict, revision = MemberVerdict.WIPED, self._cluster.recorded_revision
         emptiness = f"{data.directory} {'is empty' if data.exists else 'does not exist'}"
         if not data.is_empty:
-            before = f"; the cluster was at revision {revision}" if revision else ""
-            emptiness = (
-                f"{data.directory} has what etcd makes when it begins anew, and no key was ever written to it{before}"
-            )
-        hint = f"a disk that is not mounted looks the same: findmnt -T {data.directory}"
+            before = f" (the cluster was previously at revision {revision})" if revision else ""
+            emptiness = f"{data.directory} contains only a newly initialized database without any keys{before}"
+        explanation = hint(
+            "The data disk may only be unmounted. To check, run this command on the node:",
+            ShellCommand(f"findmnt -T {data.directory}"),
+        )
         if state.pods is not None:
-            hint = "a set makes a claim that was deleted anew, and empty"
+            explanation = "If a PVC is deleted, the StatefulSet recreates it empty."
         if state.talos is not None:
-            hint = f"etcd is {state.talos.etcd.state or 'unknown'}"
+            explanation = f"The state of the etcd service is {state.talos.etcd.state or 'unknown'}."
         if moved := data.moved_by_people:
-            hint = f"{', '.join(moved)} has a member's data"
-        self._evidence.append(f"{state.name}: {emptiness} ({hint})")
+            explanation = f"Member data was found in {', '.join(moved)}."
+        self._evidence.append(hint(f"{state.name}: {emptiness}", explanation))
         self._contradict(Statement.INTACT, emptiness)
 
     def _with_data(self, state: NodeReport, data: DataState, findings: Sequence[LogFinding]) -> None:
@@ -365,9 +376,11 @@ class _Case:
             self._damaged(gone)
         elif damage is None and not cluster.is_held and has_only_its_log(data):
             self._verdict = MemberVerdict.DOWN
-            self._evidence.append(f"{place}: {ONLY_LOG}")
+            self._evidence.append(
+                f"{place} has a WAL but no database. At startup, etcd tries to recreate the database from the WAL"
+            )
         elif data.damage or not data.has_wal:
-            self._damaged(f"{place}: {data.damage or 'there is no WAL'}")
+            self._damaged(f"{place}: {data.damage or 'the WAL is missing'}")
         elif damage is not None:
             self._damaged(_said(damage))
         else:
@@ -375,7 +388,7 @@ class _Case:
         if self._verdict is MemberVerdict.DAMAGED:
             self._judge_database(data, is_spoilt=damage is not None and damage.spoils_database)
         if not self._verdict.is_lost_for_good:
-            self._contradict(Statement.LOST, f"its data is there in {data.directory}")
+            self._contradict(Statement.LOST, f"its data exists in {data.directory}")
 
     def _why_not_a_member(self, data: DataState, findings: Sequence[LogFinding]) -> str:
         """Return whose data it is instead, or that it was removed; empty: neither.
@@ -384,34 +397,39 @@ class _Case:
         """
         removal, live = find_removal(findings), self._cluster.view.members
         if removal is not None:
-            return f"it was removed from the cluster: {removal.line}"
+            return f"the member was removed from the cluster: {removal.line}"
         if live is None or data.member_id in (None, self._row.id):
             return ""
-        data_of, listed = f"its data is of member {id_text(data.member_id or 0)}", live.by_id(data.member_id or 0)
+        data_of, listed = (
+            f"the data directory belongs to member {id_text(data.member_id or 0)}",
+            live.by_id(data.member_id or 0),
+        )
         if listed is None:
-            return f"it was removed from the cluster: {data_of}, not listed"
-        return f"{data_of}, which is {listed.label}: the directory was copied from there"
+            return f"{data_of}, which was removed from the cluster"
+        return f"{data_of} ({listed.label}) and was copied from that member"
 
     def _judge_database(self, data: DataState, *, is_spoilt: bool) -> None:
         """A member that cannot start may have a sound database all the same: it holds all that was applied."""
         if data.peek is not None and not is_spoilt and not self._cluster.is_accused(self._row.id):
             self._can_be_source = True
             revision = data.peek.revision
-            readable = f"its database can be read, up to revision {revision}: a new cluster can be built from it"
+            readable = (
+                f"the member's database is readable up to revision {revision} and can be used to rebuild the cluster"
+            )
             self._evidence.insert(-1, readable)
 
     def _down(self, state: NodeReport, data: DataState) -> None:
         self._verdict = MemberVerdict.DOWN
         self._can_be_source = data.peek is not None
-        running = "runs" if self._refuses_us else "runs and does not answer"
+        running = "is running" if self._refuses_us else "is running but not responding"
         if any(waits_for_majority(tried) for tried in self._row.tried):
-            running = "runs and waits for a majority of the members"
-        doings = {True: running, False: "does not run", None: "may run or not"}
-        process = f"its process {doings[state.is_running]}"
+            running = "is running and waiting for quorum"
+        doings = {True: running, False: "is not running", None: "may or may not be running"}
+        process = f"etcd {doings[state.is_running]}"
         up_to = f" up to revision {data.peek.revision}" if data.peek else ""
-        self._evidence.append(f"{state.name}: {process}, and {data.directory} has its data{up_to}")
+        self._evidence.append(f"{state.name}: {process}. The member's data{up_to} is in {data.directory}")
         if self._cluster.is_accused(self._row.id):
-            self._damaged("it has the alarm CORRUPT")
+            self._damaged("the member has a CORRUPT alarm")
 
     def _read_numbers(self, data: DataState) -> None:
         self._found["database_bytes"] = data.held_bytes if data.lives_in_process else data.database_bytes
@@ -435,10 +453,10 @@ class _Case:
         if (finding := find_cause(findings)) is not None:
             return Noted(_said(finding), finding.cause)
         if line := end_of_last_start(state.log_tail):
-            return Noted(f"its last start ended before it served: {line}", Cause.MANIFEST_WRONG)
+            return Noted(f"etcd exited during its last startup: {line}", Cause.MANIFEST_WRONG)
         disk = state.disk
         if disk is not None and is_full(free_bytes=disk.free_bytes, free_inodes=disk.free_inodes):
-            free = "no inode" if disk.free_inodes == 0 else f"{disk.free_bytes} bytes"
+            free = "no inodes" if disk.free_inodes == 0 else count(disk.free_bytes or 0, "byte")
             return noted(Cause.DISK_FULL, node=state.name, free=free)
         return noted(Cause.MANIFEST_WRONG, node=state.name) if state.etcd is None else self._changed_address()
 
@@ -447,11 +465,11 @@ class _Case:
         self._note_silence()
         look, member = self._row.look, self._row.member
         if look is None:
-            self._evidence.append("no configured node is known to run it")
+            self._evidence.append("the member does not match any configured node")
         elif look.node_state.failure is not None:
-            self._evidence.append(f"{look.node} ({look.place}) cannot be looked at: {look.node_state.failure.message}")
+            self._evidence.append(f"cannot inspect node {look.node} ({look.place}): {look.node_state.failure.message}")
         else:
-            self._evidence.append(f"{look.node} ({look.place}) was not looked at")
+            self._evidence.append(f"node {look.node} ({look.place}) was not inspected")
         # etcd's own list has a name for everyone who ever started; Talos' nodes may tell none for a while after a reboot.
         is_etcd_list = (
             self._cluster.view.members and not platform_named(self._cluster.gathered.platform).has_machine_api
@@ -459,8 +477,8 @@ class _Case:
         if look is None and member and not member.name and is_etcd_list:
             self._verdict = MemberVerdict.NEVER_STARTED
             self._evidence.append(
-                "it was added to the list and never started, and its vote counts already: the others look for it at "
-                f"{', '.join(member.peer_urls)}"
+                "the member was added to the cluster but never started. It already counts toward quorum. The other "
+                f"members expect it at {', '.join(member.peer_urls)}"
             )
             self._contradict(Statement.INTACT, "it never had any data")
         if self._verdict is MemberVerdict.UNKNOWN or self._statement is Statement.LOST:
@@ -471,14 +489,14 @@ class _Case:
     def _judge_by_statement(self) -> None:
         if self._statement is Statement.LOST:
             self._verdict = MemberVerdict.SAID_LOST
-            self._evidence.append("a person says that it will not come back")
+            self._evidence.append("the member was declared permanently lost (--lost)")
         elif self._statement is Statement.INTACT:
             self._verdict = MemberVerdict.SAID_INTACT
-            self._evidence.append("a person says that its data is there")
+            self._evidence.append("the member's data was declared intact (--intact)")
 
     # What several of them share.
     def _note_silence(self) -> None:
-        does = "it cannot be asked" if self._refuses_us else "it does not answer"
+        does = "cannot query the member" if self._refuses_us else "the member is not responding"
         failures = [(e.endpoint, e.status.failure) for e in self._row.tried if e.status.failure is not None]
         self._evidence += [f"{does} at {endpoint}: {failure.message}" for endpoint, failure in failures]
 
@@ -492,7 +510,7 @@ class _Case:
 
     def _contradict(self, said: Statement, seen: str) -> None:
         if self._statement is said:
-            self._found["contradiction"] = f"it was said to be {said.value}, but {seen}"
+            self._found["contradiction"] = f"the member was declared {said.value}, but {seen}"
 
     def _note(self, found: Noted | None) -> None:
         if found is not None:
@@ -531,15 +549,15 @@ class _Case:
         if not known:
             return None
         own = ",".join(state.etcd.peer_urls)
-        way_out = "replace it: a learner whose address is updated on etcd 3.4 or 3.5 never votes"
+        way_out = "replace the member. On etcd 3.4 and 3.5, a learner can never vote after its address is updated"
         if row.is_voter:
             member = id_text(row.id) if row.id is not None else "ID"
-            way_out = f"tell them: etcdctl member update {member} --peer-urls={own}"
+            way_out = hint("update the member list:", ShellCommand(f"etcdctl member update {member} --peer-urls={own}"))
         return noted(Cause.ADDRESS_CHANGED, node=state.name, known=",".join(known), own=own, way_out=way_out)
 
 
 def _said(finding: LogFinding) -> str:
-    return f"its log says that {finding.meaning}: {finding.line}"
+    return f"the etcd log reports that {finding.meaning}: {finding.line}"
 
 
 def _deleted_files(state: NodeReport | None) -> Noted | None:
@@ -548,15 +566,17 @@ def _deleted_files(state: NodeReport | None) -> Noted | None:
     if state is None or data is None or data.is_whole:
         return None
     if not data.is_held_open:
-        empty = Noted(f"it runs, and {data.directory} is empty: do not stop it before that is clear")
+        empty = Noted(
+            f"etcd is running, but {data.directory} is empty. Do not stop etcd until you know where its data is"
+        )
         return empty if data.is_empty else None
     probe_seconds = state.etcd.liveness_seconds if state.etcd else None
     return noted(
         Cause.FILES_GONE,
-        lost="its files were" if data.is_empty else "its WAL was" if data.database_bytes else "its database was",
+        lost="all files were" if data.is_empty else "the WAL was" if data.database_bytes else "the database was",
         directory=data.directory,
-        soon=", which it does by itself within 30 s, because the directory is gone as well" if data.ends_soon else "",
-        probe=f", once its liveness probe has failed for {probe_seconds} s" if probe_seconds else "",
+        soon=" (within 30 s, because the directory was also deleted)" if data.ends_soon else "",
+        probe=f" (after its liveness probe has failed for {probe_seconds} s)" if probe_seconds else "",
     )
 
 
@@ -568,8 +588,11 @@ def _refused_connection(state: NodeReport | None, endpoint: EndpointObservation)
     if state is not None and state.is_running is False:
         return None
     return Noted(
-        f"it runs, and no secure connection to it comes about: {failure.message}. Correct that on its node, or, where it is "
-        f"meant to be so, here. {failure.next_step}".rstrip(),
+        hint(
+            f"etcd is running, but the TLS handshake failed: {failure.message}",
+            "Fix the TLS settings on the member's node. If they are correct, fix the TLS settings on this machine.",
+            failure.next_step,
+        ),
         Cause.MANIFEST_WRONG,
     )
 
@@ -593,5 +616,7 @@ def _refused_by_others(row: MemberAssessment, gathered: Gathered) -> Noted | Non
             if "x509: " in line and f'"{id_text(row.id)}"' in line
         ]
         if (finding := find_cause(read_log(about_it))) is not None:
-            return Noted(f"{look.node} refuses it; {_said(finding)}", finding.cause)
+            return Noted(
+                f"{look.node} rejects connections from this member. On {look.node}, {_said(finding)}", finding.cause
+            )
     return None

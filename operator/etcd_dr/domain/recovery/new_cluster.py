@@ -18,7 +18,7 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -43,9 +43,12 @@ from etcd_dr.domain.recovery.plan import (
     StepList,
     api_nodes,
 )
+from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.text import moment
+from etcd_dr.hints import ShellCommand, hint
 
-WHY_FIRST_SNAPSHOT = "it is the first restore point of the recovered cluster"
+WHY_FIRST_SNAPSHOT = "this snapshot is the first restore point of the recovered cluster"
+_UPDATE_PASSWORD = ", then set the current password of the etcd user"  # noqa: S105 - part of a step's title
 _GIB = 1 << 30
 _COPIED_WAL_BYTES = 2 * WAL_BYTES  # a member keeps a few, and the last one is allocated ahead
 _LEAST_DEADLINE_SECONDS = 180.0
@@ -54,11 +57,16 @@ _MOST_KEYS_PER_SECOND = 30_000  # a fifth of the pace that was measured: a slow 
 
 @dataclass(frozen=True, slots=True)
 class NewMembers:
-    """`left_out` are sentences, one for each member that the new cluster will not have. `terms`: why it cannot be made."""
+    """`excluded` has the reason for each member that the new cluster will not have. `terms`: why it cannot be made."""
 
     members: tuple[NewMember, ...]
-    left_out: tuple[str, ...] = ()
+    excluded: Mapping[str, str] = field(default_factory=dict)
     terms: Terms = NO_TERMS
+
+    @property
+    def left_out(self) -> tuple[str, ...]:
+        """A note for each excluded member."""
+        return tuple(f"{name} is excluded from the new cluster: {reason}" for name, reason in self.excluded.items())
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -68,21 +76,25 @@ class NewMembers:
 def choose_new_members(assessment: Assessment) -> NewMembers:
     """Return who takes part, in the order of the assessment."""
     if not any(old.node for old in assessment.members):
-        unknown = Terms("no configuration says which nodes run etcd", hands=(_naming_nodes(assessment),))
+        unknown = Terms("the nodes that run etcd are not configured", hands=(_naming_nodes(assessment),))
         return NewMembers((), terms=unknown)
-    members, left_out = [], []
+    members, excluded = [], {}
     for old in assessment.members:
         state, launch = old.node_state.value, old.launch
         if reason := _why_left_out(old):
-            left_out.append(f"{old.name}: {reason}")
+            excluded[old.name] = reason
         elif state is not None and launch is not None:
             urls = launch.client_urls or old.client_urls
             endpoint, writers = old.endpoint or next(iter(urls), ""), tuple(state.writers)
             members.append(NewMember(launch.member_name, old.node, launch.peer_urls, urls, endpoint, writers))
     names = Counter(member.name for member in members)
     members = [replace(m, name=f"{m.name}-{m.node}") if names[m.name] > 1 else m for m in members]
-    obstacle = _obstacle(assessment, members) if members else "; ".join(left_out)
-    return NewMembers(tuple(members), tuple(left_out), Terms(obstacle))
+    obstacle = (
+        _obstacle(assessment, members)
+        if members
+        else combine_problems(f"{name}: {why}" for name, why in excluded.items())
+    )
+    return NewMembers(tuple(members), excluded, Terms(obstacle))
 
 
 def _naming_nodes(assessment: Assessment) -> str:
@@ -90,35 +102,36 @@ def _naming_nodes(assessment: Assessment) -> str:
     hosts = {m.name or id_text(m.id or 0): urlsplit(next(iter(m.peer_urls), "")).hostname for m in assessment.members}
     nodes = ", ".join(f"{{name: {name}, address: {host or 'ADDRESS'}}}" for name, host in hosts.items())
     section = f"control_plane: {{platform: static-pod, nodes: [{nodes or '{name: NAME, address: ADDRESS}'}]}}"
-    return (
-        "specify each node with --ssh-node ADDRESS, or add the nodes to this cluster's configuration (./etcd-dr.yaml or "
-        f"--config FILE), then create the plan again: {section} (static-pod is for kubeadm; for other platforms, see: "
-        "etcd-dr docs control-planes)"
+    return hint(
+        "Specify each node with --ssh-node ADDRESS, then create the plan again.",
+        "Alternatively, add this section to the cluster's configuration (./etcd-dr.yaml or --config FILE):",
+        f"`{section}`",
+        "The static-pod platform is for kubeadm. For other platforms, see `etcd-dr docs control-planes`.",
     )
 
 
 def _why_left_out(old: MemberAssessment) -> str:
     if not old.node:
-        return "no configured node is known to run it"
+        return "the member does not match any configured node"
     if old.node_state.value is None:
         failure = old.node_state.failure
-        return f"its node {old.node} could not be looked at" + (f" ({failure.message})" if failure else "")
+        return f"cannot inspect node {old.node}" + (f": {failure.message}" if failure else "")
     if old.launch is None:
         return old.node_state.value.why_no_launch
     if not (old.launch.member_name and old.launch.peer_urls):
-        return f"{old.node} starts etcd without a name or a peer URL of its own"
+        return f"the etcd settings on {old.node} do not specify a member name or a peer URL"
     return ""
 
 
 def _obstacle(assessment: Assessment, members: Sequence[NewMember]) -> str:
     urls = Counter(url for member in members for url in member.peer_urls)
     if shared := [url for url, count in urls.items() if count > 1]:
-        return f"two nodes start etcd with the same peer URL: {', '.join(shared)}"
+        return f"two nodes are configured with the same peer URL: {', '.join(shared)}"
     nodes = {member.node for member in members}
     if forced := [old.why_not_started for old in assessment.members if old.node in nodes and old.why_not_started]:
-        return "; ".join(forced)
+        return combine_problems(forced)
     without = [member.name for member in members if not member.endpoint]
-    return f"no client URL is known for {', '.join(without)}" if without else ""
+    return f"cannot determine the client URL of {', '.join(without)}" if without else ""
 
 
 def expected_cluster(members: Sequence[NewMember], token: str) -> ExpectedCluster:
@@ -210,8 +223,8 @@ def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
         plan.add(steps.ByHand, instruction=instruction)
     if new.gives_up:
         plan.take_snapshot(
-            title="take a safety snapshot of the current data, and verify it",
-            why="the restore discards the writes after the restore point, and this snapshot keeps them in the store",
+            title="take and verify a safety snapshot of the current data",
+            why="the restore discards all writes after the restore point, so this snapshot preserves them in the store",
             cluster_id=new.gives_up,
         )
     # 2.
@@ -226,7 +239,9 @@ def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
     # A leader hands over before it ends, and waits 7 s for a member that ends, too; one that is the last has nobody to wait for.
     leading = {member.node for member in assessment.members if member.is_leader and len(assessment.answering) > 1}
     for together in ([node for node in nodes if node not in leading], [node for node in nodes if node in leading]):
-        plan.add_on_nodes(steps.StopEtcd, together, why="no member of the old cluster may run beside the new one")
+        plan.add_on_nodes(
+            steps.StopEtcd, together, why="members of the old cluster must not run at the same time as the new cluster"
+        )
     plan.add_on_nodes(steps.RestartKubelet, api_nodes(assessment, nodes), why=WHY_NO_PAUSE)
     plan.add_on_nodes(steps.CopyData, [member.node for member in copied], beside=True)
     if is_stopped:
@@ -291,10 +306,12 @@ def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
     """
     if platform_named(plan.assessment.platform).has_kubelet:
         for node in nodes:
-            why = "one after the other: two that start at once wait 7 s for each other's hash"
+            why = "members start one at a time, because two members that start together wait 7 s for each other's hash"
             plan.add_on_nodes(steps.StartEtcd, [node], why=why)
     else:
-        plan.add_on_nodes(steps.StartEtcd, nodes, why="all members start together, because each alone has no quorum")
+        plan.add_on_nodes(
+            steps.StartEtcd, nodes, why="all members start together, because a single member cannot form a quorum"
+        )
 
 
 def _verify_and_finish(plan: StepList, new: NewCluster) -> None:
@@ -316,7 +333,7 @@ def _verify_and_finish(plan: StepList, new: NewCluster) -> None:
     plan.begin_phase()
     for member in members:
         if member.writers:
-            title = f"start {' and '.join(member.writers)} on {member.node} again"
+            title = f"start {' and '.join(member.writers)} on {member.node}"
             plan.add(steps.LiftFence, node=member.node, title=title)
     plan.add(steps.AcceptClusterId, beside=True, cluster_id=new.expected.cluster_id)
     plan.await_api_servers(nodes)
@@ -329,9 +346,13 @@ def fetch_source(plan: StepList, new: NewCluster) -> None:
     survivor = new.survivor
     fields: dict[str, Any] = {}
     if new.asks_for_login:
-        name = f"take the data of {survivor.name} here" if survivor else f"fetch snapshot {new.source.name}"
-        check = "every page was read, and the password of the configured etcd user is the one of today"
-        fields = {"fits_login": True, "title": f"{name}, prove it, and let today's login fit it", "check": check}
+        name = (
+            f"download and verify the data of {survivor.name}"
+            if survivor
+            else f"download and verify snapshot {new.source.name}"
+        )
+        check = "every database page is readable, and the configured etcd user has its current password"
+        fields = {"fits_login": True, "title": f"{name}{_UPDATE_PASSWORD}", "check": check}
     if survivor is not None:
         # What only its process has is read there: asked for a snapshot, etcd may end with it (COPY_HELD_OPEN).
         can_send = survivor.verdict.answers and not (survivor.data is not None and survivor.data.lives_in_process)
@@ -339,10 +360,13 @@ def fetch_source(plan: StepList, new: NewCluster) -> None:
         plan.add(steps.FetchSurvivor, member=survivor.name, node=survivor.node, endpoint=endpoint, **fields)
         return
     if new.moment is not None:
-        behind = f"fetch snapshot {new.source.name} and the changes until {moment(new.moment.at)}"
-        proven = ", prove it, and let today's login fit it" if new.asks_for_login else ", and prove it"
-        check = "digests of both, no revision is missing, and every page was read"
-        fields |= {"moment": new.moment, "title": f"{behind}{proven}", "check": check}
+        behind = f"download and verify snapshot {new.source.name} and the change log up to {moment(new.moment.at)}"
+        password = _UPDATE_PASSWORD if new.asks_for_login else ""
+        check = (
+            "the checksums of the snapshot and the change log match, no revision is missing, and every database "
+            "page is readable"
+        )
+        fields |= {"moment": new.moment, "title": f"{behind}{password}", "check": check}
     plan.add(steps.FetchSnapshot, snapshot_id=new.source.name, **fields)
 
 
@@ -350,8 +374,8 @@ def build_members(plan: StepList, new: NewCluster) -> None:
     texts: dict[str, Any] = {}
     if new.bump_revision and new.source.revision is None:
         texts["why"] = (
-            f"with the official etcdutl, for a new cluster; its revision moves up to {new.bump_revision}, and by {LEAST_BUMP} at "
-            "least"
+            "the official etcdutl creates the data for a new cluster and bumps the revision to "
+            f"{new.bump_revision}, or by at least {LEAST_BUMP}"
         )
     for member in new.expected.members:
         plan.add(
@@ -397,12 +421,15 @@ def raise_quota(
         return ()
     platform = platform_named(assessment.platform)
     enough = -(-2 * use.in_use_bytes // _GIB) * _GIB
-    then = f"; then: {platform.reload}" if platform.reload else ""
-    told = (
-        f"raise etcd's quota on {', '.join(nodes)}: the data of {source.name} takes {megabytes(use.in_use_bytes)}, and "
-        f"{megabytes(use.quota_bytes)} are allowed, so every write would be refused. Set "
-        f"--quota-backend-bytes={enough} in {platform.settings}{then}. Where most of it is old revisions of the same "
-        "keys, go on as it is: they are compacted on the way"
+    then = hint("Then reload the settings:", ShellCommand(platform.reload)) if platform.reload else ""
+    told = hint(
+        f"Increase the etcd quota on {', '.join(nodes)}.",
+        f"The data of {source.name} uses {megabytes(use.in_use_bytes)} and the quota is "
+        f"{megabytes(use.quota_bytes)}, so the new cluster would reject all writes.",
+        f"Set --quota-backend-bytes={enough} in {platform.settings}.",
+        then,
+        "If most of the data is old revisions of the same keys, you can skip this step, because the recovery "
+        "compacts them.",
     )
     return (told,)
 
@@ -418,16 +445,18 @@ def end_alarms(plan: StepList, new: NewCluster) -> None:
     size, behind, survivor = new.source.plain_size_bytes or 0, new.moment, new.survivor
     is_full = "NOSPACE" in (kinds if survivor is None else plan.assessment.alarms)
     if is_full:
-        why = "its data reached the quota: without room the first write would raise the alarm NOSPACE again"
+        why = "the database has reached its quota, so the first write would raise the NOSPACE alarm again"
         plan.free_space(members, why=why)
     elif survivor is not None and not survivor.is_live:
-        why = "done only if the alarm NOSPACE came with the data, which is known once it serves"
+        why = "the member's data may contain a NOSPACE alarm. This step runs only if the new cluster reports that alarm"
         plan.free_space(members, why=why)
     elif behind is not None and outgrows_default_quota(size, snapshot_bytes=size - behind.size_bytes):
         plan.free_space(
             members,
-            why="with the changes that are put behind the snapshot the database may outgrow etcd's default quota, and every write "
-            "would be refused; done only if it does",
+            why="with the change log applied, the database may exceed etcd's default quota, which would block all "
+            "writes. This step runs only if it does",
         )
     if kinds:
-        plan.disarm(kinds, through=members, why="it came with the data, raised by a member that no longer exists")
+        plan.disarm(
+            kinds, through=members, why="the restored data contains an alarm from a member that no longer exists"
+        )

@@ -52,13 +52,17 @@ from etcd_dr.domain.recovery.source_choice import (
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.domain.text import count, moment
+from etcd_dr.hints import ShellCommand, hint
 
-_WOULD_THROW_AWAY = "the quorum is held: a new cluster would throw away what it has"
-_WOULD_GIVE_UP_THE_REST = "a majority has data, if less than there was: a new cluster would throw that away"
-_WOULD_NOT_BE_STARTED = (
-    "a majority has its data, and needs only to be started: a new cluster would give up what came later"
+_WOULD_THROW_AWAY = "the cluster has quorum, and a new cluster would discard its current data"
+_WOULD_GIVE_UP_THE_REST = (
+    "a majority of the members have data, although some earlier data is missing. A new cluster would discard their data"
 )
-_UNKNOWN_LOSS = Loss(text="not known without a source")
+_WOULD_NOT_BE_STARTED = (
+    "a majority of the members have their data and only need to be started. A new cluster would discard all later "
+    "writes"
+)
+_UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,15 +143,12 @@ class Situation:
         if self.assessment.is_talos:
             return talos.effects_of_new_cluster(self.assessment, self.planned)
         empty = {m.node for m in self.assessment.members if m.is_empty}
-        return tuple(
-            NodeEffect(
-                node=new.node,
-                effect=("its writers and etcd are stopped" if new.writers else "etcd is stopped")
-                + ("" if new.node in empty else ", its data is set aside")
-                + ", and it starts from new data",
-            )
-            for new in self.planned.members
-        )
+        effects = []
+        for new in self.planned.members:
+            stop = f"stop {', '.join(new.writers)} and etcd" if new.writers else "stop etcd"
+            move = "" if new.node in empty else ", move the old data aside"
+            effects.append(NodeEffect(node=new.node, effect=f"{stop}{move}, then start etcd with the recovered data"))
+        return tuple(effects)
 
 
 def new_cluster_options(case: Situation) -> NewClusterOptions:
@@ -155,7 +156,7 @@ def new_cluster_options(case: Situation) -> NewClusterOptions:
     assessment, options, catalogue = case.assessment, case.options, case.catalogue
     if catalogue.value is None:
         why = str(catalogue.failure) if catalogue.failure else "no store is configured"
-        choice = SnapshotChoice(None, terms=Terms(f"the store could not be asked: {why}"))
+        choice = SnapshotChoice(None, terms=Terms(f"cannot read the store: {why}"))
     else:
         known = assessment.known_cluster_ids
         choice = choose_snapshot(catalogue.value, known_cluster_ids=known, options=options, logged=case.logged)
@@ -176,13 +177,18 @@ def _rebuild(case: Situation, choice: SurvivorChoice, stored: SnapshotChoice) ->
     if survivor is None:
         stop = platform_named(assessment.platform).stop_etcd
         stopping = (
-            f"stop etcd on {m.node} ({assessment.pasted(stop, m)}), and make the plan again: while it runs its data cannot be read, and it may have more than any snapshot"
+            hint(
+                f"Stop etcd on {m.node}:",
+                ShellCommand(assessment.pasted(stop, m)),
+                "Then create the plan again. This member may have newer data than any snapshot, but its data cannot "
+                "be read while etcd is running.",
+            )
             for m in choice.unread
             if m.data is None or not m.data.lives_in_process
         )
         return Candidate(
             way=Way.REBUILD,
-            summary="build a new cluster from the data of a survivor",
+            summary="rebuild the cluster from a surviving member",
             obstacle=old_cluster.obstacle or choice.terms.obstacle,
             loss=_UNKNOWN_LOSS,
             manual_steps=tuple(stopping) if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else (),
@@ -209,15 +215,13 @@ def _from_data_of(
     *,
     first: Terms,
     last: Terms = NO_TERMS,
-    before: str = "",
+    suffix: str = "",
     reasons: tuple[str, ...],
     loss: Loss,
 ) -> Candidate:
     size = member.database_bytes or 0
     terms = first + case.terms(case.fit, source_bytes=size) + last
-    revision = (
-        f"revision {member.revision}" if member.revision is not None else "a revision that is known once it is read"
-    )
+    revision = f"revision {member.revision}" if member.revision is not None else "revision not yet known"
     return Candidate(
         **terms.fields(),
         # What a person does removes what stands against it, else it comes before the plan begins.
@@ -226,7 +230,7 @@ def _from_data_of(
         else raise_quota(case.assessment, member, case.planned.nodes, case.uses),
         way=Way.REBUILD,
         target=member.name,
-        summary=f"{before}build a new cluster from the data of {member.name}, at {revision}",
+        summary=f"rebuild the cluster from the data of {member.name} ({revision}){suffix}",
         reasons=reasons,
         loss=loss,
         expected_seconds=case.seconds(source_seconds=size / case.rates.snapshot_bytes_per_second, plain_bytes=size),
@@ -248,8 +252,8 @@ def _go_back(case: Situation) -> Iterator[Candidate]:
             case,
             rival,
             first=Terms(assessment.blinded),
-            last=NO_TERMS if is_asked_for else Terms.flag(f"--way rebuild --member {rival.name}", told),
-            before="go back to the other history: ",
+            last=NO_TERMS if is_asked_for else Terms.flag(f"--method rebuild --member {rival.name}", told),
+            suffix=", which has a different cluster history",
             reasons=(told, *rival.evidence[-1:]),
             loss=loss_of_going_back(assessment, rival),
         )
@@ -262,7 +266,7 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
     if snapshot is None:
         return Candidate(
             way=Way.RESTORE,
-            summary="build a new cluster from a proven snapshot",
+            summary="restore the cluster from a verified snapshot",
             obstacle=old_cluster.obstacle or choice.terms.obstacle,
             loss=_UNKNOWN_LOSS,
         )
@@ -276,14 +280,15 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
     later = writes_after_restore_point(
         assessment, case.snapshots, snapshot, revision=choice.revision or revision_of(snapshot)
     )
-    by_hand = (
-        "or restore it on the nodes yourself, with the commands that this prints: "
-        f"etcd-dr snapshot fetch {named.removeprefix('--snapshot ')} --to etcd.db"
+    by_hand = hint(
+        "Alternatively, restore the nodes manually. This command downloads the snapshot and prints the restore "
+        "commands:",
+        ShellCommand(f"etcd-dr snapshot fetch {named.removeprefix('--snapshot ')} --to etcd.db"),
     )
-    summary = f"build a new cluster from snapshot {snapshot.id}, at revision {database.revision}"
+    summary = f"restore the cluster from snapshot {snapshot.id} (revision {database.revision})"
     if behind is not None:
-        changes = f"snapshot {snapshot.id} and the {count(behind.changes, 'change')} behind it"
-        summary = f"build a new cluster as it was at {moment(behind.at)}, at revision {behind.revision}: {changes}"
+        changes = f"snapshot {snapshot.id} and {count(behind.changes, 'later change')}"
+        summary = f"restore the cluster to {moment(behind.at)} (revision {behind.revision}) from {changes}"
     return Candidate(
         **terms.fields(),
         # Never while there may be members that have more.
@@ -318,8 +323,12 @@ def _smaller_way(assessment: Assessment, choice: SnapshotChoice) -> str:
     if given_up is None or not assessment.is_held:
         return ""
     namespace = next((row.namespace for row in given_up.kinds if row.comes_back and row.namespace), None)
-    told = f"the rest of the cluster can go on: etcd-dr objects restore -n {namespace} --before-deletion"
-    return f"if only single namespaces matter, {told}" if namespace is not None else ""
+    told = f"etcd-dr objects restore -n {namespace} --before-deletion"
+    return (
+        hint("you can restore individual namespaces without rolling back the rest of the cluster:", ShellCommand(told))
+        if namespace is not None
+        else ""
+    )
 
 
 def _discarded_changes(choice: SnapshotChoice, later: LaterWrites) -> GivenUp | None:
@@ -348,7 +357,10 @@ def _other_readings(assessment: Assessment) -> Iterator[str]:
     """Yield the other reading of data directories that are empty or gone."""
     empty = [m.node for m in assessment.members if m.is_empty]
     if empty and not assessment.is_talos:
-        yield f"if the disks of {', '.join(empty)} are only not mounted, mount them instead, and nothing is lost"
+        yield (
+            f"the data disk may only be unmounted on {', '.join(empty)}. If so, mount it instead of restoring, and "
+            "no data is lost"
+        )
 
 
 def _given_up(assessment: Assessment, *, goes_back: bool = False) -> str:
@@ -371,7 +383,8 @@ def _old_cluster_terms(assessment: Assessment, *, roll_back: bool, goes_back: bo
         return Terms(assessment.blinded)
     if assessment.is_held and assessment.is_talos:
         return Terms(
-            "the quorum is held, and a wipe cannot be taken back: a cluster that serves is not wiped from here"
+            "the cluster has quorum. etcd-dr does not wipe the nodes of a running Talos cluster, because a wipe "
+            "cannot be undone"
         )
     if given_up := _given_up(assessment, goes_back=goes_back):
         return NO_TERMS if roll_back else Terms.flag("--roll-back", given_up)
@@ -379,9 +392,9 @@ def _old_cluster_terms(assessment: Assessment, *, roll_back: bool, goes_back: bo
         case QuorumStatus.LOST_FOR_GOOD:
             return NO_TERMS
         case QuorumStatus.MAY_RETURN:
-            return Terms("a majority has its data: start it, and nothing is lost")
+            return Terms("a majority of the members still have their data. Start them to recover without data loss")
         case _:
-            reason = f"it is not known whether the quorum is lost: {assessment.reason}"
+            reason = f"cannot determine whether quorum is permanently lost ({assessment.reason})"
             unseen = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
             return (
                 Terms(needs=tuple(f"--lost {m.name}" for m in unseen), because=(reason,)) if unseen else Terms(reason)
@@ -409,21 +422,34 @@ def _against_stored(
     if survivor is None or survivor.revision is None or stored is None or snapshot is None:
         return ()
     if follows_recovery(assessment, survivor, snapshot):
-        return (f"{survivor.name} is from after a recovery that bumped the revision, and {choice.words} is not",)
+        return (
+            (
+                f"the data on {survivor.name} is newer than {choice.words}, because a recovery bumped the revision "
+                "in between"
+            ),
+        )
     ahead = assessment.revisions_between(*sorted((survivor.revision, stored)))
     if ahead is None:
         return (
-            f"{choice.words} is from after a recovery that bumped the revision, and {survivor.name} has a different history",
+            (
+                f"{choice.words} is from after a recovery that bumped the revision. The data on {survivor.name} is "
+                "from a different cluster history"
+            ),
         )
     if assessment.setback is not None or not shares_history(assessment, survivor, snapshot):
         return (
-            f"{survivor.name} and {choice.words} are from different histories, so their revisions are not comparable",
+            (
+                f"{survivor.name} and {choice.words} are from different cluster histories, so their revisions cannot "
+                "be compared"
+            ),
         )
     if survivor.revision == stored:
         return (f"{survivor.name} and {choice.words} are at the same revision",)
     if survivor.revision > stored:
         return (f"{survivor.name} is {count(ahead, 'revision')} ahead of {choice.words}",)
-    return (f"{choice.words} is {count(ahead, 'revision')} ahead of the best survivor, {survivor.name}",)
+    return (
+        f"{choice.words} is {count(ahead, 'revision')} ahead of {survivor.name}, the most up-to-date surviving member",
+    )
 
 
 def _right_store(assessment: Assessment) -> tuple[str, ...]:
@@ -431,7 +457,10 @@ def _right_store(assessment: Assessment) -> tuple[str, ...]:
     if any(member.can_be_source for member in assessment.members):
         return ()
     return tuple(
-        f"{m.evidence[-1]}; make sure that this is the right store, and say so: --way restore"
+        hint(
+            m.evidence[-1],
+            "Check that this is the correct store for this cluster. To confirm that it is, specify --method restore.",
+        )
         for m in assessment.rivals
     )
 

@@ -27,20 +27,23 @@ from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.losses import KeptRecord
 from etcd_dr.domain.recovery.steps import Step
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
+from etcd_dr.hints import ShellCommand, hint
 
 SHORT_DIGEST = 8
 """How many hex digits of the digest a person types."""
 API_SERVER = "kube-apiserver"
 KUBELET_LOGIN = "/etc/kubernetes/kubelet.conf"
-RENEW_KUBELET = (
-    "give its kubelet a certificate of the authority that was put back: "
-    f"mkdir /root/old; mv {KUBELET_LOGIN} /var/lib/kubelet/pki/kubelet-client-* /root/old/; "
-    "kubeadm init phase kubeconfig kubelet --config FILE; timeout 60 systemctl restart kubelet (FILE: what the node was set "
-    "up with)"
+RENEW_KUBELET = hint(
+    "Issue a new kubelet certificate from the restored CA.",
+    "Replace FILE with the kubeadm configuration that the node was set up with:",
+    ShellCommand("mkdir /root/old"),
+    ShellCommand(f"mv {KUBELET_LOGIN} /var/lib/kubelet/pki/kubelet-client-* /root/old/"),
+    ShellCommand("kubeadm init phase kubeconfig kubelet --config FILE"),
+    ShellCommand("timeout 60 systemctl restart kubelet"),
 )
 """Its own lies in /var/lib/kubelet, which no snapshot has, and is of the authority that the node had until now."""
-WHY_NO_PAUSE = "after an outage it waits for up to 5 minutes before it starts kube-apiserver again"
-_WHY_ASK_AGAIN = "it knows the old state, and asks an API that was away for news every 30 s only"
+WHY_NO_PAUSE = "after an outage, the kubelet waits up to 5 minutes before it restarts kube-apiserver"
+_WHY_ASK_AGAIN = "the kubelet has cached the old state, and after an API outage it reconnects only every 30 s"
 _AHEAD_SECONDS = 30.0
 _READY_SECONDS = 240.0
 _WORKS_SECONDS = 300.0
@@ -67,18 +70,22 @@ class PlanFacts(KeptRecord):
         """Return, in sentences, what is different now; empty: the plan still fits."""
         found = []
         if now.cluster_id != self.cluster_id:
-            found.append(f"the cluster id was {self.cluster_id}, it is {now.cluster_id}")
+            found.append(f"the cluster ID changed from {self.cluster_id or 'unknown'} to {now.cluster_id or 'unknown'}")
         if now.standing != self.standing:
-            found.append(f"the quorum was {self.standing}, it is {now.standing}")
+            found.append(f"the quorum status changed from {self.standing} to {now.standing}")
         if now.snapshot_id != self.snapshot_id:
-            found.append(f"the snapshot was {self.snapshot_id or 'none'}, it would be {now.snapshot_id or 'none'}")
+            found.append(
+                f"the usable snapshot changed from {self.snapshot_id or 'none'} to {now.snapshot_id or 'none'}"
+            )
         before, after = ({m.name: m for m in facts.members} for facts in (self, now))
         for name in sorted(before.keys() | after.keys()):
             old, new = before.get(name), after.get(name)
             if old is None or new is None:
-                found.append(f"member {name} is {'new' if old is None else 'gone'}")
+                found.append(f"member {name} {'is new' if old is None else 'is no longer listed'}")
             elif old != new:
-                found.append(f"member {name} was {old.verdict} (data: {old.data}), it is {new.verdict} ({new.data})")
+                found.append(
+                    f"member {name} changed from {old.verdict} (data: {old.data}) to {new.verdict} (data: {new.data})"
+                )
         return tuple(found)
 
 
@@ -109,7 +116,9 @@ class SourceChoice(KeptRecord):
     plain_size_bytes: int | None = None
     stored_size_bytes: int | None = None
     plain_digest: str | None = None
-    signed_by: str = Field(default="", exclude_if=lambda name: not name, description="who vouches for the snapshot")
+    signed_by: str = Field(
+        default="", exclude_if=lambda name: not name, description="the trusted signer of the snapshot"
+    )
     alarms: tuple[str, ...] = ()
     has_trailer: bool = True
     etcd_version: str | None = None
@@ -132,24 +141,26 @@ class Plan(KeptRecord):
     source: SourceChoice | None = None
     expected: ExpectedCluster | None = None
     steps: tuple[Step, ...]
-    afterwards: tuple[str, ...] = Field(default=(), description="what a person still has to restart or look at")
+    afterwards: tuple[str, ...] = Field(default=(), description="the manual steps to take after the recovery")
     statements: dict[str, Statement] = Field(
-        default_factory=dict, description="what was said of members; the look before the run rests on the same words"
+        default_factory=dict,
+        description="the members declared lost or intact; the preflight check uses the same declarations",
     )
     surroundings: tuple[Difference, ...] = Field(
         default=(),
         exclude_if=lambda found: not found,  # so that plans of earlier versions keep their digests
-        description="where the snapshot does not fit the nodes and logins of today",
+        description="the environment differences between the snapshot and the current nodes and credentials",
     )
     trusted_unsigned: tuple[str, ...] = Field(
         default=(),
         exclude_if=lambda found: not found,
-        description="snapshots that may be used although no trusted signer vouches for them, because a person said so",
+        description="the snapshots that the user accepted without a trusted signature",
     )
     pause_first: tuple[str, ...] = Field(
         default=(),
         exclude_if=lambda found: not found,
-        description="what would undo the recovery of a StatefulSet and was not paused yet, with its commands",
+        description="the controllers that must be paused because they would undo the recovery, with the commands to "
+        "pause them",
     )
 
     @property
@@ -320,7 +331,11 @@ class StepList(list[steps.Step]):
     def make_room(self, members: Sequence[PlacedMember], *, is_compacted: bool = False) -> None:
         """End the alarm NOSPACE, once there is room everywhere: a member whose file is still full raises it at the next write."""
         self.free_space(members, is_compacted=is_compacted)
-        self.disarm(["NOSPACE"], through=members, why="there is room again; until then every write is refused")
+        self.disarm(
+            ["NOSPACE"],
+            through=members,
+            why="space has been freed, but etcd rejects all writes until the alarm is disarmed",
+        )
 
     def free_space(self, members: Sequence[PlacedMember], *, is_compacted: bool = False, why: str = "") -> None:
         """Give members the room which deleted keys and old revisions take: one after the other, the leader last."""

@@ -31,6 +31,7 @@ from etcd_dr.domain.recovery.method_order import sort_methods
 from etcd_dr.domain.recovery.new_cluster import NewCluster, expected_cluster, plan_new_cluster
 from etcd_dr.domain.recovery.new_cluster_options import NewClusterOptions, Situation, new_cluster_options
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin, StepList, facts_of
+from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
 from etcd_dr.domain.recovery.replacement import has_strayed, plan_replacement, replaced_members, replacements
 from etcd_dr.domain.recovery.report import afterwards
 from etcd_dr.domain.recovery.source_choice import snapshot_source, survivor_source
@@ -38,6 +39,7 @@ from etcd_dr.domain.recovery.start_and_repair import nothing, plan_start_or_repa
 from etcd_dr.domain.recovery.steps import FenceWriters, PutCompanions, ReplaceFiles, SetDataAside, StartEtcd, Step
 from etcd_dr.domain.recovery.volumes import Reservation, without_pods
 from etcd_dr.errors import NothingPossible, UsageError
+from etcd_dr.hints import ShellCommand, hint
 
 ALARM_CAUSES = (Cause.NO_SPACE.value, Cause.FALSE_CORRUPT.value)
 _DOWN = (MemberVerdict.DOWN, MemberVerdict.SAID_INTACT)
@@ -164,34 +166,34 @@ def refusal_of(
     The last line is the cure that fits.
     """
     if is_asked_for:
-        reasons = "; ".join(f"{_name(c)}: {c.obstacle or '; '.join(c.because)}" for c in candidates)
-        message = f"this is not done as things are: {reasons}"
+        problem = combine_problems(map(_why_not_ready, candidates))
     elif not any(c.command for c in candidates):
-        message = f"no way to recover is possible with what is known: {_why_nothing(assessment)}"
+        problem = f"no recovery method is possible: {_why_nothing(assessment)}"
     else:
-        message = f"no option is taken without your confirmation: {_why_nothing(assessment)}"
-    hands = dict.fromkeys(need for c in candidates for need in c.manual_steps)
-    # What it loses, and why it needs flags where the message does not say so already.
-    prices = ("; ".join([c.loss.text, *(why for why in c.because if why not in message)]) for c in candidates)
-    possible = [
-        f"{_name(c)} (loses: {price}): {c.command}" for c, price in zip(candidates, prices, strict=True) if c.command
-    ]
+        problem = f"cannot choose a recovery method automatically: {_why_nothing(assessment)}"
+    possible = [_offer(c, stated=problem) for c in candidates if c.command]
     closed = dict.fromkeys(
-        f"{c.way}: {c.obstacle}" for c in candidates if c.obstacle and assessment.reason not in c.obstacle
+        f"The {c.way} method is not possible: {c.obstacle}"
+        for c in candidates
+        if c.obstacle and assessment.reason not in c.obstacle
     )
-    lines = [
-        f"See the state of each member: etcd-dr recover assess --cluster {assessment.cluster}",
-        *(possible or ([] if is_asked_for else [f"Not possible: {each}" for each in closed])),
-        *(f"By hand: {each}" for each in hands),
-    ]
-    refusal = NothingPossible(message, subject=assessment.cluster, next_step="\n".join([*assessment.urgent, *lines]))
+    manual_steps = dict.fromkeys(step for c in candidates for step in c.manual_steps)
+    next_step = hint(
+        *assessment.urgent,
+        problem_advice(problem),
+        "To see the status of each member, run:",
+        ShellCommand(f"etcd-dr recover assess --cluster {assessment.cluster}"),
+        *(possible or ([] if is_asked_for else closed)),
+        *(f"Manual step: {step}" for step in manual_steps),
+    )
+    refusal = NothingPossible(problem_summary(problem), subject=assessment.cluster, next_step=next_step)
     refusal.ways = [
         {
             "way": c.way.value,
             "target": c.target,
             "command": c.command,
             "loses": c.loss.text,
-            "because": "; ".join(c.because),
+            "because": combine_problems(c.because),
             "obstacle": c.obstacle,
         }
         for c in candidates
@@ -199,15 +201,32 @@ def refusal_of(
     return refusal
 
 
+def _why_not_ready(candidate: Candidate) -> str:
+    if candidate.obstacle:
+        return f"the {_name(candidate)} is not possible: {candidate.obstacle}"
+    return f"the {_name(candidate)} requires confirmation: {combine_problems(candidate.because)}"
+
+
+def _offer(candidate: Candidate, *, stated: str) -> str:
+    """Return a hint with a method's data loss and command. Reasons that are already `stated` are omitted."""
+    reasons = [summary for summary in map(problem_summary, candidate.because) if summary not in stated]
+    return hint(
+        f"Data loss with the {_name(candidate)}: {candidate.loss.text}.",
+        *(f"This method requires confirmation: {reason}." for reason in reasons),
+        "To plan this recovery, run:",
+        ShellCommand(candidate.command),
+    )
+
+
 def _name(candidate: Candidate) -> str:
-    return f"{candidate.way} {candidate.target}".rstrip()
+    return f"{candidate.way} method ({candidate.target})" if candidate.target else f"{candidate.way} method"
 
 
 def _why_nothing(assessment: Assessment) -> str:
     if assessment.blinded or assessment.dispute:
         return assessment.blinded or assessment.dispute
     if assessment.quorum is QuorumStatus.CANNOT_TELL:
-        return f"it is not known whether the quorum is lost: {assessment.reason}"
+        return f"cannot determine whether quorum is permanently lost ({assessment.reason})"
     return history_text(assessment) or assessment.reason
 
 
@@ -216,11 +235,15 @@ def _refuse_unfit_member(candidates: Sequence[Candidate], way: Way | None, membe
     fitting = [c for c in candidates if c.way is way and c.target]
     if way is None or (fitting and way not in (Way.REPLACE, Way.REBUILD)):
         return
-    names = "; ".join(f"{c.target}{f' (not possible: {c.obstacle})' if c.obstacle else ''}" for c in fitting)
+    names = "; ".join(
+        f"{c.target}{f' (not possible: {problem_summary(c.obstacle)})' if c.obstacle else ''}" for c in fitting
+    )
     raise NothingPossible(
-        f"{member} is no member to {way}{' from' if way is Way.REBUILD else ''}; there is: {names or 'none'}",
+        f"cannot use the {way} method with member {member} (eligible members: {names or 'none'})",
         subject=cluster,
-        next_step=f"See the state of each member: etcd-dr recover assess --cluster {cluster}",
+        next_step=hint(
+            "To see the status of each member, run:", ShellCommand(f"etcd-dr recover assess --cluster {cluster}")
+        ),
     )
 
 
@@ -240,15 +263,21 @@ def make_plan(
     assessment, knows_store = case.assessment, case.catalogue.value is not None
     if not candidate.is_possible:
         raise NothingPossible(
-            f"{candidate.way} is not possible: {candidate.obstacle}",
+            f"the {candidate.way} method is not possible: {problem_summary(candidate.obstacle)}",
             subject=assessment.cluster,
-            next_step=f"See what is possible: etcd-dr recover plan --cluster {assessment.cluster}",
+            next_step=hint(
+                problem_advice(candidate.obstacle),
+                "To list the recovery methods, run:",
+                ShellCommand(f"etcd-dr recover assess --cluster {assessment.cluster}"),
+            ),
         )
     if candidate.way is Way.NOTHING:
         raise UsageError(
-            "is healthy: there is nothing to recover",
+            "the cluster is healthy and does not need recovery",
             subject=assessment.cluster,
-            next_step=f"To see that it stays so: etcd-dr health --cluster {assessment.cluster}",
+            next_step=hint(
+                "To check its health in detail, run:", ShellCommand(f"etcd-dr health --cluster {assessment.cluster}")
+            ),
         )
     new, makes_new = None, candidate.way in (Way.REBUILD, Way.RESTORE)
     if makes_new and assessment.server is None:
@@ -307,9 +336,9 @@ def make_plan(
 def _saving(*, is_watched: bool, is_by_hand: bool) -> Iterator[str]:
     """Yield how the cluster gets a backup where no step takes one."""
     if is_watched:
-        yield "Have a backup taken now by the tool that takes this cluster's: etcd-dr takes none of it."
+        yield "Take a backup now with your external backup tool. etcd-dr does not take snapshots of this cluster."
     elif is_by_hand:
-        yield "Take a snapshot of the new cluster: etcd-dr snapshot save"
+        yield hint("Take a snapshot of the new cluster:", ShellCommand("etcd-dr snapshot save"))
 
 
 def _nodes_with(steps: Sequence[Step], *kinds: type[Step]) -> frozenset[str]:
@@ -320,16 +349,19 @@ def _restarts(steps: StepList, recovery_id: str) -> Iterator[str]:
     """Yield what a person restarts or removes, since no step does it."""
     if nodes := sorted(_nodes_with(steps, ReplaceFiles) - _nodes_with(steps, FenceWriters)):
         yield (
-            f"Restart kube-apiserver and kube-controller-manager on {', '.join(nodes)}, if they run there: they read the files "
-            "that were put back when they start."
+            f"Restart kube-apiserver and kube-controller-manager on {', '.join(nodes)} if they run there. They "
+            "read the restored files only at startup."
         )
     # What hides later changes of a unit: a drop-in that lets etcd join has its whole command line.
     joined = sorted({step.node for step in steps if isinstance(step, StartEtcd) and step.joins})
     if joined and steps.assessment.platform == "systemd":
         yield (
-            f"Remove the drop-in by which etcd joined on {', '.join(joined)} when it has served well for some days; until then no "
-            "change of the unit's own command takes effect: "
-            f"rm /etc/systemd/system/*.d/zy-etcd-dr-join-{recovery_id}.conf; systemctl daemon-reload"
+            hint(
+                f"A systemd drop-in on {', '.join(joined)} overrides the command line of the etcd unit. After etcd "
+                "has been stable for a few days, remove the drop-in:",
+                ShellCommand(f"rm /etc/systemd/system/*.d/zy-etcd-dr-join-{recovery_id}.conf"),
+                ShellCommand("systemctl daemon-reload"),
+            )
         )
 
 
@@ -342,9 +374,9 @@ def _new_cluster(case: Situation, candidate: Candidate, *, token: str, lost_file
         survivor, like = None, next((s for s in stored if str(s.id) == candidate.target), None)
         if like is None:
             raise NothingPossible(
-                f"snapshot {candidate.target} is not in the catalogue any more",
+                f"snapshot {candidate.target} is no longer in the store",
                 subject=assessment.cluster if case.catalogue.value else "",
-                next_step="Make the plan again: etcd-dr recover plan",
+                next_step=hint("Create a new plan:", ShellCommand("etcd-dr recover plan")),
             )
         source = snapshot_source(like, candidate.moment)
     members = planned.members
@@ -384,7 +416,10 @@ def by_own_commands(candidate: Candidate, assessment: Assessment) -> Candidate:
         return candidate
     steps = tuple(_own_commands(candidate, assessment, assessment.server))
     if not steps:
-        why = f"{assessment.server.distribution.name} restores its etcd itself. How: etcd-dr docs watching"
+        why = hint(
+            f"{assessment.server.distribution.name} manages etcd itself, so you must use its own restore procedure",
+            "See `etcd-dr docs watching`.",
+        )
         return candidate.model_copy(update={"obstacle": why, "is_recommended": False})
     return candidate.model_copy(update={"manual_steps": steps, "effects": (), "expected_seconds": None})
 
@@ -404,7 +439,11 @@ def _own_commands(candidate: Candidate, assessment: Assessment, server: Server) 
             for member in replaced_members(assessment, candidate.target):
                 if member.id is not None:
                     command = f"etcdctl {server.connection_flags()} member remove {id_text(member.id)}"
-                    yield f"remove the old member {member.name} on a server that serves, or its node is refused: {command}"
+                    yield hint(
+                        f"Remove the old member {member.name} from the cluster.",
+                        "Otherwise, its node cannot rejoin. Run this command on a healthy server:",
+                        ShellCommand(command),
+                    )
                 yield f"{member.node}: {(_server_of(member) or server).join_anew(has_data=_has_data(member))}"
         case Way.RESTORE if server.distribution is not K0S:
             first = next((member for member in assessment.members if _server_of(member)), None)
@@ -414,9 +453,16 @@ def _own_commands(candidate: Candidate, assessment: Assessment, server: Server) 
             survivor = assessment.member(candidate.target)
             directory = survivor.data.directory if survivor.data else server.data_dir
             if survivor.verdict.answers and survivor.endpoint:
-                yield f"save what {survivor.name} has: etcd-dr snapshot save --endpoint {survivor.endpoint}"
+                yield hint(
+                    f"Save a snapshot of {survivor.name}:",
+                    ShellCommand(f"etcd-dr snapshot save --endpoint {survivor.endpoint}"),
+                )
             else:
-                yield f"{survivor.node}: stop it and save what it has: {server.distribution.stop}; etcd-dr snapshot import {directory}/member/snap/db"
+                yield hint(
+                    f"{survivor.node}: Stop {server.distribution.name} and import its etcd database:",
+                    ShellCommand(server.distribution.stop),
+                    ShellCommand(f"etcd-dr snapshot import {directory}/member/snap/db"),
+                )
             yield from _restore(FETCH_RAISED, survivor, assessment)
 
 
@@ -424,9 +470,12 @@ def _start(candidate: Candidate, assessment: Assessment, server: Server) -> Iter
     name, named = server.distribution.name, candidate.target.split(",")
     down = [m for m in assessment.members if m.verdict in _DOWN or m.name in named]
     for member in down:
-        yield f"{member.node or member.name}: start {name}, and etcd with it: {server.start}"
+        yield hint(f"{member.node or member.name}: Start {name}, which also starts etcd:", ShellCommand(server.start))
     if not down:
-        yield f"restart {name} on a server that does not take part: {server.start.replace('start', 'restart')}"
+        yield hint(
+            f"Restart {name} on a server that has not joined the quorum:",
+            ShellCommand(server.start.replace("start", "restart")),
+        )
 
 
 def _restore(fetch: str, member: MemberAssessment | None, assessment: Assessment) -> Iterator[str]:

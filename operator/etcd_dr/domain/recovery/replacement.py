@@ -30,17 +30,19 @@ from etcd_dr.domain.recovery.histories import loss_of_replacing, rivals
 from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.plan import KUBELET_LOGIN, RENEW_KUBELET, StepList, api_nodes
 from etcd_dr.domain.recovery.start_and_repair import await_members, joined_members
+from etcd_dr.domain.text import count, for_count
+from etcd_dr.hints import ShellCommand, hint
 
 _LEARNER_CAUSES = (Cause.LEARNER_STUCK, Cause.LEARNER_BEHIND)
 _LEAST_DEADLINE_SECONDS = 300.0
 _SLOWEST_CATCH_UP = 10_000_000  # bytes per second that a learner receives on a bad day
-WHY_SNAPSHOT_AFTER = "it shows that the cluster can be saved as it is now"
+WHY_SNAPSHOT_AFTER = "this confirms that the cluster can be backed up in its new state"
 
 
 def replacements(assessment: Assessment, rates: Rates, options: PlanOptions) -> Iterator[Candidate]:
     """Yield one option for each member that could be replaced, voters first; one with its obstacle where none could."""
     if assessment.is_held and assessment.blinded:  # a member that cannot be checked may be healthy
-        summary = "replace failed members one by one"
+        summary = "replace failed members one at a time"
         yield Candidate(way=Way.REPLACE, summary=summary, obstacle=assessment.blinded, loss=NO_LOSS)
         return
     ending = sorted(  # they serve from deleted files; the leader last, since it hands over when it is stopped
@@ -56,7 +58,7 @@ def replacements(assessment: Assessment, rates: Rates, options: PlanOptions) -> 
     if not members and not ending:
         yield Candidate(
             way=Way.REPLACE,
-            summary="replace failed members one by one",
+            summary="replace failed members one at a time",
             obstacle="no member needs to be replaced",
             loss=NO_LOSS,
         )
@@ -97,18 +99,24 @@ def _candidate(
     names = ", ".join(m.name for m in members)
     act = f"replace {names}" if first.id is not None else f"add node {first.node} as a member"
     along = ", ".join(m.name for m in removed_along(assessment, members))
-    gone = f", after {along} left the list" if along else ""
-    joins = "one after the other, each joins" if len(members) > 1 else "it joins"
+    gone = f"remove {along} from the cluster, then " if along else ""
+    joins = (
+        "The members join one at a time as empty learners, and each is promoted after it catches up"
+        if len(members) > 1
+        else "The member joins as an empty learner and is promoted after it catches up"
+    )
     is_asked_for = options.way is Way.REPLACE and options.member == first.name
     terms = _terms(assessment, members, is_asked_for=is_asked_for)
     if first in rivals(assessment) and not is_asked_for and not has_strayed(assessment, first):
-        terms += Terms.flag(f"--way replace --member {first.name}", f"{first.name} has data that the others have not")
+        terms += Terms.flag(
+            f"--method replace --member {first.name}", f"{first.name} has data that the other members do not have"
+        )
     seconds = rates.stop_seconds + rates.serve_seconds(keys=None) + size / rates.place_bytes_per_second
     return Candidate(
         **terms.fields(),
         way=Way.REPLACE,
         target=",".join(m.name for m in members),
-        summary=f"{act}{gone}: {joins} empty, catches up as a learner, and votes then",
+        summary=f"{gone}{act}. {joins}",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
         loss=loss_of_replacing(assessment, first),
         expected_seconds=seconds * len(members),
@@ -131,7 +139,7 @@ def has_strayed(assessment: Assessment, member: MemberAssessment) -> bool:
 def _effect(member: MemberAssessment, size: int) -> str:
     has_none = member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED)
     is_empty = has_none or (member.data is not None and member.data.is_empty)
-    return f"{'' if is_empty else 'its data is set aside, '}it receives {megabytes(size)} from the leader"
+    return f"{'' if is_empty else 'move the old data aside, then '}replicate {megabytes(size)} from the leader"
 
 
 def _by_hand(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
@@ -144,20 +152,23 @@ def _by_hand(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...
     )
     return (
         (
-            f"if {member.name} never comes back: {assessment.pasted(remove, member)}; then put a new node in its place, "
-            "name it in the configuration, and make a plan again"
+            hint(
+                f"If {member.name} is permanently lost, remove it from the cluster:",
+                ShellCommand(assessment.pasted(remove, member)),
+                "Then set up a replacement node, add it to the configuration, and create a new plan.",
+            )
         ),
     )
 
 
 def _terms(assessment: Assessment, members: Sequence[MemberAssessment], *, is_asked_for: bool) -> Terms:
     if not assessment.is_held:
-        return Terms("members can only be replaced through the quorum, which is not held")
+        return Terms("replacing a member requires quorum")
     undecided = NO_TERMS
     if assessment.setback is not None and assessment.dispute == assessment.setback.reason:
         # It serves less than there was. A person may want just that, and the member's data is kept.
         if not is_asked_for:
-            undecided = Terms.flag(f"--way replace --member {members[0].name}", assessment.setback.finding)
+            undecided = Terms.flag(f"--method replace --member {members[0].name}", assessment.setback.finding)
     elif assessment.dispute:
         return Terms(assessment.dispute)
     for member in members:
@@ -176,14 +187,22 @@ def _no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment
     if learner is None or learner.id is None:
         return NO_TERMS
     platform, name, learner_id = platform_named(assessment.platform), learner.name, id_text(learner.id)
-    promote = f"promote {name} once it has caught up: {platform.on_any_member(f'member promote {learner_id}')}"
-    if not learner.verdict.answers:  # the leader would promote it all the same, and it would count as a missing vote
-        promote = f"start {name}, and then {promote}"
+    promote = hint(
+        # The leader would also promote a stopped learner, which would then count as a missing vote.
+        f"Promote learner {name} after it has caught up:"
+        if learner.verdict.answers
+        else f"Start learner {name}, and promote it after it has caught up:",
+        ShellCommand(platform.on_any_member(f"member promote {learner_id}")),
+        f"If you do not need {name}, remove it instead:",
+    )
     is_hopeless = learner.verdict.answers and learner.cause is Cause.LEARNER_STUCK
-    wanted = "" if learner.verdict.is_lost_for_good or is_hopeless else f"{promote}; or, if it is not wanted, "
-    by_hand = f"{wanted}remove {name}: {platform.remove_member(learner_id)}. Then make a plan again"
+    by_hand = hint(
+        f"Remove learner {name}:" if learner.verdict.is_lost_for_good or is_hopeless else promote,
+        ShellCommand(platform.remove_member(learner_id)),
+        "Then create a new plan.",
+    )
     return Terms(
-        f"{name} is a learner, and etcd adds no other one beside it: see to that one first",
+        f"{name} is already a learner, and etcd does not allow a second learner",
         hands=(assessment.pasted(by_hand, learner),),
     )
 
@@ -195,12 +214,21 @@ def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment
     unseen = [m for m in silent if m.verdict is MemberVerdict.UNKNOWN]
     down = [m.name for m in silent if m not in unseen]
     if down:
-        return Terms(f"etcd adds no member while {', '.join(down)} is not connected: see to that one first")
+        return Terms(
+            hint(
+                f"etcd does not allow adding a member while {', '.join(down)} {for_count(len(down), 'is', 'are')} "
+                "disconnected",
+                f"Recover {', '.join(down)} first.",
+            )
+        )
     return Terms(
         needs=tuple(f"--lost {m.name}" for m in unseen),
         because=tuple(
-            f"etcd adds no member while {m.name} counts and is silent (etcdctl member remove {id_text(m.id or 0)} is part of "
-            "the plan then): start it if it still exists"
+            hint(
+                f"etcd does not allow adding a member while voting member {m.name} is unreachable",
+                f"If {m.name} still exists, start it. If you declare it lost, the plan removes it from the cluster "
+                f"(member ID {id_text(m.id or 0)}).",
+            )
             for m in unseen
         ),
     )
@@ -208,7 +236,10 @@ def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment
 
 def _why_not_from_cluster(assessment: Assessment, member: MemberAssessment) -> str:
     if member.is_leader and member.cause is not Cause.FILES_GONE:
-        return f"{member.name} is the leader: move the lead first (etcdctl move-leader), then make a plan again"
+        return hint(
+            f"{member.name} is the leader",
+            "Transfer leadership to another member with `etcdctl move-leader`, then create a new plan.",
+        )
     if member.id is None or not member.is_voter:
         return ""
     left = [m for m in assessment.voters if m.name != member.name]
@@ -216,36 +247,45 @@ def _why_not_from_cluster(assessment: Assessment, member: MemberAssessment) -> s
     needed = quorum_size(len(left))
     if left and len(healthy) >= needed:
         return ""
-    return f"without {member.name} {len(healthy)} of {len(left)} voters would be healthy; {needed} are needed"
+    return (
+        f"removing {member.name} would leave {len(healthy)} of {count(len(left), 'voting member')} healthy, but "
+        f"quorum requires {needed}"
+    )
 
 
 def _why_not_from_node(assessment: Assessment, member: MemberAssessment) -> str:
     launch = member.launch
     if not member.node:
-        return "no configured node is known to run it"
+        return "the member does not match any configured node"
     if member.node_state.value is None:
-        return f"its node {member.node} cannot be reached"
+        return f"node {member.node} is unreachable"
     if launch is None:
-        return (
-            f"{member.node_state.value.why_no_launch}. If that was moved away, put it back. If it is a new machine: "
-            f"{_for_a_new_machine(assessment, member)}"
+        return hint(
+            member.node_state.value.why_no_launch,
+            "If the etcd manifest or unit was moved, move it back. If this is a new machine, add it to the cluster "
+            "manually.",
+            _for_a_new_machine(assessment, member),
         )
     if launch.problem:
-        return f"etcd on {member.node} cannot be started as a member that joins: {launch.problem}"
+        return f"cannot configure etcd on {member.node} to join the cluster: {launch.problem}"
     unknown = [m.name for m in assessment.members if m.id is not None and m.name != member.name and not m.peer_urls]
     if not (launch.peer_urls or member.peer_urls):
         unknown.append(member.name)
     if unknown:
-        return f"no peer URL is known for {', '.join(unknown)}"
+        return f"cannot determine the peer URL of {', '.join(unknown)}"
     needed = {member.node: assessment.live_database_bytes + WAL_BYTES}
     return member.why_not_started or _too_old(assessment, member) or "; ".join(short_of_room(assessment, needed))
 
 
 def _for_a_new_machine(assessment: Assessment, member: MemberAssessment) -> str:
-    """Return what a person does with a machine that has no etcd yet, as sentences without the last full stop."""
+    """Return what a person does with a machine that has no etcd yet, as a hint."""
     platform = platform_named(assessment.platform)
-    remove = f"Remove its old member first: {platform.remove_member(id_text(member.id))}. " if member.id else ""
-    return assessment.pasted(f"{remove}{platform.join_anew()}", member)
+    remove = (
+        hint("First, remove the old member:", ShellCommand(platform.remove_member(id_text(member.id))))
+        if member.id
+        else ""
+    )
+    return assessment.pasted(hint(remove, platform.join_anew()), member)
 
 
 def _too_old(assessment: Assessment, member: MemberAssessment) -> str:
@@ -256,8 +296,9 @@ def _too_old(assessment: Assessment, member: MemberAssessment) -> str:
     if own is None or not known or (own.major, own.minor) >= min(known):
         return ""
     lowest = ".".join(map(str, min(known)))
-    return (
-        f"{member.node} has etcd {own}, and the cluster is at {lowest}: it could not join. Install {lowest} there first"
+    return hint(
+        f"{member.node} has etcd {own}, which cannot join a cluster that runs etcd {lowest}",
+        f"Install etcd {lowest} on {member.node} first.",
     )
 
 
@@ -275,7 +316,10 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
     for member in members:
         node, name, joins = member.node, member.launched_name, joined_members(assessment, member, without=along)
         if node in nodes:
-            why = "without its etcd it would hold up whoever asks it, the kubelet that is to start etcd too; the others serve"
+            why = (
+                "without its local etcd, this kube-apiserver would block its clients, including the kubelet that "
+                "must start etcd. The other API servers keep running"
+            )
             plan.add_on_nodes(steps.FenceWriters, [node], why=why)
         _remove(plan, member, through=others)
         plan.add_on_nodes(steps.SetDataAside, [node])
@@ -286,11 +330,11 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
             plan.add_on_nodes(steps.ReplaceFiles, [node], files=files, snapshot_id=lost_files.snapshot_id)
             if KUBELET_LOGIN in files:
                 plan.add(steps.ByHand, node=node, instruction=RENEW_KUBELET)
-        plan.add_on_nodes(steps.StartEtcd, [node], why="it receives all data from the leader", joins=joins)
+        plan.add_on_nodes(steps.StartEtcd, [node], why="the member receives all data from the leader", joins=joins)
         deadline = max(_LEAST_DEADLINE_SECONDS, size / _SLOWEST_CATCH_UP)
         plan.add(steps.PromoteLearner, member=name, peer_urls=joins[name], deadline_seconds=deadline)
         if node in nodes:
-            plan.add_on_nodes(steps.LiftFence, [node], why="its etcd serves again")
+            plan.add_on_nodes(steps.LiftFence, [node], why="etcd on this node is serving requests again")
     await_members(plan, others, added=members, deadline_seconds=_LEAST_DEADLINE_SECONDS)
     verify_replaced(plan, members, others=others)
     plan.await_api_servers(nodes)
@@ -302,18 +346,20 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
 def save_before(plan: StepList, members: Sequence[MemberAssessment]) -> None:
     """Add a snapshot before these are replaced, unless one that answers with wrong data might be asked for it."""
     if all(member.verdict.answers or not member.is_connected for member in members):
-        plan.take_snapshot(why="while a member is replaced the cluster can lose one less")
+        plan.take_snapshot(why="the cluster tolerates one fewer failure while a member is being replaced")
 
 
 def verify_replaced(plan: StepList, members: Sequence[MemberAssessment], *, others: Sequence[MemberAssessment]) -> None:
     """Add the steps that follow once all of them have joined again."""
     if any("CORRUPT" in member.alarms for member in members):
-        plan.disarm(("CORRUPT",), through=others, why="the member that raised it is gone, its alarm is not")
+        plan.disarm(
+            ("CORRUPT",), through=others, why="the alarm stays active after the member that raised it is removed"
+        )
     plan.verify((*others, *members))
 
 
 def _remove(plan: StepList, member: MemberAssessment, *, through: Sequence[MemberAssessment]) -> None:
     plan.begin_phase()
     if member.node and member.node_state.value is not None:
-        plan.add(steps.StopEtcd, node=member.node, why="a removed member must not run on")
+        plan.add(steps.StopEtcd, node=member.node, why="a removed member must not keep running")
     plan.remove_member(member, through=through)

@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
+from itertools import groupby
 from typing import Literal
 
 from pydantic import AwareDatetime, Field
@@ -33,65 +34,96 @@ from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, Ver
 from etcd_dr.domain.recovery.talos import labels_anywhere
 from etcd_dr.domain.signatures import sign_it_elsewhere
 from etcd_dr.domain.text import count, moment
+from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _TAKES_PART = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict.SAID_INTACT)
 """What answered before goes on; what a person started by hand is not looked for."""
+_ORPHANED_PODS = (
+    "Until the kubelet restarts, pods created after the restore point keep running but do not appear in the API "
+    "(kubernetes/kubernetes#131115)."
+)
+_RESTART_KUBELET = hint(
+    ShellCommand("timeout 60 systemctl restart kubelet"),
+    _ORPHANED_PODS,
+    "To find such pods, compare the output of these commands:",
+    ShellCommand("kubectl get pods -A"),
+    ShellCommand("crictl ps"),
+)
 _KUBERNETES = (
     (
-        "Restart every kube-apiserver that this recovery did not stop, on other machines too: until then it serves from "
-        "its watch cache (kubernetes/kubernetes#118501)."
+        "Restart every kube-apiserver that this recovery did not stop, including those on other machines. Until "
+        "then, they serve stale data from their watch cache (kubernetes/kubernetes#118501)."
     ),
     (
-        "Restart kube-controller-manager, kube-scheduler and the operators that watch the API, so that they read everything "
-        "anew: on kubeadm move their manifests out of /etc/kubernetes/manifests and back."
+        "Restart kube-controller-manager, kube-scheduler and all operators, so that they reload their state. On "
+        "kubeadm, move their manifests out of /etc/kubernetes/manifests and back."
     ),
-    (
-        "Restart the kubelets, node by node: timeout 60 systemctl restart kubelet. Pods that were made after the data was "
-        "saved keep running unseen otherwise (kubernetes/kubernetes#131115); compare: kubectl get pods -A; crictl ps"
+    (hint("Restart the kubelet on each node, one node at a time:", _RESTART_KUBELET)),
+    hint(
+        "Check leader election leases, service account tokens and webhooks:",
+        ShellCommand("kubectl get leases -A"),
+        ShellCommand("kubectl get events -A"),
     ),
-    "Look at what leads by leases, at service account tokens and at webhooks: kubectl get leases -A; kubectl get events -A",
 )
 _KUBEADM = (
+    (hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)),
     (
-        "Restart the kubelets of the workers, node by node: timeout 60 systemctl restart kubelet. Pods that were made after "
-        "the data was saved keep running unseen otherwise (kubernetes/kubernetes#131115); compare: kubectl get pods -A; crictl ps"
+        "Restart all operators, and every kube-apiserver on any machine that this recovery did not stop. Until "
+        "then, they use stale cached data (kubernetes/kubernetes#118501)."
     ),
-    (
-        "Restart operators that watch the API, and every kube-apiserver that this recovery did not stop, on other machines "
-        "too: it serves from its watch cache (kubernetes/kubernetes#118501)."
+    hint(
+        "Check for problems with service account tokens and webhooks, and for pods that fail to start:",
+        ShellCommand("kubectl get events -A"),
+        ShellCommand("kubectl get pods -A"),
     ),
-    "Look at service account tokens, webhooks and what else does not start: kubectl get events -A; kubectl get pods -A",
 )
 _TALOS = (
     (
-        f"Restart the kubelets, on workers too, node by node: {RESTART_KUBELET.format(node='ADDRESS')}. Pods made "
-        "after the data was saved keep running unseen otherwise (kubernetes/kubernetes#131115)."
+        hint(
+            "Restart the kubelet on each node, including workers, one node at a time:",
+            RESTART_KUBELET.format(node="ADDRESS"),
+            _ORPHANED_PODS,
+        )
     ),
     (
-        "Restart kube-apiserver, kube-controller-manager and kube-scheduler on nodes that were not rebooted, and the "
-        "operators that watch the API: their caches are older than the data (kubernetes/kubernetes#118501)."
+        "Restart kube-apiserver, kube-controller-manager and kube-scheduler on nodes that were not rebooted. "
+        "Also restart all operators. Their caches do not match the recovered data "
+        "(kubernetes/kubernetes#118501)."
     ),
     (
-        "Wiped nodes have lost their images, pod state and local volumes: see what does not start. kubectl get pods -A; "
-        "kubectl get events -A"
+        hint(
+            "The wiped nodes have lost their images, pod state and local volumes. Check for pods that fail to start:",
+            ShellCommand("kubectl get pods -A"),
+            ShellCommand("kubectl get events -A"),
+        )
     ),
 )
-_COMES_BACK = (
-    "Keep its etcd stopped, because its data is of the old cluster. Once the node can be reached, that data is moved aside, and it joins "
-    "anew: etcd-dr recover run"
+_COMES_BACK = hint(
+    "Keep etcd stopped on any excluded node, because its data belongs to the old cluster.",
+    "When the node is reachable again, run this command to move that data aside and add the node to the new cluster:",
+    ShellCommand("etcd-dr recover run"),
 )
-_MAY_SERVE = (
-    "If a cluster still serves there, such as the one that this is a copy of, leave it alone. Else keep its etcd stopped, because its data is "
-    "of the old cluster. To have it back, name its node in the configuration; that data is then moved aside, and it joins anew: "
-    "etcd-dr recover run"
+_MAY_SERVE = hint(
+    "If an excluded member still serves another cluster, such as the original of this copy, do not change it.",
+    "Otherwise, keep its etcd stopped, because its data belongs to the old cluster.",
+    "To add the member to the new cluster, add its node to the configuration and run this command, which moves its "
+    "old data aside:",
+    ShellCommand("etcd-dr recover run"),
 )
 """Nobody has seen that machine, so no advice may cost it its data."""
-_OWN_RELEASE = (
-    "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets, including the store, "
-    "schedule and retention settings. Repeat any later upgrade before the older retention policy deletes snapshots. To "
-    "see the restored release, run: helm list --all-namespaces"
+_OWN_RELEASE = hint(
+    "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. That includes the "
+    "store, schedule and retention settings.",
+    "Repeat any later Helm upgrade before the older retention policy deletes snapshots. To see the restored "
+    "release, run:",
+    ShellCommand("helm list --all-namespaces"),
 )
-_OTHER_CLIENTS = ("Restart what watches this etcd: every old watch ends with 'required revision has been compacted'.",)
+_OTHER_CLIENTS = (
+    (
+        "Restart all clients that watch this etcd cluster. Their existing watches fail with 'required revision has "
+        "been compacted'."
+    ),
+)
 
 
 class PhaseTime(KeptRecord):
@@ -195,7 +227,11 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         afterwards=(
             *what_is_left(plan, out, last["await-cluster"] | verification),
             *_safety_snapshot_advice(safety_snapshot),
-            *(f"{each.summary}. {each.after}." for each in plan.surroundings if each.hinders and each.after),
+            *(
+                hint(f"Environment difference: {each.summary}.", each.after)
+                for each in plan.surroundings
+                if each.hinders and each.after
+            ),
             *([reset_passwords(others)] if others else ()),
             *([sign_it_elsewhere(plan.cluster, str(saved["snapshot_id"]))] if saved.get("unsigned") else ()),
             *_left_in_kubernetes(kubernetes),
@@ -246,7 +282,10 @@ def _safety_snapshot_advice(snapshot: Facts) -> Iterator[str]:
         f"Safety snapshot {snapshot_id} contains the discarded writes up to revision {snapshot.get('revision')}. Any "
         "later writes are only in the old data on the nodes. Retention applies to this snapshot unless you pin it."
     )
-    yield f"To download the discarded data as an unencrypted file, run: etcd-dr snapshot fetch {snapshot_id}{trust} --to discarded.db"
+    yield hint(
+        "To download the discarded data as an unencrypted file, run:",
+        ShellCommand(f"etcd-dr snapshot fetch {snapshot_id}{trust} --to discarded.db"),
+    )
 
 
 def _phases(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...]:
@@ -264,7 +303,11 @@ def _phases(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...
 def _left_in_kubernetes(found: Facts) -> Iterator[str]:
     """Yield what is still in Kubernetes and may be gone from the world."""
     if silent := found.get("silent_nodes"):
-        yield f"These nodes were not heard of yet: {silent}. Where a machine is gone for good: {delete_nodes()}"
+        yield hint(
+            f"These nodes have not reported since the recovery: {silent}.",
+            "If a machine is permanently gone, delete its Node object:",
+            delete_nodes(),
+        )
     if closed := found.get("closed_webhooks"):
         yield str(closed)
 
@@ -294,34 +337,56 @@ def what_is_left(plan: Plan, out: Sequence[MemberFact], served: Facts) -> tuple[
     """
     if not out:
         return ()
-    names = ", ".join(f"{m.name or m.node} ({m.verdict.replace('-', ' ')})" for m in out)
-    count = ""
+    names = ", ".join(f"{m.name or m.node} ({_verdict_label(m.verdict)})" for m in out)
+    tolerance = ""
     members, voters = served.get("members"), served.get("voters")
     if isinstance(members, int) and isinstance(voters, int):
         spare = max(0, members - quorum_size(voters))
-        count = f" {members} of {voters} voters serve, and {spare or 'none'} of them may fail."
-    return (f"Not back yet: {names}.{count} Plan the next step: etcd-dr recover plan --cluster {plan.cluster}",)
+        failures = count(spare, "more failure")
+        tolerance = (
+            f" Voting members available: {members} of {voters}. The cluster "
+            f"{f'can tolerate {failures}' if spare else 'cannot tolerate another failure'}."
+        )
+    return (
+        hint(
+            f"Not yet recovered: {names}.{tolerance}",
+            "Plan the next recovery step:",
+            ShellCommand(f"etcd-dr recover plan --cluster {plan.cluster}"),
+        ),
+    )
+
+
+def _verdict_label(verdict: str) -> str:
+    """Return the label of a stored verdict. A newer release may have stored one that is unknown here."""
+    return MemberVerdict(verdict).label if verdict in tuple(MemberVerdict) else verdict
+
+
+def _markdown_item(text: str) -> str:
+    """Return a hint as a list item, with its commands in code blocks."""
+    blocks = []
+    for is_command, parts in groupby(hint_parts(text), key=lambda part: isinstance(part, ShellCommand)):
+        lines = [part.text if isinstance(part, ShellCommand) else part for part in parts]
+        blocks += ["```sh", *lines, "```"] if is_command else lines
+    return "- " + "\n  ".join(blocks)
 
 
 def report_markdown(report: RecoveryReport) -> str:
     """Return the report as a page for people."""
     sections = [
-        f"# Recovery {report.recovery_id} of {report.cluster}",
+        f"# Recovery {report.recovery_id} of cluster {report.cluster}",
         _summary(report),
-        "## Phases\n\n| phase | seconds |\n| --- | ---: |\n"
+        "## Phases\n\n| Phase | Seconds |\n| --- | ---: |\n"
         + "\n".join(f"| {phase.title} | {phase.seconds:.1f} |" for phase in report.phases),
         _table("## Verification", report.verification),
         _table("## Kubernetes", report.kubernetes),
         _table("## Safety snapshot of the discarded data", report.safety_snapshot),
-        _table("## Fresh snapshot", report.snapshot),
-        _table("## Old data, set aside and kept", dict(report.set_aside)),
+        _table("## Snapshot after the recovery", report.snapshot),
+        _table("## Old data directories (moved aside)", dict(report.set_aside)),
         _table("## Safety copies", dict(report.safety_copies)),
         "\n".join(
-            ["## Still to be done by a person\n", *(f"- {line}" for line in report.afterwards)]
-            if report.afterwards
-            else []
+            ["## Remaining manual steps\n", *map(_markdown_item, report.afterwards)] if report.afterwards else []
         ),
-        "## Timeline\n\n| time (UTC) | what | step | seconds | detail |\n| --- | --- | --- | ---: | --- |\n"
+        "## Timeline\n\n| Time (UTC) | Event | Step | Seconds | Detail |\n| --- | --- | --- | ---: | --- |\n"
         + "\n".join(_timeline_row(entry) for entry in report.timeline),
     ]
     return "\n\n".join(section for section in sections if section) + "\n"
@@ -331,20 +396,19 @@ def _summary(report: RecoveryReport) -> str:
     seconds = f"{report.recovery_seconds:.1f} s" if report.recovery_seconds is not None else "not verified"
     ids = kubernetes = ""
     if report.kubernetes_seconds is not None:
-        kubernetes = f"- Until Kubernetes worked: {report.kubernetes_seconds:.1f} s\n"
+        kubernetes = f"- Time until a new pod ran: {report.kubernetes_seconds:.1f} s\n"
     if report.expected is not None:
         members = ", ".join(f"{member.name} {member.id}" for member in report.expected.members)
-        ids = f"- New cluster id: {report.expected.cluster_id} ({members})\n"
+        ids = f"- New cluster ID: {report.expected.cluster_id} (members: {members})\n"
     ended = f" at {moment(report.ended_at)}" if report.ended_at is not None else ""
-    out = f"; not back yet: {', '.join(report.still_out)}" if report.still_out else ""
+    out = f" (not yet recovered: {', '.join(report.still_out)})" if report.still_out else ""
     return (
-        f"- State: {report.state}{ended}{out}\n- Way: {report.way} {report.target}".rstrip() + "\n"
-        f"- Time to recovery, from the confirmation to the verification: {seconds}\n"
-        f"{kubernetes}"
-        f"- Loss, as planned: {report.planned_loss.text}\n"
-        f"- Loss, as found: {found_loss(report) or 'not known'}\n"
-        f"{ids}"
-        f"- Plan: {report.plan_digest}, made by {report.made_by}"
+        f"- State: {report.state.replace('under-way', 'in progress')}{ended}{out}\n- Method: {report.way} "
+        f"{report.target}"
+    ).rstrip() + (
+        f"\n- Recovery time (from confirmation to verification): {seconds}\n{kubernetes}- Expected data loss: "
+        f"{report.planned_loss.text}\n- Measured data loss: {found_loss(report) or 'unknown'}\n{ids}- Plan: "
+        f"{report.plan_digest}, created by {report.made_by}"
     )
 
 
@@ -381,20 +445,33 @@ def afterwards(
     found = _after_new_cluster(assessment, new) if new is not None else []
     if new is not None and not is_talos and not knows_store:
         found.append(
-            "The store could not be asked when this was planned. If it does not know the new cluster id afterwards, "
-            f"say so once: etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"
+            hint(
+                "The store was unavailable when this plan was created. If the store does not have the new cluster "
+                "ID after the recovery, register it once:",
+                ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
+            )
         )
     if is_restore and _stores_kubernetes(assessment):
         found.append(_OWN_RELEASE)
     if leaves_data:
         found.append(
-            f"The old data lies beside the new as …{aside_name(recovery_id)}. Remove it when all has gone well for some days."
+            f"The old data is kept next to the new data, with the suffix .{aside_name(recovery_id)}. Delete it after "
+            "the cluster has been stable for a few days."
         )
     if any(m.cause is Cause.NO_SPACE for m in assessment.members):
         found.append(
-            "Find out what filled the database, and raise --quota-backend-bytes if it is simply too small: etcd-dr health"
+            hint(
+                "Find out what filled the database. If the quota is too small, increase --quota-backend-bytes. To "
+                "see the database size, run:",
+                ShellCommand("etcd-dr health"),
+            )
         )
-    found.append(f"See that everything is well: etcd-dr {'doctor' if is_talos else 'health'} --cluster {cluster}")
+    found.append(
+        hint(
+            "Check that the cluster is healthy:",
+            ShellCommand(f"etcd-dr {'doctor' if is_talos else 'health'} --cluster {cluster}"),
+        )
+    )
     return tuple(found)
 
 
@@ -418,30 +495,34 @@ def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
         found = list(_KUBERNETES if has_writers else _OTHER_CLIENTS)
     if not new.bump_revision:
         found.insert(
-            0, "Revisions were not bumped, as --no-bump asks: restart every client, because they are used twice."
+            0,
+            "Restart every etcd client. The revision was not bumped (--no-bump), so the cluster reuses revision "
+            "numbers that clients have already seen.",
         )
     lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
     # A member without a name never started: there is none to keep stopped, and its address may have been a slip.
-    nameless = tuple(f"{m.name}: " for m in assessment.members if m.id is not None and m.name == id_text(m.id))
+    nameless = {m.name for m in assessment.members if m.id is not None and m.name == id_text(m.id)}
     elsewhere = {m.name for m in assessment.members if not m.node}
     left_out: dict[tuple[str, str], list[str]] = {}
-    for sentence in new.planned.left_out:
-        name, _, reason = sentence.partition(": ")
-        if not sentence.startswith(nameless):
-            advice = "" if is_talos else f". {_MAY_SERVE if name in elsewhere else _COMES_BACK}"
-            left_out.setdefault((reason, advice), []).append(name)
+    for name, reason in new.planned.excluded.items():
+        if name not in nameless:
+            advice = _MAY_SERVE if name in elsewhere else _COMES_BACK
+            left_out.setdefault((reason, "" if is_talos else advice), []).append(name)
     found += [
-        f"Not part of the new cluster: {', '.join(names)}: {reason}{advice}"
+        hint(f"Excluded from the new cluster: {', '.join(names)} ({reason}).", advice)
         for (reason, advice), names in left_out.items()
     ]
     if is_talos:
         if lost:
             found.append(
-                f"Should {lost} come back, and not as part of another cluster that serves: wipe it before it sees the network. Its data could make it part of the new cluster: "
-                f"{wipe_etcd('NODE', labels_anywhere(assessment))}"
+                hint(
+                    f"If {lost} comes back, its old data could let it join the new cluster.",
+                    "Unless the node belongs to another running cluster, wipe it before it can reach the other nodes:",
+                    ShellCommand(wipe_etcd("NODE", labels_anywhere(assessment))),
+                )
             )
         found.append(
-            "What was copied off the nodes before the wipe lies in the recovery's directory on this machine, in copies; "
-            "remove it when you are sure."
+            "The data that was copied from the nodes before the wipe is on this machine, in the `copies` "
+            "subdirectory of the recovery directory. Delete it when you no longer need it."
         )
     return found

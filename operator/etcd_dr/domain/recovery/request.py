@@ -32,11 +32,12 @@ from etcd_dr.domain.recovery.report import RecoveryReport, found_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus, WatchedRecovery, WatchedState
 from etcd_dr.domain.requests import Condition, Request, RequestPhase, RequestStatus, reason_of
 from etcd_dr.errors import Failure
+from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
 
 _PLAN_LIFE = timedelta(hours=1)
 """What a plan loses was counted when it was made, and grows while a cluster serves."""
 _OF_ONE_OPTION = ("way", "member", "volume", "snapshot", "at", "revision", "rollBack")
-_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+(?![\w-]| --)")
+_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
 
 
 class _Fields(BaseModel):
@@ -66,7 +67,7 @@ class PlanWords(_Fields):
     @classmethod
     def _is_way(cls, text: str | None) -> str | None:
         if text is not None and text not in tuple(Way):
-            raise ValueError(f"it is one of: {', '.join(way for way in Way if way is not Way.NOTHING)}")
+            raise ValueError(f"must be one of: {', '.join(way for way in Way if way is not Way.NOTHING)}")
         return text
 
 
@@ -214,10 +215,14 @@ def why_outdated(request: Request, plan: Plan | None, *, now: datetime) -> str:
     """Return why an approved plan, as it was kept, is not begun any more; empty: the last look decides."""
     spec, seen = spec_of(request), answer_of(request).observed_spec
     if plan is None or str(plan.digest) != seen.approved:
-        return "the state directory does not have the plan that was approved"
+        return "the approved plan is missing from the state directory"
     if (spec.choice, spec.approved) != (seen.choice, seen.approved):
-        return "the spec was changed since the approval"
-    return "the plan is over an hour old, and may lose more than it says" if now - plan.made_at > _PLAN_LIFE else ""
+        return "the spec was changed after the plan was approved"
+    return (
+        "the plan is more than an hour old, so the data loss may be greater than it states"
+        if now - plan.made_at > _PLAN_LIFE
+        else ""
+    )
 
 
 def needs_word(entries: Sequence[JournalEntry]) -> JournalEntry | None:
@@ -242,7 +247,7 @@ def _choosing(request: Request, candidate: Candidate) -> str:
     said = spec_of(request).model_dump(exclude_defaults=True)
     words: dict[str, Any] = {key: None for key in _OF_ONE_OPTION if key in said}
     for flag, *values in map(shlex.split, candidate.command.split(" --")[1:]):
-        name = flag.removeprefix("at-").replace("-", "_")
+        name = "way" if flag == "method" else flag.removeprefix("at-").replace("-", "_")
         if name in PlanWords.model_fields:
             key, default = to_camel(name), PlanWords.model_fields[name].default
             if default == ():
@@ -284,8 +289,8 @@ def assessed(request: Request, found: Assessment, candidates: Sequence[Candidate
 def planned(plan: Plan) -> dict[str, object]:
     """Return the fields of an answer that show a plan."""
     chosen = plan.chosen
-    given_up = (f"given up: {line}" for line in (chosen.given_up.lines if chosen.given_up else ()))
-    trusted = (f"no trusted signer vouches for {each}" for each in plan.trusted_unsigned)
+    given_up = (f"discarded changes: {line}" for line in (chosen.given_up.lines if chosen.given_up else ()))
+    trusted = (f"snapshot {each} has no trusted signature" for each in plan.trusted_unsigned)
     shown = ShownPlan(
         digest=str(plan.digest),
         recovery_id=plan.recovery_id,
@@ -309,7 +314,10 @@ def progressed(plan: Plan, entries: Sequence[JournalEntry]) -> dict[str, object]
 
 def reported(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bool) -> ShownReport:
     found = report.verification if is_finished else {}
-    verified = f"HashKV {found.get('hash')} on {found.get('members')} members at revision {found.get('revision')}"
+    verified = (
+        f"HashKV {found.get('hash')} on {found.get('members')} "
+        f"{'member' if found.get('members') == 1 else 'members'} at revision {found.get('revision')}"
+    )
     return ShownReport(
         seconds=report.recovery_seconds,
         lost=(found_loss(report) or report.planned_loss.text) if is_finished else "",
@@ -324,12 +332,20 @@ def reported(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bo
 def awaiting_approval(request: Request, answer: RecoveryAnswer, *, is_new: bool) -> RequestStatus:
     """Return the status that offers the answer's plan, and says why `spec.approved` does not approve it."""
     said, digest = spec_of(request).approved, answer.plan.digest if answer.plan else ""
-    reason, message = "NotApproved", "nothing is changed until spec.approved is status.plan.digest"
+    reason, message = "NotApproved", "the recovery does not start until spec.approved matches status.plan.digest"
     if said and is_new:
-        reason, message = "ApprovedBeforePlan", f"spec.approved was there before this plan was made, and {message}"
+        reason, message = (
+            "ApprovedBeforePlan",
+            (
+                "spec.approved was set before this plan was created, so it does not approve the plan. Set it to "
+                "status.plan.digest"
+            ),
+        )
     elif said:
-        reason, message = "OtherDigest", f"spec.approved is {said}, and this plan's whole digest is {digest}"
-    approve = f"Read status.plan, and approve it: {patch_command(request, {'approved': digest})}"
+        reason, message = "OtherDigest", f"spec.approved is {said}, but the full digest of this plan is {digest}"
+    approve = hint(
+        "Review status.plan, then approve the plan:", ShellCommand(patch_command(request, {"approved": digest}))
+    )
     answer = answer.having_seen(approved=said).but(next_step=approve)
     approval = Condition("Approved", holds=False, reason=reason, message=message)
     return recovery_status(RequestPhase.AWAITING_APPROVAL, answer, approval=approval)
@@ -337,8 +353,8 @@ def awaiting_approval(request: Request, answer: RecoveryAnswer, *, is_new: bool)
 
 def blocked(request: Request, answer: RecoveryAnswer, failure: Failure) -> RequestStatus:
     """Return the status of a request that has no plan, and of which nothing was begun."""
-    again = f"Look again: {_retry_command(request)}"
-    answer = answer.but(plan=None, steps=(), progress="", next_step="\n".join(filter(None, (failure.next_step, again))))
+    again = hint("To run the assessment again, run:", ShellCommand(_retry_command(request)))
+    answer = answer.but(plan=None, steps=(), progress="", next_step=hint(failure.next_step, again))
     return recovery_status(RequestPhase.BLOCKED, answer, failure=replace(failure, next_step=""))
 
 
@@ -346,21 +362,36 @@ def stopped(request: Request, answer: RecoveryAnswer, failure: Failure) -> Reque
     """Return the status of a recovery that was begun, and does not go on without a word."""
     retry, abort = _retry_command(request), patch_command(request, {"abort": True})
     is_aborting = answer.observed_spec.abort
-    told = _COMMAND.sub(lambda found: abort if found[1] == "abort" and not is_aborting else retry, failure.next_step)
-    if retry not in told:
-        told = f"{told}\nGo on with: {retry}" + ("" if is_aborting else f"\nOr abort it with: {abort}")
-    answer = answer.having_seen(retry=spec_of(request).retry).but(next_step=told.strip())
+
+    def as_patch(part: str | ShellCommand) -> str | ShellCommand:
+        match = _COMMAND.fullmatch(part.text) if isinstance(part, ShellCommand) else None
+        if match is None:
+            return part
+        return ShellCommand(abort if match[1] == "abort" and not is_aborting else retry)
+
+    told = hint(*map(as_patch, hint_parts(failure.next_step)))
+    if retry not in hint_commands(told):
+        told = hint(told, "To continue, run:", ShellCommand(retry))
+        if not is_aborting:
+            told = hint(told, "To abort the recovery instead, run:", ShellCommand(abort))
+    answer = answer.having_seen(retry=spec_of(request).retry).but(next_step=told)
     status = recovery_status(RequestPhase.FAILED, answer, failure=replace(failure, next_step=""))
     return replace(status, claimed_by=request.claimed_by, started_at=request.started_at)
 
 
 def not_in_pods(cluster: str, *, at: datetime) -> RequestStatus:
     """Return the refusal of a cluster whose etcd may be the one that this very API needs."""
-    message = f"{cluster} is not an etcd in pods (control_plane.platform: pods), and this API may depend on it"
+    message = (
+        f"cluster {cluster} does not run in pods (control_plane.platform is not pods), and this Kubernetes API "
+        "server may depend on it"
+    )
     failure = Failure(
         "request.refused",
         message,
-        f"Recover it from a machine that needs no Kubernetes API: etcd-dr recover run --cluster {cluster}",
+        hint(
+            "Run the recovery from a machine that does not depend on the Kubernetes API:",
+            ShellCommand(f"etcd-dr recover run --cluster {cluster}"),
+        ),
     )
     conditions = (
         Condition("Accepted", holds=False, reason="NotInPods", message=message),
@@ -380,15 +411,17 @@ def recovery_status(
 def _conditions(
     phase: RequestPhase, answer: RecoveryAnswer, failure: Failure | None, approval: Condition | None
 ) -> Iterator[Condition]:
-    plan, stands = answer.plan, f"its phase is {phase.value}"
+    plan, stands = answer.plan, f"the recovery is in phase {phase.value}"
     reason, message = (reason_of(failure.code), failure.message) if failure else (phase.value, stands)
-    yield Condition("Accepted", holds=True, reason="Admitted", message="its etcd runs in pods")
+    yield Condition("Accepted", holds=True, reason="Admitted", message="the etcd cluster runs in pods")
     if plan is None:
         yield Condition("Planned", holds=False, reason=reason, message=message)
     else:
-        told = f"{plan.summary}; loses: {plan.loses}"
+        told = f"{plan.summary}. Data loss: {plan.loses}"
         yield Condition("Planned", holds=True, reason=reason_of(plan.way), message=told)
-        yield approval or Condition("Approved", holds=True, reason="Approved", message=f"plan {plan.digest}")
+        yield approval or Condition(
+            "Approved", holds=True, reason="Approved", message=f"plan {plan.digest} is approved"
+        )
     yield Condition("Recovered", holds=phase is RequestPhase.COMPLETED, reason=phase.value, message=stands)
     has_failed = phase is RequestPhase.FAILED
     yield Condition("Failed", has_failed, *((reason, message) if has_failed else (phase.value, stands)))

@@ -47,10 +47,11 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     Setback,
 )
+from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.snapshots.catalogue import Snapshot
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN, lacks_its_data
-from etcd_dr.domain.text import count
 from etcd_dr.domain.watched.files import clusters_in
+from etcd_dr.hints import ShellCommand, hint
 
 # What a recovery placed and gave up again ends in "-abandoned", and is no data of before.
 _BY_RECOVERY = re.compile(r"\.etcd-dr-((\d{8}T\d{6}Z)-\w+)$")
@@ -79,7 +80,7 @@ def find_setback(gathered: Gathered, found: Assessment) -> Setback | None:
     logged = highest_moment(gathered.log.value, snapshots=gathered.snapshots, bases=same, now=gathered.at)
     # What is stopped may have its last changes in its own log only, and brings them back when it is started.
     if is_held and logged is not None and (revision := logged.revision or 0) > at:
-        stored, named = f"the log of changes until {time_document(logged.at)}", f"--at {time_document(logged.at)}"
+        stored, named = f"the change log up to {time_document(logged.at)}", f"--at {time_document(logged.at)}"
         return _behind_the_store(leading, stored, revision, named, found=found)
     behind = [m for m in able if m.revision is not None and 2 * m.revision < at]
     # No lag is half of all that was ever written. What one applied, a majority has logged.
@@ -103,16 +104,20 @@ def _behind_the_store(
 ) -> Setback:
     """Return the setback of a cluster that lacks the data in `stored`. `flags` select the newest restore point."""
     advice = (
-        "If a member still has the earlier data, stop etcd on the other members, move their data aside, and plan again"
+        "If a member still has the earlier data, stop etcd on the other members and move their data aside. Then "
+        "create a new plan."
     )
     if platform_named(found.platform).makes_members_anew:
-        advice = "If a member or a Released volume still has the earlier data, choose the method that uses it"
+        advice = (
+            "If a member or a Released volume still has the earlier data, choose the recovery method that uses that "
+            "data."
+        )
     return Setback(
-        f"the cluster is at revision {leading.revision} and lacks the data in {stored} (revision {revision}). It was "
-        "bootstrapped again on empty disks, or restored by other means",
-        lost=f"all earlier data that the cluster now lacks, including the data in {stored} (revision {revision})",
+        f"the cluster is at revision {leading.revision} and is missing the data in {stored} (revision {revision})",
+        lost=f"all earlier data that is now missing from the cluster, including the data in {stored} (revision "
+        f"{revision})",
         new_revisions=_written_since_start(leading),
-        advice=advice,
+        advice=hint("The cluster was bootstrapped again with empty data, or restored outside etcd-dr.", advice),
         command=f"etcd-dr recover plan --roll-back {flags}",
     )
 
@@ -120,13 +125,16 @@ def _behind_the_store(
 def _behind_a_member(leading: MemberAssessment, behind: Sequence[MemberAssessment]) -> Setback:
     revisions = ", ".join(f"{member.name}: {member.revision}" for member in behind)
     return Setback(
-        f"{leading.name} is at revision {leading.revision}, and a majority is far behind it ({revisions}). Those members "
-        "were bootstrapped again on empty disks, or restored by other means. If they are started, they continue without "
-        f"the data on {leading.name}",
+        f"a majority of the members ({revisions}) are missing data that {leading.name} has (revision "
+        f"{leading.revision})",
         lost=f"all data that only {leading.name} has (revision {leading.revision})",
         new_revisions=max(map(_written_since_start, behind)),
-        advice=f"To keep that data, stop etcd on {', '.join(member.name for member in behind)}, move their data aside, "
-        "and plan again",
+        advice=hint(
+            "Those members were bootstrapped again with empty data, or restored outside etcd-dr.",
+            f"If you start them, the cluster continues without the data on {leading.name}.",
+            f"To keep that data, stop etcd on {', '.join(member.name for member in behind)} and move their data "
+            "aside. Then create a new plan.",
+        ),
     )
 
 
@@ -147,7 +155,10 @@ def find_other_history(gathered: Gathered, found: Assessment) -> str:
     sources = [m for m in found.members if m.can_be_source and m.revision is not None]
     begun = gathered.catalogue.value.new_beginning if gathered.catalogue.value is not None else None
     if begun is not None and sources:
-        return f"{begun.words}. {sources[0].name} may have the data of either, at revision {sources[0].revision}"
+        return hint(
+            begun.words,
+            f"The data on {sources[0].name} (revision {sources[0].revision}) may be from before or after that event.",
+        )
     for member in sources:
         is_raised = found.revisions_between(member.revision, stored) is None
         if (member.revision or 0) < stored and not is_raised and (apart := _apart(member, ours[-1], stored)):
@@ -158,10 +169,12 @@ def find_other_history(gathered: Gathered, found: Assessment) -> str:
     left = max([latest.revision or 0, *(m.revision or 0 for m in sources)])
     if (most.revision or 0) <= left:
         return ""
-    return (
-        f"the log of changes has two histories: one until {time_document(most.at)}, at revision {most.revision}, and a later one that "
-        f"is at {left} only, because a snapshot was restored by other means. To go back to the first: etcd-dr recover plan --at "
-        f"{time_document(most.at)}"
+    return hint(
+        "the change log contains two cluster histories, because a snapshot was restored outside etcd-dr",
+        f"The earlier history ends at {time_document(most.at)}, at revision {most.revision}. The later history has "
+        f"only reached revision {left}.",
+        "To restore the earlier history, run:",
+        ShellCommand(f"etcd-dr recover plan --at {time_document(most.at)}"),
     )
 
 
@@ -180,11 +193,13 @@ def _apart(member: MemberAssessment, snapshot: Snapshot, stored: int) -> str:
     if 0 <= more_revisions <= more_entries:
         return ""
     written_at = member.written_at
-    last = f", last written {time_document(written_at)}" if written_at is not None else ""
-    return (
-        f"{member.name} is of another history than the store, so revisions do not tell which of the two is newer: it is at revision "
-        f"{member.revision} after {count(entries, 'entry', 'entries')} of its log{last}; snapshot {snapshot.id} was at "
-        f"{taken.revision} after {taken.consistent_index}, and the store goes up to {stored}. A snapshot was restored by other means"
+    last = f", last write at {time_document(written_at)}" if written_at is not None else ""
+    return hint(
+        f"cannot determine whether {member.name} or the store has the newer data",
+        "A snapshot was restored outside etcd-dr, so their revisions belong to different cluster histories.",
+        f"Member {member.name} is at revision {member.revision} (applied index {entries}{last}).",
+        f"Snapshot {snapshot.id} is at revision {taken.revision} (applied index {taken.consistent_index}). The "
+        f"highest revision in the store is {stored}.",
     )
 
 
@@ -196,12 +211,16 @@ def find_cluster_beside_its_data(found: Assessment) -> Setback | None:
     moved = [(m, m.data) for m in found.members if m.data is not None and m.data.moved_by_people]
     if not moved or max(revisions, default=UNWRITTEN + 1) > UNWRITTEN:
         return None
-    back = "; ".join(f"on {member.node}: {_put_back(data)}" for member, data in moved)
+    back = [_put_back(member.node, data) for member, data in moved]
     return Setback(
-        "nothing was ever written to this cluster, and data of members was moved away from where etcd looks for it: it may "
-        "have begun anew without that",
-        advice=f"To have it back, stop etcd on all nodes, put it back, and look again ({back})",
-        lost=f"what lies in {', '.join(path for _, data in moved for path in data.moved_by_people)}",
+        "the cluster is empty, and member data was moved out of the data directory",
+        advice=hint(
+            "The cluster may have been bootstrapped again without that data.",
+            "To recover the data, stop etcd on all nodes and move the data back.",
+            *back,
+            "Then run the assessment again.",
+        ),
+        lost=f"all data in {', '.join(path for _, data in moved for path in data.moved_by_people)}",
         new_revisions=0,
     )
 
@@ -209,40 +228,55 @@ def find_cluster_beside_its_data(found: Assessment) -> Setback | None:
 def why_look_again(found: Assessment) -> str:
     """Return how hidden data is brought to light before a new cluster is made; empty: there is none."""
     is_needed = found.quorum in (QuorumStatus.LOST_FOR_GOOD, QuorumStatus.CANNOT_TELL)
-    return "; ".join(_ways_to_look_again(found)) if is_needed else ""
+    return combine_problems(_ways_to_look_again(found)) if is_needed else ""
 
 
 def _ways_to_look_again(found: Assessment) -> Iterator[str]:
     wiped = [(m, m.data) for m in found.members if m.verdict is MemberVerdict.WIPED and m.data is not None]
-    if back := [f"on {m.node}: {_put_back(data)}" for m, data in wiped if data.moved_by_people]:
+    if back := [_put_back(m.node, data) for m, data in wiped if data.moved_by_people]:
         yield (
-            "data of members was moved away from where etcd looks for it. If that was done after they had stopped, it is the "
-            f"newest there is: stop etcd there, put it back, and look again ({'; '.join(back)}). If it is an old copy, go on "
-            "without it: etcd-dr recover plan --way restore, or --way rebuild"
+            hint(
+                "member data was moved out of the data directory",
+                "If the data was moved after the members had stopped, it is the newest copy. In that case, stop "
+                "etcd on those nodes and move the data back.",
+                *back,
+                "Then run the assessment again.",
+                "If the moved data is an old copy, continue without it by running one of these commands:",
+                ShellCommand("etcd-dr recover plan --method restore"),
+                ShellCommand("etcd-dr recover plan --method rebuild"),
+            )
         )
     aside = [match for _, data in wiped for path in data.set_aside if (match := _BY_RECOVERY.search(path))]
     if last := max(aside, key=lambda match: match[2], default=None):
         moved_at = datetime.strptime(last[2], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
         if found.last_alive_at is None or found.last_alive_at <= moved_at:
             yield (
-                f"recovery {last[1]} moved the data of members aside, and nothing shows that it came to its end. Go on with it: "
-                f"etcd-dr recover resume {last[1]}; or put the data back: etcd-dr recover abort {last[1]}"
+                hint(
+                    f"recovery {last[1]} moved member data aside and does not appear to have finished",
+                    "To continue that recovery, run:",
+                    ShellCommand(f"etcd-dr recover resume {last[1]}"),
+                    "To move the old data back instead, run:",
+                    ShellCommand(f"etcd-dr recover abort {last[1]}"),
+                )
             )
     if logs := [m for m in found.members if m.verdict is MemberVerdict.DOWN and has_only_its_log(m.data)]:
         yield (
-            f"the database of {', '.join(m.name for m in logs)} is gone, and the log is there, which may have everything: "
-            f"start etcd on {', '.join(m.node for m in logs)}, which makes a new database from it if it can, and look again"
+            hint(
+                f"the database is missing on {', '.join(m.name for m in logs)}, but the WAL may still contain all data",
+                f"Start etcd on {', '.join(m.node for m in logs)}, which tries to recreate the database from the "
+                "WAL. Then run the assessment again.",
+            )
         )
 
 
-def _put_back(data: DataState) -> str:
-    """Return the commands. What etcd has begun there since is moved away, not deleted."""
+def _put_back(node: str, data: DataState) -> str:
+    """Return a hint for moving the data back. What etcd has begun there since is moved away, not deleted."""
     moved, member = data.moved_by_people, f"{data.directory}/member"
     if len(moved) > 1:
-        return f"the one of {', '.join(moved)} that is its own becomes {member}"
+        return f"On {node}, find out which of {', '.join(moved)} belongs to this member, and move it to {member}."
     begun = "" if data.is_empty else f"mv -- {shlex.quote(member)} {shlex.quote(f'{member}.begun-anew')} && "
     made = "" if data.exists else f"mkdir -m 700 -- {shlex.quote(data.directory)} && "
-    return f"{made}{begun}mv -- {shlex.quote(moved[0])} {shlex.quote(member)}"
+    return hint(f"On {node}, run:", ShellCommand(f"{made}{begun}mv -- {shlex.quote(moved[0])} {shlex.quote(member)}"))
 
 
 def recorded_revision(gathered: Gathered, cluster_ids: Collection[int]) -> int:

@@ -39,6 +39,7 @@ from etcd_dr.domain.recovery.candidate import NO_TERMS, LogMoment, PlanOptions, 
 from etcd_dr.domain.recovery.losses import GivenUp
 from etcd_dr.domain.recovery.new_cluster import NewMembers
 from etcd_dr.domain.recovery.plan import SourceChoice
+from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.signatures import Standing
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot
 from etcd_dr.domain.snapshots.manifest import Manifest
@@ -54,12 +55,13 @@ from etcd_dr.domain.snapshots.selection import (
 from etcd_dr.domain.snapshots.tripwire import is_of_what_is_left
 from etcd_dr.domain.text import count, moment
 from etcd_dr.domain.watched.files import clusters_in
+from etcd_dr.hints import ShellCommand, hint
 
 _RECENT = 5
 _MOST_NAMED = 3
 _NOBODY_ASKED = (
-    "the snapshots are signed, and nobody is named here whose signatures count, so it may be anybody's: "
-    "name the key with --signer FILE"
+    "the snapshots are signed, but no trusted signer is configured, so this snapshot could be forged. Specify the "
+    "signer's public key with --signer FILE"
 )
 
 
@@ -177,11 +179,11 @@ def fit_versions(
         return VersionFit(server, note)
     taken = server_version(snapshot.manifest)
     if taken is None:
-        return VersionFit(server, note or "the snapshot does not say which etcd it is of")
+        return VersionFit(server, note or "the snapshot's etcd version is unknown")
     steps = (server.major - taken.major) * 100 + server.minor - taken.minor
     if steps == 0:
         return VersionFit(server, note)
-    difference = f"the snapshot is of etcd {minor_text(taken)}, the nodes run {server}"
+    difference = f"the snapshot is from etcd {minor_text(taken)}, but the nodes run etcd {server}"
     if 0 <= steps <= 1 or allow_other_minor:
         return VersionFit(server, difference)
     return VersionFit(server, note, Terms.flag("--other-minor", difference))
@@ -192,11 +194,11 @@ def tool_terms(tools: Sequence[EtcdVersion] | None, fit: VersionFit, *, must_bum
     if tools is None or choose_version(tools, fit.server, must_bump=must_bump) is not None:
         return NO_TERMS
     there = ", ".join(map(str, sorted(tools))) or "none"
-    ability = " that can raise revisions (from 3.4.27 and 3.5.10 on)" if must_bump else ""
-    tool = f"{restore_tool(fit.server)}{f' of etcd {fit.minor}' if fit.minor else ''}{ability}"
-    reason = f"there is no {tool} on this machine; found: {there}"
+    ability = " with revision bump support (3.4.27, 3.5.10 or later)" if must_bump else ""
+    tool = f"{restore_tool(fit.server)}{f' for etcd {fit.minor}' if fit.minor else ''}{ability}"
+    reason = f"cannot find {tool} on this machine (installed versions: {there})"
     if must_bump and choose_version(tools, fit.server, must_bump=False) is not None:
-        return Terms.flag("--no-bump", f"{reason}. With the old revisions every client must be restarted")
+        return Terms.flag("--no-bump", f"{reason}. Without a revision bump, you must restart every etcd client")
     return Terms(reason, hands=(get_programs(fit.server),))
 
 
@@ -206,7 +208,7 @@ def _servers(assessment: Assessment, planned: NewMembers) -> tuple[EtcdVersion |
     if not found:
         return EtcdVersion.parse(assessment.etcd_version or ""), ""
     minors = sorted({(v.major, v.minor) for v in found})
-    note = f"the nodes run different minors of etcd ({', '.join(map(str, found))})" if len(minors) > 1 else ""
+    note = f"the nodes run different minor versions of etcd ({', '.join(map(str, found))})" if len(minors) > 1 else ""
     return found[0], note
 
 
@@ -258,7 +260,7 @@ class SnapshotChoice:
         """What it is, for a sentence."""
         if self.moment is None or not self.moment.changes or self.logged is None:
             return f"snapshot {self.snapshot.id if self.snapshot else ''}"
-        return "the end of the log of changes" if self.logged.given_up is None else "the moment that was asked for"
+        return "the end of the change log" if self.logged.given_up is None else "the requested point in time"
 
 
 def moment_in_question(
@@ -302,15 +304,18 @@ def _with_log(choice: SnapshotChoice, logged: LogReading | None) -> SnapshotChoi
         return choice
     unread = logged.problem
     if logged.moment is None:
-        return replace(choice, reasons=(f"it is the snapshot alone: {unread}", *choice.reasons))
+        return replace(
+            choice, reasons=(f"only the snapshot is restored, without the change log: {unread}", *choice.reasons)
+        )
     # The log was read as far as an older snapshot only.
     if choice.revision is not None and logged.moment.revision < choice.revision:
         return replace(choice, reasons=(unread, *choice.reasons))
     told = (
-        f"the log of changes has {count(logged.moment.changes, 'change')} behind it, until {moment(logged.moment.at)}"
+        f"the change log adds {count(logged.moment.changes, 'change')} to the snapshot, up to "
+        f"{moment(logged.moment.at)}"
     )
-    alone = f"to restore the snapshot without them: --snapshot {logged.snapshot.id}"
-    reasons = [*([unread] if unread else []), *([f"{told}; {alone}"] if logged.moment.changes else [])]
+    alone = f"To restore only the snapshot, specify --snapshot {logged.snapshot.id}"
+    reasons = [*([unread] if unread else []), *([f"{told}. {alone}"] if logged.moment.changes else [])]
     return replace(choice, snapshot=logged.snapshot, logged=logged, reasons=(*reasons, *choice.reasons))
 
 
@@ -324,7 +329,7 @@ def _choose_snapshot(
             else select(catalogue, options.selector)
         )
         refusal = _refusal(selection.snapshot, known_cluster_ids, options, is_asked_for=True)
-        notes = ("it is the one that was asked for", *([selection.note] if selection.note else []))
+        notes = ("this is the restore point that you specified", *([selection.note] if selection.note else []))
         is_final = not refusal or selection.snapshot.is_damaged
         return SnapshotChoice(
             selection.snapshot, notes, Terms(refusal) if is_final else Terms.flag("--foreign-snapshot", refusal)
@@ -338,7 +343,7 @@ def _choose_snapshot(
             newer = passed_over(catalogue, after=snapshot)
             told = [*([newer] if newer else []), *([_NOBODY_ASKED] if catalogue.is_signed_unasked else [])]
             return SnapshotChoice(snapshot, (*_vanished(catalogue, snapshot), *told, *_name_first(skipped)))
-        skipped.append(f"{snapshot.id} is skipped: {refusal}")
+        skipped.append(f"skipped {snapshot.id}: {refusal}")
         if not snapshot.is_damaged:
             foreign = Terms.flag("--foreign-snapshot", refusal) if is_foreign(snapshot, known_cluster_ids) else NO_TERMS
             with_flags.append(SnapshotChoice(snapshot, (), Terms.flag(f"--snapshot {snapshot.id}", refusal) + foreign))
@@ -349,16 +354,28 @@ def _choose_snapshot(
         # None is proposed: the newest may be what somebody put there for this moment. A person names the one to trust.
         problem, next_step = nobody_vouches(catalogue)
         return SnapshotChoice(
-            None, (), Terms(f"{problem}. {next_step}. Or name one that you know: --snapshot ID --trust-unsigned ID")
+            None,
+            (),
+            Terms(
+                hint(
+                    problem,
+                    next_step,
+                    "To use a snapshot that you know is genuine, specify --snapshot ID --trust-unsigned ID.",
+                )
+            ),
         )
     if catalogue.hidden:
-        obstacle = "delete markers hide this cluster's snapshots. Restore them first: etcd-dr snapshot undelete"
+        obstacle = hint(
+            "the snapshots of this cluster are hidden by delete markers",
+            "Undelete the snapshots first:",
+            ShellCommand("etcd-dr snapshot undelete"),
+        )
         return SnapshotChoice(None, (), Terms(obstacle))
-    unreadable = [f"{entry.name} is skipped: {entry.reason}" for entry in catalogue.unreadable]
-    lost = [f"{each} vanished from it" for each in sorted(catalogue.lost_ids, reverse=True)]
-    why = "; ".join(_name_first([*skipped, *unreadable, *lost]))
+    unreadable = [f"skipped {entry.name}: {entry.reason}" for entry in catalogue.unreadable]
+    lost = [f"snapshot {each} has disappeared from the store" for each in sorted(catalogue.lost_ids, reverse=True)]
+    why = combine_problems(_name_first([*skipped, *unreadable, *lost]))
     return SnapshotChoice(
-        None, (), Terms(f"no proven snapshot of this cluster is in the store{f': {why}' if why else ''}")
+        None, (), Terms(f"the store has no verified snapshot of this cluster{f': {why}' if why else ''}")
     )
 
 
@@ -372,19 +389,25 @@ def _refusal(
     snapshot: Snapshot, known: tuple[int, ...], options: PlanOptions, *, is_asked_for: bool, is_mixed: bool = False
 ) -> str:
     if snapshot.is_damaged:
-        return f"it is damaged: {snapshot.damage}"
+        return f"the snapshot is damaged: {snapshot.damage}"
     if is_foreign(snapshot, known) and not options.foreign_snapshot:
         ours = ", ".join(id_text(value) for value in known)
-        return f"it is of etcd cluster {snapshot.manifest.source.cluster_id}, this one is {ours}"
+        return f"the snapshot is from etcd cluster {snapshot.manifest.source.cluster_id}, but this cluster is {ours}"
     if is_asked_for:
         return ""
     if not snapshot.is_proven:
-        return f"it is not proven; to prove it: etcd-dr snapshot verify {snapshot.id}"
+        return hint(
+            "the snapshot is not verified", "To verify it, run:", ShellCommand(f"etcd-dr snapshot verify {snapshot.id}")
+        )
     source, is_watched = snapshot.manifest.source, snapshot.manifest.watched is not None
     if source.cluster_id is not None or source.kind == "talos" or (is_watched and not is_mixed):
         return ""
-    why = "the watched backups are of several clusters" if is_watched else "it was imported and names no cluster"
-    return f"{why}; it is used where it is asked for by its id"
+    why = (
+        "the external backups are from several clusters"
+        if is_watched
+        else "the snapshot was imported and has no cluster ID"
+    )
+    return f"{why}, so it is used only if you specify its ID"
 
 
 def _vanished(catalogue: Catalogue, chosen: Snapshot) -> tuple[str, ...]:
@@ -399,13 +422,16 @@ def _vanished(catalogue: Catalogue, chosen: Snapshot) -> tuple[str, ...]:
     fall, good = max(held, key=lambda entry: entry[0].at)
     if not is_of_what_is_left(chosen, fall):
         return ()
-    lost = f"{fall.percent:.0f} % of all keys vanished at {fall.at:%Y-%m-%d %H:%M} UTC, and this one lacks them"
-    return (f"{lost}; if that was not meant, take the one that has them: --snapshot {good}",)
+    lost = (
+        f"{fall.percent:.0f}% of all keys were deleted at {fall.at:%Y-%m-%d %H:%M} UTC, and this snapshot does not "
+        "contain them"
+    )
+    return (f"{lost}. If the deletion was unintended, specify --snapshot {good}, which still contains them",)
 
 
 def _name_first(skipped: list[str]) -> tuple[str, ...]:
     more = len(skipped) - _MOST_NAMED
-    return (*skipped[:_MOST_NAMED], *([f"and {more} more are skipped"] if more > 0 else []))
+    return (*skipped[:_MOST_NAMED], *([f"skipped {count(more, 'more snapshot')}"] if more > 0 else []))
 
 
 @dataclass(frozen=True, slots=True)
@@ -424,37 +450,41 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
     found = [m for m in assessment.members if _may_serve(m)]
     unread = tuple(m for m in assessment.members if m not in found and _is_unread(m))
     if not found:
-        reason = "no member's data was seen that could be used"
+        reason = "no member with usable data was found"
         if unread:
-            ways = "; ".join(dict.fromkeys(map(_how_to_read, unread)))
-            reason = f"the data of {', '.join(m.name for m in unread)} could not be read: {ways}"
+            ways = dict.fromkeys(map(_how_to_read, unread))
+            reason = hint(f"cannot read the data of {', '.join(m.name for m in unread)}", *ways)
         return SurvivorChoice(None, terms=Terms(reason), unread=unread)
     knows_index = all(m.applied_index is not None for m in found)
     found.sort(key=lambda member: _order(member, knows_index=knows_index))
     asked_for = next((m for m in found if m.name == options.member), None)
     if options.member and asked_for is None:
         names = ", ".join(m.name for m in found)
-        return SurvivorChoice(None, terms=Terms(f"{options.member} is no survivor; there are: {names}"), unread=unread)
+        return SurvivorChoice(
+            None, terms=Terms(f"{options.member} has no usable data (members with usable data: {names})"), unread=unread
+        )
     best = asked_for or found[0]
-    reasons = [f"{best.name} has {_place(best)}; {m.name} has {_place(m)}" for m in found if m is not best]
+    reasons = [f"{best.name} ({_place(best)}) was chosen over {m.name} ({_place(m)})" for m in found if m is not best]
     if reasons and knows_index and asked_for is None:
-        reasons.append("the highest applied index counts, not the term: a majority had confirmed what was applied")
+        reasons.append(
+            "members are ranked by applied index, not by term, because every applied entry was committed by a majority"
+        )
     is_open = bool(assessment.dispute) and asked_for is None
-    terms = Terms.flag(f"--way rebuild --member {best.name}", assessment.dispute) if is_open else NO_TERMS
+    terms = Terms.flag(f"--method rebuild --member {best.name}", assessment.dispute) if is_open else NO_TERMS
     return SurvivorChoice(best, tuple(reasons), terms, unread)
 
 
 def unread_reasons(choice: SurvivorChoice) -> tuple[str, ...]:
     """Return what would make more of members whose data is there and could not be read."""
     return tuple(
-        f"{m.name} has data that could not be read: {_how_to_read(m)}, it may have more" for m in choice.unread
+        hint(f"{m.name} may have newer data, but its data cannot be read", _how_to_read(m)) for m in choice.unread
     )
 
 
 def _how_to_read(member: MemberAssessment) -> str:
     if member.data is not None and member.data.lives_in_process:
-        return f"do not stop etcd on {member.node}, and make the plan again"
-    return f"stop etcd on {member.node} and make the plan again"
+        return f"Do not stop etcd on {member.node}. Create the plan again."
+    return f"Stop etcd on {member.node}, then create the plan again."
 
 
 def _is_unread(member: MemberAssessment) -> bool:

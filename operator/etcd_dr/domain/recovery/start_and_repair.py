@@ -20,24 +20,30 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 
 from etcd_dr.domain.cluster import id_text, quorum_size
-from etcd_dr.domain.health.faults import FAULTS, ONLY_LOG, has_only_its_log
+from etcd_dr.domain.health.faults import FAULTS, has_only_its_log
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, cause_label
 from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, Terms, Way
 from etcd_dr.domain.recovery.estimates import Rates
 from etcd_dr.domain.recovery.histories import history_text
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.plan import WHY_NO_PAUSE, StepList, api_nodes
+from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.text import count
+from etcd_dr.hints import ShellCommand, hint
 
-WHY_FALSE_ALARM = "its hash equals the majority's: the alarm is a false one (etcd-io/etcd#18274)"
-WHY_SAVED_FIRST = "what was nearly lost is saved first"
-_WHY_NO_VOTE = "it has lost its data, and must not vote; it joins anew once the others serve"
+WHY_FALSE_ALARM = "the member's hash matches the majority, so the alarm is false (etcd-io/etcd#18274)"
+WHY_SAVED_FIRST = "the recovered data should be backed up immediately"
+_WHY_NO_VOTE = "this member has lost its data and must not vote. It can rejoin after the other members regain quorum"
 _START_DEADLINE_SECONDS = 180.0
 _ONLY_HISTORY = Loss(
-    seconds=0.0, revisions=0, keys=0, text="no data; only the history of keys, which clients may watch"
+    seconds=0.0,
+    revisions=0,
+    keys=0,
+    text="no current data. Compaction discards old revisions, which clients may still be watching",
 )
 
 
@@ -45,18 +51,18 @@ def nothing(assessment: Assessment) -> Candidate:
     """Return the option of leaving the cluster alone."""
     serves = assessment.is_held
     flaws = [
-        f"{m.name} is {m.verdict.value}" + (f" ({m.cause.value})" if m.cause else "")
+        f"{m.name} needs attention ({cause_label(m.cause) if m.cause else m.verdict.label})"
         for m in assessment.members
         if m.verdict not in (MemberVerdict.HEALTHY, MemberVerdict.LEARNER)
         or m.cause not in (Cause.NONE, Cause.LEARNER_BEHIND)
     ]
-    flaws += [f"the alarm {kind} is raised" for kind in assessment.alarms]
+    flaws += [f"the {kind} alarm is active" for kind in assessment.alarms]
     return Candidate(
         way=Way.NOTHING,
-        summary="leave it alone: the cluster serves",
+        summary="do nothing, because the cluster is available",
         reasons=(assessment.reason,),
         obstacle=assessment.two_clusters  # each of them may serve
-        or ("" if serves else assessment.blinded or f"the cluster does not serve: {assessment.reason}")
+        or ("" if serves else assessment.blinded or f"the cluster does not have quorum ({assessment.reason})")
         or assessment.dispute
         or "; ".join(flaws),
         loss=NO_LOSS,
@@ -71,19 +77,22 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
     by_hand = [m for m in assessment.members if m.verdict is MemberVerdict.SAID_INTACT]
     by_hand += [m for m in added if not m.node]
     terms = _start_terms(assessment, members, by_hand)
-    summary = "wait until the members find one another"
+    summary = "wait for the members to reconnect"
     if terms.needs:  # what it needs is a word about those that cannot be seen
         unseen = [m for m in assessment.voters if f"--intact {m.name}" in terms.needs]
-        summary = f"start {_names([*members, *by_hand, *unseen])}, if the data is there"
+        summary = f"start {_names([*members, *by_hand, *unseen])}, provided that the data is intact"
     elif members or by_hand:
         only_logs = [m for m in members if has_only_its_log(m.data)]
         known = [m for m in (*members, *by_hand) if m not in added and m not in only_logs]
         summaries = (
-            (known, f"start {_names(known)}: the data is there"),
-            (only_logs, f"start {_names(only_logs)}: {ONLY_LOG}"),
-            (added, f"start {_names(added)} for the first time, to join the others"),
+            (known, f"start {_names(known)} with the existing data"),
+            (
+                only_logs,
+                f"start {_names(only_logs)} so that etcd can try to recreate the missing database from the WAL",
+            ),
+            (added, f"start {_names(added)} for the first time to join the cluster"),
         )
-        summary = "; ".join(told for found, told in summaries if found)
+        summary = ", and ".join(told for found, told in summaries if found)
     start_etcd = platform_named(assessment.platform).start_etcd
     return Candidate(
         **terms.fields(),
@@ -94,13 +103,13 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
         loss=_ONLY_HISTORY if _is_full(assessment, members) else NO_LOSS,
         expected_seconds=rates.serve_seconds(keys=None),
         effects=(
-            *(NodeEffect(node=m.node, effect=f"etcd is stopped: {_WHY_NO_VOTE}") for m in _forgetful(assessment)),
+            *(NodeEffect(node=m.node, effect=f"stop etcd, because {_WHY_NO_VOTE}") for m in _forgetful(assessment)),
             *(NodeEffect(node=m.node, effect=_start_effect(assessment, m)) for m in members),
         ),
         manual_steps=tuple(
             _start_added(assessment, m, is_only_one=len(added) == 1)
             if m in added
-            else f"{m.node or m.name}: start etcd: {start_etcd}"
+            else hint(f"{m.node or m.name}: Start etcd:", ShellCommand(start_etcd))
             for m in by_hand
         ),
     )
@@ -108,19 +117,38 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
 
 def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_one: bool) -> str:
     """Return what a person does for a member that was added on a machine which nobody configured, and never started."""
-    turn = "" if is_only_one else ". Start no other one to join before this one has: each would wait for the other"
+    turn = (
+        ""
+        if is_only_one
+        else (
+            "Wait until this member has joined before you start another new member. Otherwise, they wait for each "
+            "other indefinitely."
+        )
+    )
     if assessment.is_held:
         remove = platform_named(assessment.platform).remove_member(id_text(member.id or 0))
-        if_mistyped = f"remove the member: {assessment.pasted(remove, member)}"
+        if_mistyped = hint(
+            "If the URL was mistyped and no such machine exists, remove the member:",
+            ShellCommand(assessment.pasted(remove, member)),
+        )
     else:
         voters = assessment.voters
         left = [m for m in voters if m is not member and not m.verdict.is_lost_for_good]
-        outcome = "a new cluster keeps the data" if len(left) < quorum_size(len(voters)) else "it is not waited for"
-        if_mistyped = f"say so, and {outcome}: etcd-dr recover plan --lost {member.name}"
-    return (
-        f"start etcd on the machine with {', '.join(member.peer_urls)}: it was added to the list and never started "
-        f"(--initial-cluster-state=existing, and these peer URLs){turn}. If no machine has that URL because it was mistyped, "
-        f"{if_mistyped}"
+        outcome = (
+            "The plan then rebuilds the cluster from the existing data"
+            if len(left) < quorum_size(len(voters))
+            else "The plan then does not wait for it"
+        )
+        if_mistyped = hint(
+            f"If the URL was mistyped and no such machine exists, declare the member lost. {outcome}:",
+            ShellCommand(f"etcd-dr recover plan --lost {member.name}"),
+        )
+    return hint(
+        f"Start etcd on the machine with peer URL {', '.join(member.peer_urls)}.",
+        "This member was added to the cluster but never started. Use that peer URL and "
+        "--initial-cluster-state=existing.",
+        turn,
+        if_mistyped,
     )
 
 
@@ -173,13 +201,14 @@ def _held_back(assessment: Assessment) -> list[MemberAssessment]:
 
 def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
     if member.verdict is MemberVerdict.NEVER_STARTED:
-        return "etcd is started for the first time, to join the others, and receives all data from them"
+        return "start etcd for the first time. The member joins the cluster and receives all data from it"
     if member.is_silent:
-        return (
-            "its process runs and does not answer; it is waited for. Alone it waits for a majority; if it hangs all the same, "
-            f"restart it by hand ({assessment.pasted(platform_named(assessment.platform).restart_etcd, member)})"
+        return hint(
+            "wait for etcd, which is running but not responding",
+            "It may be waiting for quorum. If it still hangs after the other members are up, restart it manually:",
+            ShellCommand(assessment.pasted(platform_named(assessment.platform).restart_etcd, member)),
         )
-    return "etcd is started; its data is not touched"
+    return "start etcd with its existing data"
 
 
 def _start_terms(
@@ -191,21 +220,24 @@ def _start_terms(
     silent = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
     unseen = [m for m in silent if m.node_state.value is None]
     # What keeps a member from being started although its node can be reached, such as a manifest that was moved.
-    not_as_it_is = "; ".join(
-        f"{m.node}: {state.problem or 'nothing says how etcd is started there'}. Put that right first, and look again"
+    not_as_it_is = combine_problems(
+        hint(
+            f"cannot start etcd on {m.node}: {state.problem or 'no etcd manifest or unit was found'}",
+            "Fix this problem, then run the assessment again.",
+        )
         for m in silent
         if (state := m.node_state.value) is not None
     )
     once_seen = Terms(
         needs=tuple(f"--intact {m.name}" for m in unseen),
-        because=(f"{_names(unseen)} cannot be seen: if the data is there, starting it loses nothing",),
+        because=(f"{_names(unseen)} cannot be inspected. If the data is intact, starting etcd loses no data",),
     )
     if assessment.is_held:
         if members or by_hand:
             return NO_TERMS
         down = [m for m in held_back if m.verdict is MemberVerdict.DOWN]
-        reason = f"{_names(down)} must not be started as it is: see what is to be removed first" if down else ""
-        return once_seen if unseen else Terms(not_as_it_is or reason or "nothing that is down has its data")
+        reason = f"{_names(down)} must be repaired before etcd is started (see the repair method)" if down else ""
+        return once_seen if unseen else Terms(not_as_it_is or reason or "there is no stopped member with usable data")
     answering = [m for m in assessment.answering if m not in held_back]
     could_vote = sum(m.is_voter for m in (*answering, *members, *by_hand))
     needed = quorum_size(len(assessment.voters))
@@ -216,7 +248,8 @@ def _start_terms(
     if not_as_it_is and could_vote + len(silent) >= needed:
         return Terms(not_as_it_is)
     return Terms(
-        f"with everything started that can be, {could_vote} of {len(assessment.voters)} voters would vote; {needed} are needed"
+        f"only {could_vote} of {count(len(assessment.voters), 'voting member')} would be running, but quorum "
+        f"requires {needed}"
     )
 
 
@@ -226,8 +259,8 @@ def repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
     yield from found or [
         Candidate(
             way=Way.REPAIR,
-            summary="remove what keeps members down",
-            obstacle="no cause was found that could be removed (certificate, disk, quota, manifest)",
+            summary="fix the problem that prevents members from running",
+            obstacle="no repairable problem was found (checked certificates, disk space, quota and manifests)",
             loss=NO_LOSS,
         )
     ]
@@ -236,21 +269,23 @@ def repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
 def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
     """Yield one option for each alarm that can be disarmed."""
     is_held, answering = assessment.is_held, assessment.answering
-    obstacle = "" if is_held else "an alarm can only be disarmed through the quorum, which is not held"
+    obstacle = "" if is_held else "disarming an alarm requires quorum"
     if "NOSPACE" in assessment.alarms:
         size = sum(m.database_bytes or 0 for m in answering)
         warnings = _probe_warnings(answering)
         yield Candidate(
             way=Way.REPAIR,
             target=Cause.NO_SPACE.value,
-            summary="make room: compact, defragment one member after the other, disarm the alarm NOSPACE",
-            reasons=("the database reached its quota, and every write is refused", *warnings),
+            summary="free database space: compact, defragment each member in turn, and disarm the NOSPACE alarm",
+            reasons=("the database has reached its quota, so etcd rejects all writes", *warnings),
             warnings=warnings,
             obstacle=obstacle,
             loss=_ONLY_HISTORY,
             expected_seconds=size / rates.defragment_bytes_per_second + rates.election_seconds,
             effects=tuple(
-                NodeEffect(node=m.node or m.name, effect=f"{m.name} answers nothing while it is defragmented")
+                NodeEffect(
+                    node=m.node or m.name, effect=f"defragment {m.name}, which does not respond during defragmentation"
+                )
                 for m in answering
             ),
         )
@@ -259,7 +294,7 @@ def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
         yield Candidate(
             way=Way.REPAIR,
             target=Cause.FALSE_CORRUPT.value,
-            summary="disarm the alarm CORRUPT: it is a false one",
+            summary="disarm the false CORRUPT alarm",
             reasons=tuple(m.evidence[-1] for m in accused),
             obstacle=obstacle or assessment.dispute,
             loss=NO_LOSS,
@@ -277,8 +312,8 @@ def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
         needed_seconds = cautious_defragmentation_seconds(member.database_bytes or 0)
         if allowed_seconds is not None and needed_seconds > allowed_seconds:
             warning = (
-                f"defragmenting {member.name} can take up to {needed_seconds} s, but the kubelet restarts it after its "
-                f"liveness probe has failed for {allowed_seconds} s. If that happens, raise the probe's "
+                f"defragmenting {member.name} can take up to {needed_seconds} s, but the kubelet restarts the member "
+                f"after its liveness probe has failed for {allowed_seconds} s. If that happens, increase the probe's "
                 "failureThreshold and resume the recovery"
             )
             return (warning,)
@@ -300,9 +335,9 @@ def _address_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate
         yield Candidate(
             way=Way.REPAIR,
             target=Cause.ADDRESS_CHANGED.value,
-            summary=f"tell all members the new address of {_names(moved)} (etcdctl member update)",
+            summary=f"update the peer URL of {_names(moved)} in the member list",
             reasons=tuple(member.evidence[-1] for member in moved),
-            obstacle="" if is_held else "the member list can only be changed through the quorum, which is not held",
+            obstacle="" if is_held else "updating the member list requires quorum",
             loss=NO_LOSS,
             expected_seconds=rates.election_seconds,
         )
@@ -313,19 +348,20 @@ def _repairs_by_hand(assessment: Assessment) -> Iterator[Candidate]:
     able, needed = sum(m.verdict.may_vote_again for m in voters), quorum_size(len(voters))
     obstacle = assessment.blinded
     if not obstacle and not assessment.is_held and able < needed:
-        obstacle = f"even then {able} of {len(voters)} voters would vote; {needed} are needed"
+        obstacle = (
+            f"only {able} of {count(len(voters), 'voting member')} would be running after the repair, but quorum "
+            f"requires {needed}"
+        )
     for cause in dict.fromkeys(m.cause for m in held_back):
         members = [m for m in held_back if m.cause is cause]
         yield Candidate(
             way=Way.REPAIR,
             target=cause.value,
-            summary=f"remove what is wrong with {_names(members)} ({cause.value}), then start what is down",
+            summary=f"repair {_names(members)} ({cause_label(cause)}), then start the stopped members",
             reasons=tuple(m.evidence[-1] for m in members if m.evidence),
             obstacle=obstacle,
             loss=NO_LOSS,
-            effects=tuple(
-                NodeEffect(node=m.node, effect="etcd is started again, where it is down") for m in members if m.node
-            ),
+            effects=tuple(NodeEffect(node=m.node, effect="start etcd if it is not running") for m in members if m.node),
             manual_steps=tuple(f"{m.node or m.name}: {_instruction(assessment, m)}" for m in members),
         )
 
@@ -335,11 +371,11 @@ def _instruction(assessment: Assessment, member: MemberAssessment) -> str:
     platform, launch = platform_named(assessment.platform), member.launch
     told = FAULTS[member.cause].by_hand.format(
         platform=platform,
-        place=launch.forces_new_cluster if launch else "its flags",
+        place=launch.forces_new_cluster if launch else "the etcd flags",
         directory=member.data.directory if member.data else "DATA_DIR",
     )
     is_reloaded = member.cause is Cause.FORCES_NEW_CLUSTER and platform.reload
-    return f"{told}; {platform.reload}" if is_reloaded else told
+    return hint(told, "Then reload the settings:", ShellCommand(platform.reload)) if is_reloaded else told
 
 
 def _names(members: Sequence[MemberAssessment]) -> str:
@@ -365,15 +401,20 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
     added = [m for m in started if m.verdict is MemberVerdict.NEVER_STARTED]
     for member in started:
         if member not in added:
-            why = f"its data is intact; {'what kept it down was removed' if cause else 'it was only not running'}"
-            waited_for = "its process runs and does not answer: it is waited for"
+            why = (
+                "the member's data is intact, and "
+                f"{'the cause of the failure has been fixed' if cause else 'etcd only needs to be started'}"
+            )
+            waited_for = "etcd is already running but not responding, so the recovery waits for it"
             plan.add(steps.StartEtcd, node=member.node, why=waited_for if member.is_silent else why)
     for before, member in zip((None, *added), added, strict=False):
         if before is not None:
             plan.add(steps.AwaitJoined, node=before.node)
         plan.begin_phase()
         joins = joined_members(assessment, member)
-        plan.add(steps.StartEtcd, node=member.node, joins=joins, why="it was added and never started")
+        plan.add(
+            steps.StartEtcd, node=member.node, joins=joins, why="the member was added to the cluster but never started"
+        )
     runs = (m for m in assessment.voters if m.verdict.answers or m.verdict is MemberVerdict.SAID_INTACT or m in started)
     serving = [m for m in runs if m.endpoint]
     await_members(plan, serving, deadline_seconds=_START_DEADLINE_SECONDS)

@@ -16,6 +16,7 @@ from enum import StrEnum
 
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.hints import ShellCommand, hint
 
 _MOST_DETAIL = 200
 _NEW_RUN = (EntryKind.BEGUN, EntryKind.RESUMED, EntryKind.ABORTING)
@@ -31,6 +32,7 @@ class StepStatus:
     state: str
     seconds: float | None = None
     detail: str = ""
+    kind: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,11 +88,11 @@ def _steps(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgres
     for step in plan.steps:
         entry = last.get(step.id)
         if entry is None:
-            found.append(StepStatus(step.id, step.title, step.node, "to-do"))
+            found.append(StepStatus(step.id, step.title, step.node, "to-do", kind=step.kind))
             continue
         is_ended = entry.kind in (EntryKind.FAILED, EntryKind.UNDONE)
         state = "done" if step.id in progress.done else entry.kind.value if is_ended else "open"
-        found.append(StepStatus(step.id, step.title, step.node, state, entry.seconds, entry.detail))
+        found.append(StepStatus(step.id, step.title, step.node, state, entry.seconds, entry.detail, step.kind))
     return tuple(found)
 
 
@@ -136,31 +138,43 @@ class WatchedRecovery:
     @property
     def summary(self) -> str:
         """Its state in one line, lowercase without a full stop."""
-        by = f" of {self.by}" if self.by else ""
-        named = f"recovery {self.recovery_id}{by}" if self.recovery_id else "the lock of a recovery"
+        by = f" (started by {self.by})" if self.by else ""
+        named = f"recovery {self.recovery_id}{by}" if self.recovery_id else "an unidentified recovery"
         under_way = (
-            f" {'is being aborted' if self.goes_back else 'is under way'}{f', step {self.step}' if self.step else ''}"
+            " "
+            f"{'is being aborted' if self.goes_back else 'is in progress'}{f' at step {self.step}' if self.step else ''}"
         )
         told = {
-            WatchedState.FAILED: f": step {self.step} failed: {self.detail}",
+            WatchedState.FAILED: f" failed at step {self.step}: {self.detail}",
             WatchedState.STOPPED: f" has stopped: {self.detail}",
-            WatchedState.LOCKED: " holds the lock, and is not under way",
+            WatchedState.LOCKED: " holds the recovery lock but is not running",
             WatchedState.DAMAGED: f" cannot be read: {self.detail}",
             WatchedState.RUNNING: under_way,
             WatchedState.ABORTING: under_way,
         }
-        return named + told.get(self.state, f" is {self.state.value}")
+        return named + told.get(self.state, " has finished" if self.state is WatchedState.FINISHED else " was aborted")
 
     @property
     def next_step(self) -> str:
         """What to do about it, with commands; empty where it is over."""
         status, resume, abort = (f"etcd-dr recover {verb} {self.recovery_id}" for verb in ("status", "resume", "abort"))
-        go_on = f"Finish that: {abort}" if self.goes_back else f"Resume it: {resume}\nOr roll it back: {abort}"
+        go_on = (
+            hint("Finish aborting the recovery:", ShellCommand(abort))
+            if self.goes_back
+            else hint(
+                "To resume the recovery, run:",
+                ShellCommand(resume),
+                "To roll it back instead, run:",
+                ShellCommand(abort),
+            )
+        )
         told = {
-            WatchedState.DAMAGED: f"See what there is: {status}".rstrip(),
-            WatchedState.LOCKED: f"Release it: {f'{resume} --take-over' if self.begun_at else abort}",
-            WatchedState.RUNNING: f"See how far it is: {status}",
-            WatchedState.ABORTING: f"See how far it is: {status}",
+            WatchedState.DAMAGED: hint("Check the recovery's records:", ShellCommand(status.rstrip())).rstrip(),
+            WatchedState.LOCKED: hint(
+                "Release the lock:", ShellCommand(f"{resume} --take-over" if self.begun_at else abort)
+            ),
+            WatchedState.RUNNING: hint("Check the progress:", ShellCommand(status)),
+            WatchedState.ABORTING: hint("Check the progress:", ShellCommand(status)),
             WatchedState.FAILED: go_on,
             WatchedState.STOPPED: go_on,
         }

@@ -16,12 +16,14 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from etcd_dr.domain.recovery.candidate import LogMoment
+from etcd_dr.domain.text import count
 
 _OF_ONE_KIND = Field(default=None, exclude_if=lambda value: value is None)
 _FITS_LOGIN = Field(
     default=False,
     exclude_if=lambda found: not found,  # so that plans of earlier versions keep their digests
-    description="etcd asks for a login: the configured user gets the configured password in what was fetched",
+    description="etcd authentication is enabled, so the configured user gets the configured password in the "
+    "downloaded data",
 )
 
 
@@ -46,9 +48,11 @@ class PlanStep(BaseModel):
     if TYPE_CHECKING:
         kind: str
 
-    id: str = Field(description="unique in the plan and in its order: `07-stop-etcd-cp1`")
+    id: str = Field(description="a unique ID that sorts in plan order, such as `07-stop-etcd-cp1`")
     phase: int
-    node: str = Field(default="", description="the configured node; empty: here, or the cluster as a whole")
+    node: str = Field(
+        default="", description="the configured node; empty if the step applies to this machine or the entire cluster"
+    )
     title: str
     why: str
     check: str
@@ -79,9 +83,12 @@ class Preflight(PlanStep):
     """Look again: rights, tools, room, and that the plan's facts still hold. Changes nothing."""
 
     kind: Literal["preflight"] = "preflight"
-    title: str = "look again before anything is touched"
-    why: str = "the plan is only as good as the facts it was made from"
-    check: str = "the facts still hold, every node can be logged in to, and there is room and the right tool"
+    title: str = "run preflight checks"
+    why: str = "the cluster may have changed since the plan was created"
+    check: str = (
+        "the cluster state matches the plan, every node accepts the login, and the required disk space and tools "
+        "are available"
+    )
     etcdutl_minor: str | None = None
     local_bytes_needed: int = 0
     node_bytes_needed: dict[str, int] = Field(default_factory=dict)
@@ -94,9 +101,12 @@ class FetchSnapshot(PlanStep):
     """
 
     kind: Literal["fetch-snapshot"] = "fetch-snapshot"
-    title: str = "fetch snapshot {snapshot_id} and prove it"
-    why: str = "it is downloaded and verified once, before any node is touched; every member is built from it"
-    check: str = "digests, trailer, every page, and the hash that its manifest names"
+    title: str = "download and verify snapshot {snapshot_id}"
+    why: str = "every member is built from this snapshot, so it is verified before any node is changed"
+    check: str = (
+        "the checksums, the trailing SHA-256 checksum and every database page are valid, and the hash matches the "
+        "manifest"
+    )
     snapshot_id: str
     moment: LogMoment | None = Field(default=None, exclude_if=lambda found: found is None)
     fits_login: bool = _FITS_LOGIN
@@ -107,34 +117,40 @@ class FetchSurvivor(PlanStep):
 
     named_after = "member"
     kind: Literal["fetch-survivor"] = "fetch-survivor"
-    title: str = "take the data of {member} here and prove it"
-    why: str = "the new cluster is built from what this survivor has applied ({source})"
-    check: str = "every page and record was read, and the digests are in the journal"
+    title: str = "download and verify the data of {member}"
+    why: str = "the new cluster is built from this member's data ({source})"
+    check: str = "every database page and record is readable, and the checksums are recorded in the journal"
     member: str
-    endpoint: str = Field(default="", description="the survivor's client URL; empty: its process is down")
+    endpoint: str = Field(
+        default="", description="the member's client URL; empty if its database file is copied from the node"
+    )
     fits_login: bool = _FITS_LOGIN
 
     def text_values(self) -> dict[str, Any]:
-        source = f"over its API at {self.endpoint}" if self.endpoint else "its database file, from its node"
+        source = f"a snapshot from {self.endpoint}" if self.endpoint else "the database file on its node"
         return super().text_values() | {"source": source}
 
 
 class BuildData(NodeStep):
     named_after = "member"
     kind: Literal["build-data"] = "build-data"
-    title: str = "build the data directory of {member} here"
-    why: str = "with the official etcdutl, for a new cluster{with_token}; its revision {change}"
-    check: str = "etcdutl ended well, and the directory names the expected member and cluster"
+    title: str = "build the data directory for {member} on this machine"
+    why: str = "the official etcdutl creates the data for a new cluster{with_token}. {change}"
+    check: str = "etcdutl succeeds, and the data directory has the expected member ID and cluster ID"
     member: str
     peer_urls: tuple[str, ...]
     initial_cluster: dict[str, tuple[str, ...]]
     token: str
-    bump_revision: int = Field(description="0: no bump, which only `--no-bump` allows")
+    bump_revision: int = Field(description="the size of the revision bump; 0 only with `--no-bump`")
     has_trailer: bool = True
 
     def text_values(self) -> dict[str, Any]:
-        change = f"moves up by {self.bump_revision}" if self.bump_revision else "stays, as --no-bump asks"
-        with_token = " with a token of its own" if self.token else ""  # Talos restores without one
+        change = (
+            f"The revision is bumped by {self.bump_revision}"
+            if self.bump_revision
+            else "The revision is not bumped (--no-bump)"
+        )
+        with_token = " with a new cluster token" if self.token else ""  # Talos restores without one
         return super().text_values() | {"change": change, "with_token": with_token}
 
 
@@ -142,50 +158,50 @@ class FenceWriters(NodeStep):
     """Stop what writes to etcd on this node, so that no client reads old state from a half-made cluster."""
 
     kind: Literal["fence-writers"] = "fence-writers"
-    title: str = "stop what writes to etcd on {node}"
-    why: str = "no client may read old state from a half-made cluster, or write to it"
-    check: str = "none of them runs, and none is started again"
-    undo: str = "those that ran before are started again"
+    title: str = "stop the etcd clients on {node}"
+    why: str = "clients must not read from or write to a partially recovered cluster"
+    check: str = "the clients are stopped and do not restart"
+    undo: str = "restart the clients that were running before"
 
 
 class LiftFence(NodeStep):
     kind: Literal["lift-fence"] = "lift-fence"
-    title: str = "start what was stopped on {node} again"
-    why: str = "etcd was verified"
-    check: str = "those that ran before the recovery run"
-    undo: str = "they are stopped again"
+    title: str = "restart the etcd clients on {node}"
+    why: str = "etcd has been verified"
+    check: str = "the clients that were running before the recovery are running again"
+    undo: str = "stop the clients again"
 
 
 class StopEtcd(NodeStep):
     kind: Literal["stop-etcd"] = "stop-etcd"
     title: str = "stop etcd on {node}"
-    check: str = "its process is gone and stays away"
-    undo: str = "etcd is started as it was before, if it ran"
+    check: str = "the etcd process has exited and does not restart"
+    undo: str = "restart etcd with its previous settings if it was running"
 
 
 class CopyData(NodeStep):
     """Copy this node's data directory off the node, before anything on it is touched."""
 
     kind: Literal["copy-data"] = "copy-data"
-    title: str = "copy the data directory of {node} here"
-    why: str = "a survivor's data is kept in a second place before anything on the node is touched"
-    check: str = "the archive is whole, and its digest is in the journal"
+    title: str = "copy the data directory of {node} to this machine"
+    why: str = "the member's data is backed up before it is changed on the node"
+    check: str = "the archive is complete, and its checksum is recorded in the journal"
 
 
 class SetDataAside(NodeStep):
     kind: Literal["set-data-aside"] = "set-data-aside"
-    title: str = "move the old data directory of {node} aside"
-    why: str = "nothing is deleted: it is renamed on its own file system"
-    check: str = "its name is free, and the old data lies beside it"
-    undo: str = "the old data gets its name back"
+    title: str = "move the old data directory aside on {node}"
+    why: str = "the old data is preserved by renaming its directory on the same file system"
+    check: str = "the original path is free, and the old data exists under the new name"
+    undo: str = "rename the old data directory back"
 
 
 class PlaceData(NodeStep):
     kind: Literal["place-data"] = "place-data"
-    title: str = "bring the data of {member} to {node}"
-    why: str = "etcd starts from it"
-    check: str = "the data directory is there whole, with the owner and the mode of the old one"
-    undo: str = "it is renamed to …-abandoned; nothing is deleted"
+    title: str = "upload the data directory for {member} to {node}"
+    why: str = "etcd starts with this data"
+    check: str = "the data directory is complete and has the same owner and mode as the old one"
+    undo: str = "rename the new data directory with the suffix -abandoned. Nothing is deleted"
     member: str
 
 
@@ -193,9 +209,9 @@ class PutCompanions(NodeStep):
     """Put files of the snapshot's companions back where they are missing; an existing file is never replaced."""
 
     kind: Literal["put-companions"] = "put-companions"
-    title: str = "put {files} back on {node}"
-    why: str = "the snapshot has them beside the database, and the node has lost them"
-    check: str = "each is there; one that exists already is left as it is"
+    title: str = "restore {files} on {node}"
+    why: str = "these companion files are in the snapshot but missing on the node"
+    check: str = "every file exists. Existing files are not overwritten"
     paths: tuple[str, ...]
 
     def text_values(self) -> dict[str, Any]:
@@ -206,10 +222,10 @@ class ReplaceFiles(NodeStep):
     """Put companions of a snapshot in the place of a node's own files, which a person asked for. `files`: companions by path."""
 
     kind: Literal["replace-files"] = "replace-files"
-    title: str = "put {names} of the snapshot in place of {node}'s own"
-    why: str = "asked for with --put-back: what the database has was signed or encrypted with these"
-    check: str = "each has the snapshot's content, and the node's own lies beside it"
-    undo: str = "the node's own get their names back"
+    title: str = "replace {names} on {node} with the snapshot's version"
+    why: str = "--put-back was specified. The data in the database was signed or encrypted with these files"
+    check: str = "every file matches the snapshot, and the node's original file is kept next to it"
+    undo: str = "move the node's original files back"
     snapshot_id: str
     files: dict[str, str]
 
@@ -224,9 +240,9 @@ class ReserveVolume(PlanStep):
     shares_phase: ClassVar[bool] = True
     named_after = "volume"
     kind: Literal["reserve-volume"] = "reserve-volume"
-    title: str = "reserve volume {volume} for claim {claim}"
-    why: str = "the next claim of that name gets it, and not an empty one"
-    check: str = "the volume names the claim, and not the uid of the deleted one"
+    title: str = "reserve volume {volume} for PVC {claim}"
+    why: str = "the next PVC with this name binds to this volume instead of an empty one"
+    check: str = "the volume references the PVC by name, without the UID of the deleted PVC"
     volume: str
     claim: str
 
@@ -236,36 +252,43 @@ class BindVolume(NodeStep):
 
     named_after = "volume"
     kind: Literal["bind-volume"] = "bind-volume"
-    title: str = "give claim {claim} its volume {volume} back"
-    why: str = "a claim is made anew for that; the volume that it has now gets the reclaim policy Retain first"
-    check: str = "the claim is bound to it"
-    undo: str = "the claim gets the volume that it had, and this one is Released again"
+    title: str = "bind volume {volume} to PVC {claim}"
+    why: str = "the PVC is recreated on this volume. Its current volume is first set to the Retain reclaim policy"
+    check: str = "the PVC is bound to the volume"
+    undo: str = "bind the PVC to its previous volume, and release this volume"
     volume: str
     claim: str
     instead_of: str = ""
-    notes: dict[str, str] = Field(default_factory=dict, description="annotations that an undo leaves on the volume")
+    notes: dict[str, str] = Field(
+        default_factory=dict, description="the annotations to set on the volume if the step is undone"
+    )
 
 
 class CheckVolumes(PlanStep):
     """Look at the data of `volumes`, by node. What no member that has kept its data tells is None, or empty."""
 
     kind: Literal["check-volumes"] = "check-volumes"
-    title: str = "look at the data on the volumes"
-    why: str = "a volume may be of an earlier installation, or of a member that was replaced since"
-    check: str = "it is whole, of this cluster and of a listed member, not ahead of the quorum nor behind the store"
+    title: str = "inspect the data on the volumes"
+    why: str = "a volume may be from an earlier installation, or from a member that has since been replaced"
+    check: str = (
+        "the data is intact and belongs to a current member of this cluster. It is not newer than the running "
+        "cluster or older than the store"
+    )
     volumes: dict[str, tuple[str, ...]]
     cluster_id: str | None = None
     member_ids: tuple[str, ...] = ()
-    lowest_revision: int = Field(default=0, description="that one of them must have")
-    serving_revision: int | None = Field(default=None, description="of the quorum that the others hold")
+    lowest_revision: int = Field(default=0, description="the revision that at least one volume must have")
+    serving_revision: int | None = Field(
+        default=None, description="the revision of the running cluster, if it has quorum"
+    )
 
 
 class GiveUpVolumes(PlanStep):
     kind: Literal["give-up-volumes"] = "give-up-volumes"
-    title: str = "mark {volumes} as given up"
-    why: str = "the cluster has gone on without these Released volumes, so no later plan may recommend them"
-    check: str = "each has the annotation etcd-dr.io/given-up; its data stays"
-    undo: str = "the annotation is removed"
+    title: str = "mark {volumes} as abandoned"
+    why: str = "the cluster now runs without these Released volumes, so later plans must not recommend them"
+    check: str = "every volume has the etcd-dr.io/given-up annotation. Its data is kept"
+    undo: str = "remove the annotation"
     volumes: tuple[str, ...]
 
 
@@ -274,21 +297,21 @@ class StartEtcd(NodeStep):
 
     kind: Literal["start-etcd"] = "start-etcd"
     title: str = "start etcd on {node}{role}"
-    check: str = "its process runs; whether it serves is asked afterwards"
-    undo: str = "it is stopped, and starts the way it did before the recovery from then on"
+    check: str = "the etcd process is running. A later step checks that it serves requests"
+    undo: str = "stop etcd and restore its previous startup settings"
     joins: dict[str, tuple[str, ...]] | None = None
 
     def text_values(self) -> dict[str, Any]:
-        return super().text_values() | {"role": " as a member that joins" if self.joins else ""}
+        return super().text_values() | {"role": " to join the cluster" if self.joins else ""}
 
 
 class AwaitJoined(PlanStep):
     """Wait until an etcd that was started to join has found the others; it may not serve yet, for want of a quorum."""
 
     kind: Literal["await-joined"] = "await-joined"
-    title: str = "wait until {node} has joined"
-    why: str = "two that join at once wait for each other for ever, so the next one is started after it"
-    check: str = "it has a log (WAL) with its member id"
+    title: str = "wait for {node} to join the cluster"
+    why: str = "members must join one at a time, or they wait for each other indefinitely"
+    check: str = "the member has a WAL with its member ID"
 
 
 class MemberStep(PlanStep):
@@ -314,7 +337,10 @@ class MemberStep(PlanStep):
         if any(getattr(self, name) is None for name in wanted) or any(
             getattr(self, name) is not None for name in others
         ):
-            raise ValueError(f"a step {self.kind} has {', '.join(wanted) or 'no field of its own'}")
+            raise ValueError(
+                f"invalid fields for a {self.kind} step (required: {', '.join(wanted) or 'none'}; not allowed: "
+                f"{', '.join(others) or 'none'})"
+            )
         return self
 
 
@@ -323,12 +349,12 @@ class RemoveMember(MemberStep):
 
     named_after = "member"
     of_talos = ("via",)
-    title: str = "remove {member} ({member_id}) from the member list"
-    why: str = "its vote counts as a missing one until it is removed, and its id must not be used again"
-    check: str = "the member list no longer has this id, and the quorum is held"
+    title: str = "remove member {member} ({member_id}) from the cluster"
+    why: str = "the member counts toward quorum until it is removed, and its ID must not be reused"
+    check: str = "the ID is no longer in the member list, and the cluster has quorum"
     undo: str = (
-        "this cannot be taken back: a removed id may never return. It can only be added anew, with empty data, by resuming "
-        "this plan or making a new one"
+        "not possible, because a removed member ID cannot be reused. To add the member again with empty data, "
+        "resume this plan or create a new plan"
     )
     member_id: str
     member: str
@@ -343,9 +369,9 @@ class RemoveMember(MemberStep):
 class UpdatePeerUrls(MemberStep):
     named_after = "member"
     kind: Literal["update-peer-urls"] = "update-peer-urls"
-    title: str = "tell all members where {member} is now"
-    why: str = "the others look for it at an address that it does not have any more"
-    check: str = "the member list has its new peer URLs"
+    title: str = "update the peer URLs of {member}"
+    why: str = "the other members still use this member's old address"
+    check: str = "the member list shows the new peer URLs"
     member_id: str
     member: str
     peer_urls: tuple[str, ...]
@@ -355,9 +381,9 @@ class AddLearner(MemberStep):
     named_after = "member"
     kind: Literal["add-learner"] = "add-learner"
     title: str = "add {member} as a learner"
-    why: str = "a learner receives all data and does not vote, so it cannot harm the quorum while it catches up"
-    check: str = "the member list has a learner with these peer URLs"
-    undo: str = "the learner is removed again"
+    why: str = "a learner replicates all data without voting, so it does not affect quorum while it catches up"
+    check: str = "the member list shows a learner with these peer URLs"
+    undo: str = "remove the learner"
     member: str
     peer_urls: tuple[str, ...]
 
@@ -365,10 +391,10 @@ class AddLearner(MemberStep):
 class PromoteLearner(MemberStep):
     named_after = "member"
     kind: Literal["promote-learner"] = "promote-learner"
-    title: str = "promote {member} to a voter once it has caught up"
-    why: str = "from then on the cluster can lose one member more"
-    check: str = "the member list has it as a voter"
-    undo: str = "it is removed from the member list, and its node is left with the data set aside"
+    title: str = "promote {member} to a voting member after it catches up"
+    why: str = "the promotion restores the cluster's fault tolerance"
+    check: str = "the member list shows it as a voting member"
+    undo: str = "remove the member from the cluster. The old data on its node stays moved aside"
     member: str
     peer_urls: tuple[str, ...]
     deadline_seconds: float
@@ -386,9 +412,9 @@ class AwaitCluster(MembersWait):
     """Every member serves, with the expected ids, one leader, and all of them voters."""
 
     kind: Literal["await-cluster"] = "await-cluster"
-    title: str = "wait until the members serve"
-    why: str = "the members must find one another and elect a leader"
-    check: str = "the expected ids, one leader, all of them voters{others}"
+    title: str = "wait for the members to become ready"
+    why: str = "the members must connect to each other and elect a leader"
+    check: str = "the members have the expected IDs, are voting members, and have one leader{others}"
     endpoints: tuple[str, ...]
     cluster_id: str | None = None
     member_ids: dict[str, str] = Field(default_factory=dict)
@@ -399,17 +425,19 @@ class AwaitCluster(MembersWait):
 
     def text_values(self) -> dict[str, Any]:
         absent = len(self.may_be_absent)
-        return super().text_values() | {"others": f"; {absent} others are not waited for" if absent else ""}
+        return super().text_values() | {
+            "others": f". This step does not wait for {count(absent, 'other member')}" if absent else ""
+        }
 
 
 class TalosAwaitMembers(MembersWait):
     """Follow the nodes as they join: one learner at a time, promoted by Talos itself."""
 
     kind: Literal["talos-await-members"] = "talos-await-members"
-    title: str = "wait until {nodes} joined"
-    why: str = "Talos joins them by itself, one learner at a time, which takes minutes for each"
-    check: str = "each is a healthy voter; a learner that stays one is named"
-    via: str = Field(description="a node that is a member already")
+    title: str = "wait for {nodes} to join the cluster"
+    why: str = "Talos adds the nodes automatically, one learner at a time. Each node can take several minutes"
+    check: str = "every node is a healthy voting member. A learner that is not promoted is reported"
+    via: str = Field(description="a node that is already a member")
     nodes: tuple[str, ...]
 
     @property
@@ -421,15 +449,20 @@ class CompactHistory(MemberStep):
     """Compact the history of keys. Only etcd's own API has such a call, which may be configured beside Talos."""
 
     kind: Literal["compact-history", "talos-compact"] = "compact-history"
-    title: str = "compact the history of keys, up to the current revision"
-    why: str = "space is only freed where no old revision needs it; the current values stay"
-    check: str = "the compact revision is the one that was current when the step began"
-    undo: str = "history cannot be brought back; no current key is touched"
+    title: str = "compact the keyspace up to the current revision"
+    why: str = "old revisions must be compacted before their space can be freed. Current values are kept"
+    check: str = "the compact revision equals the revision at the start of this step"
+    undo: str = "not possible, because compaction discards old revisions. Current values are not affected"
     talos_texts: ClassVar = {
-        "title": "compact the history of keys, where etcd's own API is configured",
-        "why": "space is only freed where no old revision needs it; Talos has no such call, so without etcd's certificates only "
-        "what was compacted before is freed",
-        "check": "the compact revision is the one that was current, or the journal says that no member could be asked",
+        "title": "compact the keyspace if the etcd API is configured",
+        "why": (
+            "old revisions must be compacted before their space can be freed. The Talos API cannot compact, so "
+            "without etcd client certificates only previously compacted space is freed"
+        ),
+        "check": (
+            "the compact revision equals the revision at the start of this step, or the journal records that the "
+            "etcd API was unavailable"
+        ),
     }
 
     @property
@@ -443,8 +476,11 @@ class DefragmentMember(MemberStep):
     named_after = "member"
     of_etcd = ("endpoint",)
     title: str = "defragment {member}"
-    why: str = "one member after the other, the leader last: each answers nothing while its database is rewritten"
-    check: str = "it serves again, and the size of its database before and after is in the journal"
+    why: str = (
+        "a member does not respond during defragmentation, so members are defragmented one at a time, with the "
+        "leader last"
+    )
+    check: str = "the member responds again, and the database size before and after is recorded in the journal"
     talos_texts: ClassVar = {"title": "defragment {member} on {node}"}
     member: str
     kind: Literal["defragment-member", "talos-defragment"] = "defragment-member"
@@ -464,10 +500,12 @@ class DisarmAlarms(MemberStep):
     of_etcd = ("alarms",)
     of_talos = ("kinds", "via")
     kind: Literal["disarm-alarms", "talos-disarm"] = "disarm-alarms"
-    title: str = "disarm any alarm of kind {alarm_kinds}"
-    check: str = "the alarm list no longer has it, and no member raises it again"
+    title: str = "disarm any {alarm_kinds} alarm"
+    check: str = "the alarm is cleared, and no member raises it again"
     talos_texts: ClassVar = {
-        "check": "no alarm of another kind is raised, the databases are below their quota, and afterwards no alarm is left"
+        "check": (
+            "no other type of alarm is active, every database is below its quota, and no alarm remains after this step"
+        )
     }
     alarms: tuple[str, ...] | None = _OF_ONE_KIND
     kinds: tuple[str, ...] | None = _OF_ONE_KIND
@@ -491,13 +529,16 @@ class VerifyCluster(MemberStep):
     of_etcd = ("endpoints",)
     of_talos = ("nodes",)
     title: str = "verify the cluster"
-    why: str = "a cluster that answers is not yet one that has the right data"
+    why: str = "a running cluster does not necessarily have the correct data"
     check: str = (
-        "equal hashes on all members, a revision of {lowest_revision} or more, a write and a read through the quorum"
+        "all members have the same hash, the revision is at least {lowest_revision}, and a test write and a "
+        "linearizable read succeed"
     )
     talos_texts: ClassVar = {
-        "check": "one list of voters, one leader, no alarm, equal hashes, a revision of {lowest_revision} or more; what could not "
-        "be compared is named"
+        "check": (
+            "all members have the same voting members, leader and hash, no alarm is active, and the revision is at "
+            "least {lowest_revision}. Skipped comparisons are reported"
+        )
     }
     lowest_revision: int
     kind: Literal["verify-cluster", "talos-verify"] = "verify-cluster"
@@ -513,11 +554,16 @@ class TalosPreflight(PlanStep):
     """Look again: every node answers with os:admin, is no init machine and no worker, has its time and its room."""
 
     kind: Literal["talos-preflight"] = "talos-preflight"
-    title: str = "look again before anything is touched"
-    why: str = "the plan is only as good as the facts it was made from, and os:admin is needed on every node"
-    check: str = "every node answers with os:admin and is a control plane machine, and there is room and the right tool"
+    title: str = "run preflight checks"
+    why: str = (
+        "the cluster may have changed since the plan was created, and the os:admin role is required on every node"
+    )
+    check: str = (
+        "every node is a control-plane node and accepts the os:admin role, and the required disk space and tools "
+        "are available"
+    )
     nodes: tuple[str, ...]
-    target: str = Field(default="", description="the node that is bootstrapped; empty: none is")
+    target: str = Field(default="", description="the node to bootstrap; empty if there is none")
     target_bytes_needed: int = 0
     local_bytes_needed: int = 0
     etcdutl_minor: str | None = None
@@ -527,26 +573,31 @@ class TalosCopyData(NodeStep):
     """Copy what lies in /var/lib/etcd off the node, file by file, and examine the database."""
 
     kind: Literal["talos-copy-data"] = "talos-copy-data"
-    title: str = "copy /var/lib/etcd of {node} here"
-    why: str = "nothing can be set aside on Talos: after the wipe this copy is all that is left of it"
-    check: str = "every file has its size, and the database's digest is in the journal"
+    title: str = "copy /var/lib/etcd from {node} to this machine"
+    why: str = "Talos cannot move data aside, so this is the only copy of the data after the wipe"
+    check: str = "every file has the expected size, and the database checksum is recorded in the journal"
 
 
 class TalosWipe(NodeStep):
     """Reset exactly these partitions, never gracefully and never the whole disk, and wait for the node's next boot."""
 
     kind: Literal["talos-wipe"] = "talos-wipe"
-    title: str = "wipe {labels} of {node} and reboot it"
-    why: str = "Talos begins a member only in an empty data directory; machine configuration and secrets stay"
-    check: str = "it has booted anew (another boot id), and its data directory is empty"
+    title: str = "wipe {labels} on {node} and reboot the node"
+    why: str = (
+        "Talos initializes a member only in an empty data directory. The machine configuration and secrets are kept"
+    )
+    check: str = "the node has a new boot ID, and its data directory is empty"
     labels: tuple[str, ...] = Field(min_length=1)
 
 
 class TalosAwaitReady(PlanStep):
     kind: Literal["talos-await-ready"] = "talos-await-ready"
-    title: str = "wait until etcd on every node waits for a cluster"
-    why: str = "a member with old data, started later, could take part under an id of the new cluster"
-    check: str = "Preparing (or given up waiting), an empty data directory, a settled machine, its time in sync"
+    title: str = "wait for all nodes to be ready for bootstrap"
+    why: str = "a member that starts later with old data could join the new cluster under the same ID"
+    check: str = (
+        "on every node, etcd is in the Preparing state or has timed out, the data directory is empty, the boot has "
+        "finished, and the clock is synchronized"
+    )
     nodes: tuple[str, ...]
     deadline_seconds: float
 
@@ -558,11 +609,16 @@ class TalosBootstrap(PlanStep):
     """
 
     kind: Literal["talos-bootstrap"] = "talos-bootstrap"
-    title: str = "upload the prepared snapshot to {node} and bootstrap it there"
-    why: str = "on one node only: two bootstraps are two clusters"
-    check: str = "etcd is healthy there as the member that was computed; a failed restore is shown with Talos' reason"
+    title: str = "upload the prepared snapshot to {node} and bootstrap the cluster"
+    why: str = "only one node is bootstrapped, because a second bootstrap would create a second cluster"
+    check: str = (
+        "etcd on this node is healthy and has the expected member ID. If the restore fails, the error from Talos is "
+        "reported"
+    )
     member: str
-    labels: tuple[str, ...] = Field(min_length=1, description="wiped again where a failed restore left data behind")
+    labels: tuple[str, ...] = Field(
+        min_length=1, description="the partitions to wipe again if a failed restore leaves data behind"
+    )
     others: tuple[str, ...] = ()
     deadline_seconds: float
 
@@ -570,8 +626,8 @@ class TalosBootstrap(PlanStep):
 class TalosReboot(NodeStep):
     kind: Literal["talos-reboot"] = "talos-reboot"
     title: str = "reboot {node}"
-    why: str = "etcd cannot be started through Talos' API; it starts when the machine boots"
-    check: str = "it has booted anew (another boot id)"
+    why: str = "the Talos API cannot start etcd directly, but Talos starts etcd at boot"
+    check: str = "the node has a new boot ID"
 
 
 class RestartKubelet(NodeStep):
@@ -582,9 +638,9 @@ class RestartKubelet(NodeStep):
     """
 
     kind: Literal["restart-kubelet"] = "restart-kubelet"
-    title: str = "restart the kubelet of {node}"
-    why: str = "it knows the old state, and keeps pods that no longer exist or exist again"
-    check: str = "its unit runs; containers run on meanwhile"
+    title: str = "restart the kubelet on {node}"
+    why: str = "the kubelet has cached the old state, so its pods may not match the recovered data"
+    check: str = "the kubelet service is running. Containers keep running during the restart"
 
 
 class RemoveAddresses(PlanStep):
@@ -594,9 +650,9 @@ class RemoveAddresses(PlanStep):
     """
 
     kind: Literal["remove-addresses"] = "remove-addresses"
-    title: str = "remove the addresses of API servers that ran when the snapshot was taken: {addresses}"
-    why: str = "no lease removes them, and a part of all requests from within the cluster would go there for ever"
-    check: str = "they are gone; an API server that runs writes its own again within ten seconds"
+    title: str = "remove the stale API server addresses from the restored data ({addresses})"
+    why: str = "these addresses never expire, so some in-cluster requests would always be sent to them"
+    check: str = "the addresses are removed. A running API server registers its address again within 10 s"
     keys: tuple[str, ...]
     endpoint: str
 
@@ -611,10 +667,10 @@ class StartAhead(PlanStep):
     """
 
     kind: Literal["start-ahead"] = "start-ahead"
-    title: str = "start kube-apiserver on {node} first, and see that Kubernetes works"
-    why: str = "a cluster works with one API server, which is there sooner while no others start beside it"
-    check: str = "a new pod runs; else the others start after {deadline_seconds:.0f} s all the same"
-    undo: str = "what was started is stopped again"
+    title: str = "start kube-apiserver on {node} first, and test Kubernetes"
+    why: str = "one API server is enough for a working cluster, and it becomes ready sooner if it starts alone"
+    check: str = "a test pod runs. The other API servers start after {deadline_seconds:.0f} s even if it does not"
+    undo: str = "stop the components that this step started"
     deadline_seconds: float
 
 
@@ -626,9 +682,9 @@ class AwaitApiServer(NodeStep):
     """
 
     kind: Literal["await-api-server"] = "await-api-server"
-    title: str = "wait until kube-apiserver on {node} is ready"
-    why: str = "until it has read its roles from etcd, it refuses everybody"
-    check: str = "its own /readyz, asked over its own address"
+    title: str = "wait for kube-apiserver on {node} to become ready"
+    why: str = "kube-apiserver rejects all requests until it has loaded the RBAC roles from etcd"
+    check: str = "/readyz succeeds on the node's own address"
     deadline_seconds: float
 
 
@@ -637,9 +693,9 @@ class VerifyKubernetes(PlanStep):
 
     shares_phase: ClassVar[bool] = True
     kind: Literal["verify-kubernetes"] = "verify-kubernetes"
-    title: str = "see that Kubernetes works"
-    why: str = "etcd that serves is not yet a cluster that does"
-    check: str = "a new namespace gets its account, and a new pod a node on which it runs"
+    title: str = "verify that Kubernetes can run a pod"
+    why: str = "a healthy etcd does not guarantee that Kubernetes works"
+    check: str = "a test namespace gets its service account, and a test pod is scheduled and runs"
     nodes: tuple[str, ...]
     deadline_seconds: float
 
@@ -648,49 +704,52 @@ class AwaitNodes(PlanStep):
     """Wait for every node with a kube-apiserver. `nodes` are asked as by VerifyKubernetes."""
 
     kind: Literal["await-nodes"] = "await-nodes"
-    title: str = "wait until the nodes of the control plane are ready"
-    why: str = "a node that looks ready in restored data may be silent since"
-    check: str = "their kubelets were heard of since, and the Service kubernetes leads to them"
+    title: str = "wait for the control-plane nodes to become ready"
+    why: str = "a node that is Ready in the restored data may have failed since then"
+    check: str = (
+        "every kubelet has reported since the recovery, and the kubernetes Service has an endpoint for every node"
+    )
     nodes: tuple[str, ...]
     deadline_seconds: float
 
 
 class AcceptClusterId(PlanStep):
     kind: Literal["accept-cluster-id"] = "accept-cluster-id"
-    title: str = "add the new cluster id {cluster_id} to the store"
-    why: str = "snapshots of the recovered cluster belong to the same history"
-    check: str = "the store's marker has the id"
-    undo: str = "the id stays known to the store, which harms nothing"
+    title: str = "register the new cluster ID {cluster_id} in the store"
+    why: str = "new snapshots must be stored with the cluster's earlier snapshots"
+    check: str = "the store lists the new cluster ID"
+    undo: str = "not needed. The ID stays registered, which is harmless"
     cluster_id: str
 
 
 class TakeSnapshot(PlanStep):
     kind: Literal["take-snapshot"] = "take-snapshot"
-    title: str = "take a snapshot and prove it"
-    check: str = "its manifest is committed and its proofs passed"
+    title: str = "take and verify a snapshot"
+    check: str = "the snapshot is committed to the store and passes verification"
     cluster_id: str = Field(
         default="",
         exclude_if=lambda found: not found,
-        description="the cluster that is given up afterwards; empty: the one that the plan ends with",
+        description="the ID of the cluster that the recovery discards; empty for the recovered cluster",
     )
 
 
 class ByHand(PlanStep):
     """Something only a person can do: the node cannot be driven from here, or it takes a decision.
 
-    `instruction` is `TASK: COMMAND`, where there is a command for the node, which no configuration needs to know. The
+    `instruction` is a hint whose first sentence names the task. Earlier releases stored one line, `TASK: COMMAND`. The
     run shows it and waits until a person says that it is done; without a terminal it stops here, and `recover resume`
     continues after it.
     """
 
     kind: Literal["by-hand"] = "by-hand"
-    title: str = "by hand{place}: {task}"
-    why: str = "it cannot be done from here"
-    check: str = "you say when it is done; what can be seen of it from here is checked by the next steps"
+    title: str = "manual step{place}: {task}"
+    why: str = "etcd-dr cannot perform this step from this machine"
+    check: str = "you confirm that the step is complete. Later steps check the result where possible"
     instruction: str
 
     def text_values(self) -> dict[str, Any]:
-        place, task = f" on {self.node}" if self.node else "", self.instruction.partition(": ")[0]
+        place = f" on {self.node}" if self.node else ""
+        task = self.instruction.partition("\n")[0].partition(". ")[0].rstrip(".:")
         return super().text_values() | {"place": place, "task": task}
 
 

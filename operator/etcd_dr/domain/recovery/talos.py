@@ -34,6 +34,7 @@ from etcd_dr.domain.recovery.new_cluster import (
     fetch_source,
 )
 from etcd_dr.domain.recovery.plan import NewMember, StepList
+from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.replacement import (
     WHY_SNAPSHOT_AFTER,
     removed_along,
@@ -51,6 +52,7 @@ from etcd_dr.domain.recovery.start_and_repair import (
     nothing,
 )
 from etcd_dr.errors import NothingPossible
+from etcd_dr.hints import ShellCommand, hint
 
 _JOIN_SECONDS = 720.0  # ten minutes in which Talos promotes, and what comes before; one was seen to take 135 s
 _READY_SECONDS = 1200.0
@@ -58,14 +60,16 @@ _RESTORE_SECONDS = 1200.0  # pulling the image after a wipe, restoring, and etcd
 _RESTORE_SECONDS_PER_GIB = 600.0
 _GIB = 1 << 30
 _NO_COMPACTION = (
-    "Talos' API cannot compact: with etcd's certificates configured beside it the history goes too, else only space that "
-    "was freed before comes back"
+    "the Talos API does not support compaction. Old revisions are compacted only if etcd client certificates are "
+    "also configured. Otherwise, only previously compacted space is reclaimed"
 )
-IN_CONTAINER = "Talos runs in a container there, and can neither wipe nor reboot it"
-REPLACE_CONTAINER = "make its container anew with the same address and machine configuration"
-SAVE_AND_REPLACE_CONTAINERS = (
-    f"Save what is there: etcd-dr snapshot save --disaster-copy. Then, for each such node, {REPLACE_CONTAINER}, and make a new "
-    "plan: an empty node needs no wipe"
+IN_CONTAINER = "Talos is running in a container and cannot wipe or reboot the node"
+REPLACE_CONTAINER = "recreate the node's container with the same address and machine configuration"
+SAVE_AND_REPLACE_CONTAINERS = hint(
+    "Save a copy of the existing data:",
+    ShellCommand("etcd-dr snapshot save --disaster-copy"),
+    f"Then, for each affected node, {REPLACE_CONTAINER}.",
+    "Finally, create a new plan. Empty nodes do not need to be wiped.",
 )
 TOKEN = ""
 """Talos restores without a token (internal/app/machined/pkg/system/services/etcd.go)."""
@@ -92,9 +96,9 @@ def _start(assessment: Assessment) -> Candidate:
     returns = bool(assessment.voters) and len(able) >= quorum_size(len(assessment.voters))
     obstacle = assessment.two_clusters or _forced_boots(members)
     if not members:
-        obstacle = obstacle or "no node that was seen is down with its data"
+        obstacle = obstacle or "no reachable node has a stopped member with usable data"
     elif not assessment.is_held and not returns:
-        obstacle = obstacle or f"even then there is no quorum: {assessment.reason}"
+        obstacle = obstacle or f"rebooting would not restore quorum ({assessment.reason})"
     terms = Terms(obstacle) + _cannot_reboot(members)
     nodes = ", ".join(m.node for m in members)
     return Candidate(
@@ -102,21 +106,25 @@ def _start(assessment: Assessment) -> Candidate:
         manual_steps=terms.hands,
         way=Way.START,
         target=",".join(m.name for m in members),
-        summary=f"reboot {nodes}: the data is there, and Talos starts etcd when it boots"
+        summary=f"reboot {nodes} so that Talos starts etcd with the existing data"
         if members
-        else "reboot what is down with its data",
+        else "reboot the nodes of the stopped members",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
         loss=NO_LOSS,
-        effects=tuple(NodeEffect(node=m.node, effect="it is rebooted; its data is not touched") for m in members),
+        effects=tuple(NodeEffect(node=m.node, effect="reboot the node and keep its data") for m in members),
     )
 
 
 def _repairs(assessment: Assessment) -> Iterator[Candidate]:
     """Yield one option for each alarm that can be disarmed; one with its obstacle where there is none."""
     kinds = assessment.alarms
-    several = f"Talos disarms all alarms at once, and there are {' and '.join(kinds)}" if len(kinds) > 1 else ""
+    several = (
+        f"Talos can only disarm all alarms at once, and several are active ({', '.join(kinds)})"
+        if len(kinds) > 1
+        else ""
+    )
     elsewhere = ", ".join(m.name for m in assessment.answering if not m.node)
-    unreached = f"{elsewhere} runs on no configured node" if elsewhere else ""
+    unreached = f"no node is configured for {elsewhere}" if elsewhere else ""
     found = list(alarm_repairs(assessment, Rates()))
     for candidate in found:
         is_full = candidate.target == Cause.NO_SPACE.value
@@ -131,7 +139,7 @@ def _repairs(assessment: Assessment) -> Iterator[Candidate]:
         yield Candidate(
             way=Way.REPAIR,
             summary="disarm an alarm",
-            obstacle="no alarm is raised that could be disarmed",
+            obstacle="there is no active alarm that can be disarmed",
             loss=NO_LOSS,
         )
 
@@ -146,10 +154,10 @@ def _replacements(assessment: Assessment, options: PlanOptions) -> Iterator[Cand
         replace(m, cause=Cause.LEARNER_STUCK) if m.verdict is MemberVerdict.LEARNER and not m.cause else m
         for m in assessment.members
     )
-    against_all = assessment.two_clusters or "; ".join(_wrong_machines(assessment))
+    against_all = assessment.two_clusters or combine_problems(_wrong_machines(assessment))
     for candidate in replacements(replace(assessment, members=members), Rates(), options):
         wiped = [m for m in members if m.name == candidate.target and m.has_data]
-        effect = "".join(f"{_wiped(m)}; " for m in wiped) + "it joins by itself as a learner"
+        effect = "".join(f"{_wiped(m)}. " for m in wiped) + "Talos then adds the node as a learner"
         terms = Terms(candidate.obstacle) + Terms(against_all) + _cannot_wipe(wiped)
         yield candidate.model_copy(
             update={
@@ -178,8 +186,8 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
     found.sort(key=lambda m: (not m.verdict.answers, -(m.applied_index or 0), -(m.revision or 0), m.name))
     best = next((m for m in found if options.member in ("", m.name)), None)
     if best is None:
-        named = f"{options.member} is no survivor" if options.member else "no member's data was seen"
-        return SurvivorChoice(None, terms=Terms(f"{named} that could be used"))
+        named = f"{options.member} has no usable data" if options.member else "no member with usable data was found"
+        return SurvivorChoice(None, terms=Terms(named))
     return SurvivorChoice(best, reasons=best.evidence[-1:])
 
 
@@ -194,7 +202,7 @@ def new_cluster_terms(assessment: Assessment, planned: NewMembers, source_bytes:
     ]
     if planned.members and not containers.obstacle:
         obstacles.append(choose_target(assessment, planned, source_bytes)[1])
-    return Terms("; ".join(filter(None, obstacles))) + containers
+    return Terms(combine_problems(obstacles)) + containers
 
 
 def local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) -> int:
@@ -210,7 +218,7 @@ def choose_target(assessment: Assessment, planned: NewMembers, source_bytes: int
         if not problem:
             return new, ""
         problems.append(problem)
-    return None, "; ".join(problems) or "no node is left to begin on"
+    return None, combine_problems(problems) or "no node is available to bootstrap the cluster"
 
 
 def _in_order_of_bootstrap(members: Sequence[NewMember]) -> list[NewMember]:
@@ -242,16 +250,22 @@ def effects_of_new_cluster(assessment: Assessment, planned: NewMembers) -> tuple
     effects = []
     for new in planned.members:
         member = on_node(assessment, new.node)
-        before = f"{_wiped(member)}; its data is copied here first" if member.has_data else "it is empty already"
-        effects.append(NodeEffect(node=new.node, effect=f"{before}; {new.name} starts from new data"))
+        before = (
+            f"copy the etcd data to this machine, then {_wiped(member)}"
+            if member.has_data
+            else "no wipe is needed, because the node has no etcd data"
+        )
+        effects.append(
+            NodeEffect(node=new.node, effect=f"{before}. Member {new.name} then starts with the recovered data")
+        )
     return tuple(effects)
 
 
 def _wiped(member: MemberAssessment) -> str:
     """Return what a wipe does to the member's node."""
     labels = _labels_of(member)
-    partitions = f"partitions {' and '.join(labels)} are" if len(labels) > 1 else f"{labels[0]} partition is"
-    return f"its {partitions} wiped, pods, images and local volumes with it; this cannot be taken back"
+    partitions = f"{' and '.join(labels)} partitions" if len(labels) > 1 else f"{labels[0]} partition"
+    return f"wipe the {partitions}. This permanently deletes the node's pods, images and local volumes"
 
 
 def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
@@ -340,9 +354,9 @@ def _serving(assessment: Assessment, members: Sequence[MemberAssessment]) -> lis
     if found:
         return found
     raise NothingPossible(
-        "no configured node runs a member that serves",
+        "none of the configured nodes runs an available member",
         subject=assessment.cluster,
-        next_step="Name all control plane nodes with --nodes IP,IP,IP or in talos.nodes of the configuration.",
+        next_step="Specify all control-plane nodes with --nodes IP,IP,IP, or in talos.nodes in the configuration.",
     )
 
 
@@ -356,8 +370,14 @@ def _await_members(plan: StepList, nodes: Sequence[str], *, via: str, may_be_abs
 
 def _forced_boots(members: Sequence[MemberAssessment]) -> str:
     """Return which of these nodes may not be booted as they are set up, each with the command that mends it."""
-    return "; ".join(
-        f"{m.why_not_started}: talosctl edit machineconfig --nodes {m.node}" for m in members if m.why_not_started
+    return combine_problems(
+        hint(
+            m.why_not_started,
+            "To edit the machine configuration, run:",
+            ShellCommand(f"talosctl edit machineconfig --nodes {m.node}"),
+        )
+        for m in members
+        if m.why_not_started
     )
 
 
@@ -367,21 +387,33 @@ def _wrong_machines(assessment: Assessment) -> Iterator[str]:
         machine_type = member.talos.machine_type.value if member.talos is not None else ""
         if machine_type == "init":
             yield (
-                f"{member.node} is of type init, where Talos ignores a recovery and makes an empty cluster: talosctl edit "
-                f"machineconfig --mode=staged --nodes {member.node}, set machine.type to controlplane, then reboot it"
+                hint(
+                    f"{member.node} has machine type init, so Talos would ignore the recovery and bootstrap an empty "
+                    "cluster",
+                    "Set machine.type to controlplane with this command, then reboot the node:",
+                    ShellCommand(f"talosctl edit machineconfig --mode=staged --nodes {member.node}"),
+                )
             )
         if machine_type == "worker":
-            yield f"{member.node} is a worker and has no etcd: leave it out of --nodes (talos.nodes)"
+            yield hint(
+                f"{member.node} is a worker node and does not run etcd",
+                f"Remove {member.node} from --nodes or talos.nodes.",
+            )
 
 
 def _unseen_data(assessment: Assessment) -> Iterator[str]:
     """Yield a sentence for each member whose data may still be somewhere."""
     for member in assessment.members:
         if member.data is None and member.statement is not Statement.LOST:
-            where = f"its node {member.node} could not be looked at" if member.node else "no configured node runs it"
+            where = (
+                f"node {member.node} cannot be inspected" if member.node else "it does not match any configured node"
+            )
             yield (
-                f"{member.name}: {where}, and its data could make it part of the new cluster: bring it back, or say "
-                f"that it is lost: --lost {member.name}"
+                hint(
+                    f"member {member.name} may still have old data, and {where}",
+                    "With that data, the member could join the new cluster. Make its node reachable, or declare it "
+                    f"lost with --lost {member.name}.",
+                )
             )
 
 
@@ -398,12 +430,15 @@ def _cannot_wipe(members: Sequence[MemberAssessment]) -> Terms:
 def _in_containers(members: Sequence[MemberAssessment], instead: Callable[[Sequence[MemberAssessment]], str]) -> Terms:
     found = [m for m in members if m.talos is not None and m.talos.release.is_container]
     nodes = ", ".join(m.node for m in found)
-    return Terms(f"{nodes}: {IN_CONTAINER}", hands=(instead(found),)) if found else NO_TERMS
+    return Terms(f"{IN_CONTAINER} ({nodes})", hands=(instead(found),)) if found else NO_TERMS
 
 
 def restart_containers(names: Iterable[str]) -> str:
     """Return what does for containers what a reboot does for machines."""
-    return f"Restart the containers from outside, which keeps their volumes: docker restart {' '.join(names)}"
+    return hint(
+        "Restart the containers from the host. This keeps their volumes:",
+        ShellCommand(f"docker restart {' '.join(names)}"),
+    )
 
 
 def _why_not_target(member: MemberAssessment, *, source_bytes: int) -> str:
@@ -412,14 +447,17 @@ def _why_not_target(member: MemberAssessment, *, source_bytes: int) -> str:
     if talos is None:
         return ""
     if len(talos.advertised_addresses) > 1 and not talos.release.restores_with_many_addresses:
-        return (
-            f"Talos {talos.release.tag} on {member.node} cannot restore with several advertised addresses "
-            "(siderolabs/talos#11257): narrow cluster.etcd.advertisedSubnets to one, or upgrade"
+        return hint(
+            f"Talos {talos.release.tag} on {member.node} cannot restore a snapshot with multiple advertised "
+            "addresses (siderolabs/talos#11257)",
+            "Restrict cluster.etcd.advertisedSubnets to one address, or upgrade Talos.",
         )
-    when = " once it is wiped" if member.has_data else ""
+    when = " after the wipe" if member.has_data else ""
     return "; ".join(
-        f"{member.node} has {megabytes(short.free_bytes)} free on {short.mounted_on}{when} and needs "
-        f"{megabytes(short.needed_bytes)}"
+        (
+            f"not enough disk space on {short.mounted_on} of {member.node} ({megabytes(short.free_bytes)} "
+            f"free{when}, {megabytes(short.needed_bytes)} required)"
+        )
         for short in shortages(talos, source_bytes=source_bytes, is_wiped=member.has_data)
     )
 

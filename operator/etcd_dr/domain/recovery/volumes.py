@@ -31,7 +31,8 @@ from etcd_dr.domain.recovery.plan import StepList
 from etcd_dr.domain.recovery.setbacks import own_snapshots
 from etcd_dr.domain.recovery.start_and_repair import WHY_SAVED_FIRST, startable
 from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
-from etcd_dr.domain.text import count, moment
+from etcd_dr.domain.text import count, for_count, moment
+from etcd_dr.hints import ShellCommand, hint
 
 GIVEN_UP = "etcd-dr.io/given-up"
 """The annotation of a volume that the cluster went on without; its value says who decided that."""
@@ -42,11 +43,13 @@ _MADE_ANEW_WITHIN = timedelta(minutes=5)
 _SETTLED = timedelta(days=1)
 """A cluster that is saved so long after its claims were made, and has no less than the store, is the one that is meant."""
 _SERVE_SECONDS = 300.0
-_SUMMARY = "give members the volumes of their deleted claims back"
-_LIST_THEM = (
-    "look for Released volumes, which may have everything: kubectl get persistentvolumes. To let etcd-dr do that: kubectl "
-    "create clusterrole etcd-dr-volumes --verb=get,list,patch --resource=persistentvolumes; kubectl create "
-    "clusterrolebinding etcd-dr-volumes --clusterrole=etcd-dr-volumes --user=USER"
+_SUMMARY = "reattach the volumes of the deleted PVCs"
+_LIST_THEM = hint(
+    "Check for Released volumes, which may still contain all data:",
+    ShellCommand("kubectl get persistentvolumes"),
+    "To let etcd-dr check the volumes, grant it permission:",
+    ShellCommand("kubectl create clusterrole etcd-dr-volumes --verb=get,list,patch --resource=persistentvolumes"),
+    ShellCommand("kubectl create clusterrolebinding etcd-dr-volumes --clusterrole=etcd-dr-volumes --user=USER"),
 )
 
 
@@ -170,9 +173,11 @@ class Reservation:
     def _why_not_for(self, member: MemberAssessment) -> str:
         if member in self.anew or _has_nothing(member):
             is_listed = member.id is not None and member.verdict is not MemberVerdict.NEVER_STARTED
-            return f"{member.name} was removed from the cluster since" if self.is_served and not is_listed else ""
+            return f"{member.name} has since been removed from the cluster" if self.is_served and not is_listed else ""
         if member.verdict.may_vote_again or member.verdict.answers:
-            return f"{member.name} has gone on with another volume, and would forget what it has acknowledged there"
+            return (
+                f"{member.name} now uses another volume and would lose the writes that it acknowledged on that volume"
+            )
         return ""
 
     def _has_kept(self, member: MemberAssessment) -> bool:
@@ -199,13 +204,20 @@ class Reservation:
         report, at = self._report, old.released_at
         if others := [each for each in self._usable if each.claim == old.claim and each != old]:
             yield (
-                f"{old.claim} has left several volumes. The data is on {old}, or on {' or '.join(map(str, others))}: "
-                "a later one may have stayed empty, an earlier one may have been replaced. Name the one that is meant"
+                f"PVC {old.claim} was bound to several volumes: {old}, {', '.join(map(str, others))}. A newer "
+                "volume may be empty, and an older volume may be outdated. Specify the correct volume with "
+                "--volume"
             )
         if (member := self._members[old.pod]) not in self.anew and not _has_nothing(member):
-            yield f"{member.name} had {old} before; its present volume was not seen to be empty, and may have more"
+            yield (
+                f"{member.name} previously used {old}, but its current volume is not known to be empty and may have "
+                "newer data"
+            )
         if at is None:
-            yield f"{old} has the data of {old.pod}, or of an earlier installation: the API does not tell when it was released"
+            yield (
+                f"the release time of {old} is unknown. The volume may contain the data of {old.pod}, or data from "
+                "an earlier installation"
+            )
             return
         oldest = min(filter(None, map(self._claimed_at, self.kept)), default=None)
         if oldest is None and self._stored_revision and self._has_set:
@@ -214,11 +226,14 @@ class Reservation:
         claimed_at = _made_at(report.claims.get(old.claim))
         later = claimed_at or max(each.released_at or at for each in self.taken)
         if begun is not None and at < begun:
-            what = f"the claims of {_names(self.kept)} were" if oldest else f"{report} was"
-            yield f"{old} lost its claim before {what} made: it has the data that is wanted, or that of an earlier installation"
+            what = f"the PVCs of {_names(self.kept)} were" if oldest else f"{report} was"
+            yield f"{old} was released before {what} created. The volume may contain data from an earlier installation"
         elif later - at > _MADE_ANEW_WITHIN and not old.was_bound_again:
-            what = f"the present claim of {old.pod} was made" if claimed_at else "the others did"
-            yield f"{old} lost its claim long before {what}: the member has been down since, or has had another volume in between"
+            what = f"the current PVC of {old.pod} was created" if claimed_at else "the other volumes"
+            yield (
+                f"{old} was released long before {what}. Either the member has been down since then, or it used "
+                "another volume in between"
+            )
 
     @property
     def _stored_revision(self) -> int:
@@ -236,7 +251,7 @@ class Reservation:
         if failure is not None:
             is_well = not assessment.dispute and all(member.verdict.answers for member in assessment.members)
             obstacle = (
-                f"PersistentVolumes cannot be listed, so it is not known whether one has the data: {failure.message}"
+                f"cannot list PersistentVolumes to check whether a Released volume has the data: {failure.message}"
             )
             return None if is_well and not self._is_asked_for else _closed(obstacle, hands=(_LIST_THEM,))
         if obstacle := self._why_none():
@@ -248,9 +263,10 @@ class Reservation:
             **terms.fields(),
             way=Way.RESERVE,
             target=",".join(member.name for member in self.reserved),
-            named=f"--way reserve{named}" if named or self._given_up or terms.needs else "",
+            named=f"--method reserve{named}" if named or self._given_up or terms.needs else "",
             switches=("--roll-back",) if self._case.options.roll_back else (),
-            summary=f"give {_names(self.reserved)} the {'volumes' if self.taken[1:] else 'volume'} of before back: {_names(self.taken)}",
+            summary=f"reattach the previous {for_count(len(self.taken), 'volume', 'volumes')} of "
+            f"{_names(self.reserved)} ({_names(self.taken)})",
             reasons=tuple(self._reasons()),
             loss=self._loss(),
             expected_seconds=rates.stop_seconds + rates.serve_seconds(keys=None),
@@ -264,18 +280,23 @@ class Reservation:
     def _why_none(self) -> str:
         """Return why the volumes that are named cannot be reserved, or none at all."""
         if unknown := sorted(set(self._named) - {old.name for old in self.old}):
-            there = ", ".join(f"{old} of {old.claim}" for old in self.old) or "none"
-            return f"{', '.join(unknown)}: no claim of {self._report} has left such a volume; there is: {there}"
+            there = ", ".join(f"{old} from PVC {old.claim}" for old in self.old) or "none"
+            return (
+                f"{', '.join(unknown)} "
+                f"{for_count(len(unknown), 'is not a Released volume', 'are not Released volumes')} of "
+                f"{self._report} (available: {there})"
+            )
         left_out = [old for old in self._usable if old not in self.taken]
         if left_out and (self._named or not self.taken):
-            twice = "{0} and another one that is named are both of {0.claim}"
+            twice = "{0} and another specified volume both belong to PVC {0.claim}"
             return "; ".join(self._why_not_for(self._members[old.pod]) or twice.format(old) for old in left_out)
         if self.taken:
             return ""
         given_up = (
-            f"{old} was given up ({old.given_up}); to use it all the same: --volume {old.name}" for old in self.old
+            f"{old} is marked as abandoned ({old.given_up}). To use it anyway, specify --volume {old.name}"
+            for old in self.old
         )
-        return "; ".join(given_up) or f"no claim of {self._report} has left a volume"
+        return "; ".join(given_up) or f"{self._report} has no Released volumes"
 
     def _terms(self) -> Terms:
         assessment, terms = self._assessment, NO_TERMS
@@ -283,13 +304,24 @@ class Reservation:
         if obstacle := assessment.blinded or forced or (assessment.dispute if self.is_served else ""):
             return Terms(obstacle)
         if not self._has_set and any(old.claim in self._report.claims for old in self.taken):
-            return Terms(f"{self._report} is gone, and new claims of it are there: make it again, and look again")
+            return Terms(
+                hint(
+                    f"StatefulSet {self._report} does not exist, but new PVCs for it do",
+                    "Recreate the StatefulSet, then run the assessment again.",
+                )
+            )
         if not self._named and (doubts := [doubt for old in self.taken for doubt in self._doubts(old)]):
             terms = Terms(needs=tuple(f"--volume {old.name}" for old in self.taken), because=tuple(doubts))
         if self._given_up and not self._case.options.roll_back:
-            began = "began anew on empty claims" if assessment.setback else "may have begun anew on empty claims"
-            what = f"{began}, and what was written there" if self.anew else "has data on its present volume, which"
-            terms += Terms.flag("--roll-back", f"{_names(self._given_up)} {what} is given up")
+            names = _names(self._given_up)
+            reason = f"the cluster would continue without the data that is now on {names}"
+            if self.anew:
+                began = "was" if assessment.setback else "may have been"
+                reason = (
+                    f"the cluster {began} bootstrapped again on empty PVCs. This method discards all writes on "
+                    f"{names} since then"
+                )
+            terms += Terms.flag("--roll-back", reason)
         return terms
 
     def _loss(self) -> Loss:
@@ -297,33 +329,47 @@ class Reservation:
             return NO_LOSS
         revision = max((member.revision or 0 for member in self._given_up), default=0)
         written = revision - max(UNWRITTEN, min(_raised_to(member) for member in self._given_up))
-        so_far = f": {count(written, 'revision')} so far, up to {revision}" if written > 0 else ""
+        so_far = f" ({count(written, 'revision')} so far, up to revision {revision})" if written > 0 else ""
         return Loss(
             revisions=written if written > 0 else None,
-            text=f"what {_names(self._given_up)} accepted on the new claims{so_far}; their volumes are kept",
+            text=f"all writes that {_names(self._given_up)} accepted on the new PVCs{so_far}. The volumes of those "
+            "PVCs are kept",
         )
 
     def _reasons(self) -> Iterator[str]:
         if self._has_set:
-            yield "a volume's data is looked at once it is bound, and etcd starts only on what fits this cluster"
+            yield "each volume is inspected after it is bound, and etcd starts only if the data belongs to this cluster"
         else:
-            yield f"{self._report} is gone: apply its manifests only after this, or an empty cluster begins"
+            yield (
+                f"StatefulSet {self._report} does not exist. Do not apply its manifests until this recovery has "
+                "finished, or it will bootstrap an empty cluster"
+            )
         if self._has_set and not self._can_serve:
-            yield "that is no majority, so etcd is not started: the next plan builds a new cluster from the best data"
+            yield (
+                "these volumes are not enough for quorum, so etcd is not started. The next plan rebuilds the "
+                "cluster from the newest data"
+            )
         if self.anew and self._assessment.setback is None:
             yield (
-                "if the cluster is meant to go on without them, say so: kubectl annotate persistentvolume "
-                f"{' '.join(old.name for old in self._usable)} {GIVEN_UP}=by-hand"
+                hint(
+                    "if you want the cluster to continue without these volumes, mark them as abandoned:",
+                    ShellCommand(
+                        f"kubectl annotate persistentvolume {' '.join(old.name for old in self._usable)} "
+                        f"{GIVEN_UP}=by-hand"
+                    ),
+                )
             )
 
     def _effects(self) -> Iterator[NodeEffect]:
         for old in self.taken:
             present = _bound_to(self._report, old.claim)
-            effect = f"{old} is bound to {old.claim}" + (f" in place of {present}, which is kept" if present else "")
-            yield NodeEffect(node=old.pod, effect=effect if self._has_set else f"{old} is reserved for {old.claim}")
+            effect = f"bind {old} to PVC {old.claim}" + (f". The current volume {present} is kept" if present else "")
+            yield NodeEffect(node=old.pod, effect=effect if self._has_set else f"reserve {old} for PVC {old.claim}")
         for member in self._left_out:
-            aside = ", and its data is set aside" if member in self.anew else ""
-            yield NodeEffect(node=member.node, effect=f"etcd is stopped{aside}: it joins anew with the next plan")
+            aside = " and move its data aside" if member in self.anew else ""
+            yield NodeEffect(
+                node=member.node, effect=f"stop etcd{aside}. The next plan adds this member to the cluster again"
+            )
 
     @property
     def _left_out(self) -> list[MemberAssessment]:
@@ -339,10 +385,20 @@ class Reservation:
 
     def noted_in(self, other: Candidate) -> Candidate:
         """Return an option that makes a new cluster with what volumes may have more; any other as it is."""
-        note = f"{_names(self.taken)} may have more: etcd-dr recover plan --way reserve" if self.taken else ""
+        note = (
+            hint(
+                f"newer data may be on {_names(self.taken)}",
+                "To reattach the Released volumes instead, run:",
+                ShellCommand("etcd-dr recover plan --method reserve"),
+            )
+            if self.taken
+            else ""
+        )
         if self._report.volumes.failure is not None:
-            note = (
-                "volumes of deleted claims may have more, and cannot be listed from here: kubectl get persistentvolumes"
+            note = hint(
+                "the volumes of deleted PVCs may have newer data, but etcd-dr cannot list them",
+                "Check for Released volumes:",
+                ShellCommand("kubectl get persistentvolumes"),
             )
         if not note or other.way not in (Way.REBUILD, Way.RESTORE):
             return other
@@ -362,13 +418,21 @@ class Reservation:
         serving = [member for member in (*self.reserved, *self.kept) if member.endpoint]
         if self.anew and self.kept and len(self.reserved) >= quorum_size(len(self._assessment.voters)):
             # What followed the cluster that began anew may have entries of its log, and must not lead.
-            plan.add_on_nodes(steps.StartEtcd, _nodes(self.reserved), why="its data was looked at, and fits")
+            plan.add_on_nodes(
+                steps.StartEtcd,
+                _nodes(self.reserved),
+                why="the data on the volume was inspected and belongs to this cluster",
+            )
             self._await(plan, self.reserved)
-            plan.add_on_nodes(steps.StartEtcd, _nodes(self.kept), why="it has kept its data")
+            plan.add_on_nodes(steps.StartEtcd, _nodes(self.kept), why="the member still has its data")
         else:
-            plan.add_on_nodes(steps.StartEtcd, _nodes(self.reserved), why="its data was looked at, and fits")
+            plan.add_on_nodes(
+                steps.StartEtcd,
+                _nodes(self.reserved),
+                why="the data on the volume was inspected and belongs to this cluster",
+            )
             down = [member for member in self.kept if self.anew or not member.is_live]
-            plan.add_on_nodes(steps.StartEtcd, _nodes(down), beside=True, why="it has kept its data")
+            plan.add_on_nodes(steps.StartEtcd, _nodes(down), beside=True, why="the member still has its data")
         self._await(plan, serving)
         plan.verify(serving, lowest_revision=max([self._stored_revision, *(m.revision or 0 for m in self.kept)]))
         plan.take_snapshot(why=WHY_SAVED_FIRST)
@@ -376,7 +440,7 @@ class Reservation:
     def _plan_binding(self, plan: StepList) -> None:
         stopped = [*self.reserved, *self._left_out, *(self.kept if self.anew else ())]
         plan.add(steps.Preflight)
-        plan.add_on_nodes(steps.StopEtcd, _nodes(stopped), why="it must not run until the volumes are back")
+        plan.add_on_nodes(steps.StopEtcd, _nodes(stopped), why="etcd must not run until the volumes are reattached")
         plan.add_on_nodes(steps.SetDataAside, _nodes(member for member in self._left_out if member in self.anew))
         plan.begin_phase()
         for old in self.taken:
@@ -413,13 +477,22 @@ class Reservation:
     def afterwards(self) -> Iterator[str]:
         """Yield what is left to a person after the plan."""
         if not self._has_set:
-            yield f"Make StatefulSet {self._report} and its Secrets again, with the claims that it had: kubectl apply -f MANIFESTS"
+            yield hint(
+                f"Recreate StatefulSet {self._report} and its Secrets, with the same PVC names as before:",
+                ShellCommand("kubectl apply -f MANIFESTS"),
+            )
         if self.anew:
-            yield "Restart the clients: what they have read and watched since the claims were lost is of another cluster."
+            yield (
+                "Restart all etcd clients. Any data that they read or watched after the PVCs were lost came from a "
+                "different cluster."
+            )
         if left := [name for old in self.taken if (name := _bound_to(self._report, old.claim))]:
             yield (
-                "The volumes of the new claims are Released and kept. Remove them and their disks when all has gone well for "
-                f"some days: kubectl delete persistentvolume {' '.join(left)}"
+                hint(
+                    "The volumes of the new PVCs are kept as Released. After the cluster has been stable for a few "
+                    "days, delete these volumes and their disks:",
+                    ShellCommand(f"kubectl delete persistentvolume {' '.join(left)}"),
+                )
             )
 
     def give_up(self, plan: StepList) -> None:
@@ -434,7 +507,7 @@ class Reservation:
 
 def without_pods(case: Situation) -> Candidate | None:
     """Return the option where a person asks for it and the members are no pods."""
-    obstacle = "only etcd in the pods of a StatefulSet has volumes, and no such pod was seen"
+    obstacle = "this method applies only to etcd in a StatefulSet, and no StatefulSet pods were found"
     return _closed(obstacle) if case.options.way is Way.RESERVE else None
 
 
@@ -483,17 +556,25 @@ def why_unfit(step: steps.CheckVolumes, found: Mapping[str, DataState]) -> dict[
             or data.is_unused
             or (data.peek and data.peek.revision <= UNWRITTEN < peeks[best or ""].revision)
         ):
-            return "it has no data"
+            return "the volume has no data"
         if data.damage or not data.is_whole or data.peek is None:
-            return f"its data is damaged: {data.damage or 'the database or the WAL cannot be read'}"
+            return f"the data is damaged: {data.damage or 'cannot read the database or the WAL'}"
         if id_text(data.cluster_id or 0) != cluster_id:
-            return f"its data is of etcd cluster {id_text(data.cluster_id or 0)}, this one is {cluster_id}"
+            return f"the data is from etcd cluster {id_text(data.cluster_id or 0)}, but this cluster is {cluster_id}"
         if listed and id_text(data.member_id or 0) not in listed:
-            return f"its data is of member {id_text(data.member_id or 0)}, which was removed or replaced since"
+            return (
+                f"the data belongs to member {id_text(data.member_id or 0)}, which has since been removed or replaced"
+            )
         if step.serving_revision is not None and data.peek.revision > step.serving_revision:
-            return f"it is at revision {data.peek.revision}, ahead of the cluster at {step.serving_revision}: it is of another history"
+            return (
+                f"the data is from a different cluster history: it is at revision {data.peek.revision}, but the "
+                f"running cluster is only at revision {step.serving_revision}"
+            )
         if (most := peeks[best or ""].revision) < step.lowest_revision:
-            return f"the volumes go up to revision {most}, and the store has {step.lowest_revision}: they are older"
+            return (
+                f"the volumes are older than the store: their highest revision is {most}, but the store has revision "
+                f"{step.lowest_revision}"
+            )
         return ""
 
     return {node: told for node, data in found.items() if (told := why(data))}
