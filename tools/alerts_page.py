@@ -20,12 +20,12 @@ _RULE = re.compile(
 _INTRODUCTION = """\
 # All alerts
 
-<!-- Made from the rules of the chart by `python -m tools.alerts_page`. -->
+<!-- Generated from the chart's rules by `python -m tools.alerts_page`. -->
 
-`etcd-dr docs EtcdDRQuorumLost` shows what to do about one. How they are installed: [alerts](../alerts.md). Thresholds
-are values of the chart below `metrics.prometheusRule`.
+To see the runbook for an alert, run `etcd-dr docs` with its name, such as `etcd-dr docs EtcdDRQuorumLost`. To install
+the alerts, see [alerts](../alerts.md). The thresholds are chart values under `metrics.prometheusRule`.
 
-| alert | runbook | severity | fires when | threshold |
+| Alert | Runbook | Severity | Fires when | Threshold |
 | --- | --- | --- | --- | --- |
 """
 

@@ -35,7 +35,9 @@ from etcd_dr.config.stores import S3Section, StoreSection
 from tools.chart_schema import OTHER_NAMES, section_of, sections_with_defaults
 
 CHECKS = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr" / "files" / "checks.yaml"
-_HEADER = "# Made from the configuration's models by `python -m tools.chart_checks`; templates/_checks.tpl reads it.\n"
+_HEADER = (
+    "# Generated from the configuration models by `python -m tools.chart_checks`. Read by templates/_checks.tpl.\n"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,8 +71,7 @@ _NETWORK = (
 )
 _SOME = "[0-9.]*[1-9][0-9.]*"
 _NO_BRACKETS = {
-    r"(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:": "is not clear: an IPv6 address needs brackets; write it as "
-    "https://[fd00::5]:2379"
+    r"(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:": "contains an IPv6 address without brackets; use the form https://[fd00::5]:2379"
 }
 
 
@@ -103,11 +104,12 @@ def _cron_mistakes() -> dict[str, str]:
 
     short = "0*(?:2|4|6|9|11)|FEB|APR|JUN|SEP|NOV"
     return {
-        r"^\s*(?:CRON_)?TZ=": "names a time zone, which has a key of its own; write time_zone beside cron",
-        r"^\s*[-0-9*,/?]+\s+(?:\S+\s+){4}\S+\s*$": "has six fields, and there is none for seconds or years; write the five from minute to "
-        "day of week",
-        rf"(?i)^\s*\S+\s+\S+\s+(?:{only('3[01]', '0*2|FEB')}|{only('31', short)})\s+[*?]\S*\s*$": "never runs, because "
-        "no such month has that day; write a day up to 28, or L for the last one",
+        r"^\s*(?:CRON_)?TZ=": "must not include a time zone; set time_zone at the same level as cron",
+        r"^\s*[-0-9*,/?]+\s+(?:\S+\s+){4}\S+\s*$": "has six fields, but seconds and years are not supported; use the five fields from minute to day of week",
+        rf"(?i)^\s*\S+\s+\S+\s+(?:{only('3[01]', '0*2|FEB')}|{only('31', short)})\s+[*?]\S*\s*$": (
+            "never runs, because that day does not exist in the specified months; use a day up to 28, or L for the "
+            "last day of the month"
+        ),
     }
 
 
@@ -189,59 +191,62 @@ def _durations(*, is_positive: bool) -> str:
 
 def _kinds() -> dict[str, Kind]:
     """Return every kind by its name; of two that fit a field the first one counts."""
-    duration = "is not a duration; write for example 30s, 5m, 1h30m or 7d"
+    duration = "is not a valid duration; use a value such as 30s, 5m, 1h30m or 7d"
     url = Kind(
         pattern=r"^(?:https?://\S*)?$",
-        mistake="is not a URL that can be called; write it as https://host/path",
+        mistake="is not a valid URL; use the form https://host/path",
         right=("https://example.com/etcd",),
         wrong=("example.com/etcd",),
     )
     return {
         "bucket": Kind(
             pattern=r"^(?:[A-Za-z0-9_-]*:)?[A-Za-z0-9._-]+$|^arn:[A-Za-z0-9_.:/-]+$",
-            mistake="is not the name of a bucket; write the name alone, and what follows it as prefix beside s3",
+            mistake="is not a valid bucket name; specify only the name, and set any path as prefix at the same "
+            "level as s3",
             right=("backups", "platform:backups", "arn:aws:s3:eu-central-1:123456789012:accesspoint/backups"),
             wrong=("s3://backups", "backups/etcd"),
         ),
         "listen": Kind(
             pattern=r"^[^/]*:[0-9]{1,5}$",
-            mistake="is not an address to listen on; write for example 127.0.0.1:9380",
+            mistake="is not a valid listen address; use an address such as 127.0.0.1:9380",
             right=("127.0.0.1:9380", "[::]:9380", ":9380"),
             wrong=("9380", "http://127.0.0.1:9380"),
         ),
         "cron": Kind(
             pattern=_cron(),
-            mistake="is not a cron expression; write five fields in quotes (minute, hour, day of month, month, day of "
-            f'week), such as "0 */6 * * *", or one of {", ".join(CRON_ALIASES)}',
+            mistake="is not a valid cron expression; use five fields in quotes (minute, hour, day of month, month, "
+            f'day of week), such as "0 */6 * * *", or one of {", ".join(CRON_ALIASES)}',
             right=("@daily", "0 */6 * * MON-FRI"),
             wrong=("every hour", "0 */6 * *", "60 * * * *"),
             but=_cron_mistakes(),
         ),
         "time_zone": Kind(
             pattern=_time_zones(),
-            mistake="is not the name of a time zone; write for example UTC or Europe/Berlin",
+            mistake="is not a known time zone; use a name such as UTC or Europe/Berlin",
             right=("UTC", "Europe/Berlin"),
             wrong=("CET/Berlin", "Europe/Berlni"),
         ),
         "positive_duration": Kind(
             pattern=_durations(is_positive=True),
-            mistake=f"{duration}, longer than 0s",
+            mistake="is not a valid duration longer than 0s; use a value such as 30s, 5m, 1h30m or 7d",
             right=("30s", "1m30s"),
             wrong=("5 moments", "0s", "m5"),
         ),
         "long_duration": Kind(
             pattern=_durations(is_positive=False),
-            mistake="is not a duration; write for example 180d or 36h",
+            mistake="is not a valid duration; use a value such as 180d or 36h",
             right=("180d", "90min", "1h30m"),
             wrong=("5 moments", "6m"),
             but={
-                r"^\s*0*(?:[1-9][0-9]?|1[01][0-9]|120)\s*m\s*(?:[0-9. ]+(?:d|h|w)[a-z]*\s*)*$": "is months to restic and "
-                "minutes here; write days, such as 180d, or min for minutes"
+                r"^\s*0*(?:[1-9][0-9]?|1[01][0-9]|120)\s*m\s*(?:[0-9. ]+(?:d|h|w)[a-z]*\s*)*$": (
+                    "is ambiguous, because m means months in restic and minutes in etcd-dr; use days, such as 180d, "
+                    "or min for minutes"
+                )
             },
         ),
         "whole_days": Kind(
             pattern=_durations(is_positive=True),
-            mistake="is not a number of whole days; write for example 30d",
+            mistake="must be a whole number of days; use a value such as 30d",
             multiple_of=86_400,
         ),
         "duration": Kind(
@@ -252,7 +257,7 @@ def _kinds() -> dict[str, Kind]:
         ),
         "endpoint": Kind(
             pattern=rf"(?i)^\s*https?://(?:\[[0-9a-f.]*:[0-9a-f:.]*(?:%[^\]]*)?\]|[^/@?#\s:\[\]]+):{_PORT}/?(?:[?#].*)?[\t\r\n]*$",
-            mistake="is not an endpoint of etcd; write it as https://host:port, such as https://10.0.0.1:2379",
+            mistake="is not a valid etcd endpoint; use the form https://host:port, such as https://10.0.0.1:2379",
             right=("https://10.0.0.1:2379",),
             wrong=("10.0.0.1:2379", "https://10.0.0.1", "https://user:word@10.0.0.1:2379"),
             but=_NO_BRACKETS,
@@ -260,7 +265,7 @@ def _kinds() -> dict[str, Kind]:
         ),
         "server": Kind(
             pattern=r"(?s)^https?://[^@]*$",
-            mistake="is not the URL of a server; write it as https://host or https://host:port, without credentials",
+            mistake="is not a valid server URL; use https://host or https://host:port, without credentials",
             right=("https://s3.example.com:9000",),
             wrong=("s3.example.com:9000", "https://key:word@s3.example.com:9000"),
             but=_NO_BRACKETS,
@@ -269,64 +274,68 @@ def _kinds() -> dict[str, Kind]:
         "secret_url": Kind(pattern=url.pattern, mistake=url.mistake, is_secret=True),
         "prefix": Kind(
             pattern=r"^/*(?:(?:[^/.]|[.][^/.]|[.][.][^/])[^/]*(?:/|$))*/*$",
-            mistake="is not a prefix in a store; write for example etcd/prod, without empty, '.' and '..' parts",
+            mistake="is not a valid store prefix; use a prefix such as etcd/prod, without empty, '.' or '..' segments",
             right=("etcd/prod", "/etcd/"),
             wrong=("a//b", "a/../b"),
         ),
         "base_path": Kind(
             pattern=r"^(?:/[A-Za-z0-9._~-]+)*/*$",
-            mistake="is not the path of a page; write for example /etcd-dr",
+            mistake="is not a valid base path; use a path such as /etcd-dr",
             right=("/etcd-dr", "/a/b"),
             wrong=("etcd-dr", "/a b"),
-            but={r"/[.]{1,2}(?:/|$)": "has . or .. in it; write the path without them, such as /etcd-dr"},
+            but={r"/[.]{1,2}(?:/|$)": "must not contain '.' or '..' segments; use a path such as /etcd-dr"},
         ),
         "path": Kind(
             pattern=r"(?s)^/.*$",
-            mistake="is not an absolute path; write for example /etc/kubernetes/pki",
+            mistake="is not an absolute path; use a path such as /etc/kubernetes/pki",
             right=("/etc/x",),
             wrong=("etc/x", "/a/../b"),
-            but={r"/[.]{2}(?:/|$)": "has .. in it; write the path that is meant"},
+            but={r"/[.]{2}(?:/|$)": "must not contain '..' segments; use the resolved path"},
         ),
         "network": Kind(
             pattern=f"^(?:{_NETWORK})$",
-            mistake="is not an address or a network; write for example 10.0.0.7 or 10.0.0.0/24, and not every address",
+            mistake="is not a valid address or network, or matches every address; use a value such as 10.0.0.7 or "
+            "10.0.0.0/24",
             right=("10.0.0.7", "10.0.0.0/24", "fd00::/8"),
             wrong=("10.0.0.0/33", "0.0.0.0/0", "proxy"),
             but={
-                rf"^(?:[0-9]+[.]{_SOME}/8|[0-9]+[.][0-9]+[.]{_SOME}/16|(?:[0-9]+[.]){{3}}{_SOME}/24)$": "is an address "
-                "within a network; write the address alone, or the network with zeros at its end, such as 10.0.0.0/8"
+                rf"^(?:[0-9]+[.]{_SOME}/8|[0-9]+[.][0-9]+[.]{_SOME}/16|(?:[0-9]+[.]){{3}}{_SOME}/24)$": (
+                    "has host bits set; use either the address without a prefix length, or the network address, "
+                    "such as 10.0.0.0/8"
+                )
             },
         ),
         "header": Kind(
             pattern="^[A-Za-z0-9-]{1,64}$",
-            mistake="is not the name of a header; write for example X-Forwarded-User",
+            mistake="is not a valid HTTP header name; use a name such as X-Forwarded-User",
             right=("X-Forwarded-User",),
             wrong=("X_User", "X-User:"),
         ),
         "host": Kind(
             pattern=r"^[^-\s]\S*$",
-            mistake="is not a host; write an address, a name, or a Host of the ssh configuration",
+            mistake="is not a valid host; use an IP address, a host name or a Host from the ssh configuration",
             right=("10.0.0.1", "fe80::1%eth0"),
             wrong=("a b", "-x", ""),
         ),
         "file_name": Kind(
             pattern="^[^/.-][^/]*$",
-            mistake="is not the name of a file alone; write for example etcd.yaml, and its directory as manifests_dir",
+            mistake="must be a file name without a directory; use a name such as etcd.yaml, and set the directory "
+            "in manifests_dir",
             right=("etcd.yaml", "my etcd.yaml"),
             wrong=("/a/etcd.yaml", ".etcd.yaml", ""),
         ),
         "cluster_name": Kind(
             pattern=r"^[a-z0-9](?:[a-z0-9._-]{0,61}[a-z0-9])?$",
-            mistake="cannot name a cluster; write 1 to 63 of a-z, 0-9, '.', '_' and '-', such as prod-1, beginning and "
-            "ending with a letter or digit",
+            mistake="is not a valid cluster name; use 1 to 63 lowercase letters, digits, '.', '_' or '-', starting "
+            "and ending with a letter or digit, such as prod-1",
             right=("prod", "a.b_c-1"),
             wrong=("Prod Cluster", "Prod", "-prod", "prod/"),
         ),
         "recipient": Kind(
             pattern=r"^\s*(?:(?i:age1(?:[ac-hj-np-z02-9]{58}|[a-z0-9+._-]+1[ac-hj-np-z02-9]{6,}))|(?:ssh-ed25519\s+AAAAC3NzaC1lZDI1NTE5AAAAI[A-Za-z0-9+/]{43}"
             r"|ssh-rsa\s+AAAAB3NzaC1yc2E[A-Za-z0-9+/]{100,}=*)(?:\s.*)?)\s*$",
-            mistake="is not a recipient; write the whole public key that age-keygen printed (age1 and 58 more "
-            "characters), or an ssh-ed25519 or ssh-rsa public key, and never the secret one",
+            mistake="is not a valid recipient; use the complete public key from age-keygen (age1 followed by 58 "
+            "characters), or an ssh-ed25519 or ssh-rsa public key. Do not use the private key",
             separator=r",\s*(age1|ssh-)",  # the comment of an ssh key may hold a comma
             is_secret=True,
         ),
@@ -355,37 +364,37 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
         {"together": ["access_key_file", "secret_key_file"]},
         {"together": ["object_lock_mode", "object_lock_for"]},
         {"needs": ["session_token_file", "access_key_file"]},
-        _when({"sse_kms_key_id": _SAID}, {"sse": "^aws:kms$"}, "has sse_kms_key_id; write sse: aws:kms beside it"),
+        _when({"sse_kms_key_id": _SAID}, {"sse": "^aws:kms$"}, "has sse_kms_key_id; also set sse: aws:kms"),
         _when(
-            {"sse": "^customer$"}, {"sse_customer_key_file": _SAID}, "has sse: customer; name sse_customer_key_file too"
+            {"sse": "^customer$"}, {"sse_customer_key_file": _SAID}, "has sse: customer; also set sse_customer_key_file"
         ),
         _when(
             {"sse_customer_key_file": _SAID},
             {"sse": "^customer$"},
-            "has sse_customer_key_file; write sse: customer too",
+            "has sse_customer_key_file; also set sse: customer",
         ),
         _when(
             {"credentials_file": _SAID},
             {"access_key_file": _NOT_SAID},
-            "has credentials_file and access_key_file; give only one of them",
+            "has both credentials_file and access_key_file; specify only one of them",
         ),
     ],
     NotificationSection: [
-        _when({"url": _SAID}, {"url_file": _NOT_SAID}, "has url and url_file; give only one of them"),
+        _when({"url": _SAID}, {"url_file": _NOT_SAID}, "has both url and url_file; specify only one of them"),
         _when(
             {"url": _NOT_SAID, "url_file": _NOT_SAID},
             {"format": "^pagerduty$"},
-            "has neither url nor url_file; give one of them",
+            "has neither url nor url_file; specify one of them",
         ),
         _when(
             {"format": "^pagerduty$"},
             {"routing_key_file": _SAID},
-            "has format: pagerduty; name the file with its integration key as routing_key_file",
+            "has format: pagerduty; set routing_key_file to the file that contains the integration key",
         ),
         _when(
             {"routing_key_file": _SAID},
             {"format": "^pagerduty$"},
-            "has routing_key_file; write format: pagerduty beside it",
+            "has routing_key_file; also set format: pagerduty",
         ),
     ],
     StoreSection: [{"one": list(StoreSection.kinds())}],
@@ -393,25 +402,29 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
         _when(
             {"platform": "^(?:static-pod|systemd)$"},
             {"nodes": _SAID},
-            'has no nodes; write for example nodes: [{name: cp1, address: "10.0.0.1"}]',
+            'has no nodes; specify them, such as nodes: [{name: cp1, address: "10.0.0.1"}]',
         ),
-        _when({"platform": "^local$"}, {"local": _SAID}, "has platform: local; name its directory as local: {root: …}"),
+        _when(
+            {"platform": "^local$"},
+            {"local": _SAID},
+            "has platform: local; specify its directory with local: {root: …}",
+        ),
         _when(
             {"platform": "^pods$"},
             {"pods.statefulset": "^([a-z0-9][a-z0-9-]*/)?[a-z0-9][a-z0-9.-]*$"},
-            "has platform: pods; name its StatefulSet as pods: {statefulset: NAMESPACE/NAME}",
+            "has platform: pods; specify its StatefulSet with pods: {statefulset: NAMESPACE/NAME}",
         ),
         _when(
             {"platform": "^pods$"},
             {"nodes": "^$"},
-            "has platform: pods, whose nodes are the set's pods; leave out nodes",
+            "has platform: pods, which uses the pods of the StatefulSet as nodes; remove nodes",
         ),
     ],
     ClusterSection: [
         _when(
             {f"companions.{name}": _SAID},
             {"control_plane": _SAID},
-            f"has companions.{name}; describe the nodes under control_plane",
+            f"has companions.{name}; configure the nodes in control_plane",
         )
         for name in ("kubeadm", "node_files")
     ]
@@ -419,42 +432,44 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
         _when(
             {"changes.enabled": "^true$"},
             {"watch": _NOT_SAID},
-            "has changes.enabled, which records between snapshots of our own, and watch: another tool takes this cluster's; give only one of them",
+            "has both changes.enabled and watch, but the change log cannot be used with external backups; specify "
+            "only one of them",
         ),
         _when(
             {"changes.enabled": "^true$", "watch": _NOT_SAID},
             {"etcd": _SAID},
-            "has changes.enabled, and changes come from etcd itself: Talos' machine API does not have them; write etcd with its endpoints "
-            "and a client certificate, or leave out changes",
+            "has changes.enabled, but the change log cannot be recorded through the Talos machine API; specify etcd "
+            "with endpoints and a client certificate, or remove changes",
         ),
     ],
     PageSection: [
         _when(
             {"enabled": "true", "listen": r"^(?:[^1l\[]|1[^2]|12[^7]|\[:*\])", "proxy": _NOT_SAID},
             {"token_file": _SAID},
-            "would be open to everybody; name a Secret with a token as page.secretName, and leave listen out",
+            "would be exposed without authentication; set page.secretName to a Secret with a token, and remove listen",
         )
     ],
     TripwireSection: [
         _sum(
             TripwireSection,
             {"within": 1, "interval": -2},
-            "would compare nothing: within is shorter than two intervals; write for example within: 1h and interval: 1m",
+            "requires within to be at least twice the interval, so that two key counts can be compared; use values "
+            "such as within: 1h and interval: 1m",
         )
     ],
     LeaseSection: [
         _sum(
             LeaseSection,
             {"duration": 1, "renew_deadline": -1, "request_timeout": -2},
-            "could have two leaders at once: duration must be longer than renew_deadline and twice request_timeout together; "
-            "write for example duration: 30s, renew_deadline: 20s and request_timeout: 4s",
+            "could have two leaders at the same time, because duration must be longer than renew_deadline plus "
+            "twice request_timeout; use values such as duration: 30s, renew_deadline: 20s and request_timeout: 4s",
             may_be_zero=False,
         ),
         _sum(
             LeaseSection,
             {"renew_deadline": 1, "retry_period": -2},
-            "would lose a lease by one renewal that fails: renew_deadline must be at least twice retry_period; write for "
-            "example renew_deadline: 20s and retry_period: 5s",
+            "would lose the lease after one failed renewal, because renew_deadline must be at least twice "
+            "retry_period; use values such as renew_deadline: 20s and retry_period: 5s",
         ),
     ],
 }

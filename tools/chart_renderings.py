@@ -21,7 +21,7 @@ _NAMESPACES = {"kubeadm": "kube-system", "kubeadm-host-certificates": "kube-syst
 # Nothing may change with the release of helm that renders.
 _KUBERNETES = "1.31.0"
 _HEADER = """\
-# Made from {values} by `python -m tools.chart_renderings`; change it there, or render your own:
+# Generated from {values} by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
 #   helm template etcd-dr charts/etcd-dr --no-hooks -n {namespace} -f VALUES
 """

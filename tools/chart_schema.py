@@ -34,16 +34,16 @@ def _section(**fields: dict[str, Any]) -> dict[str, Any]:
 
 
 OTHER_NAMES = {
-    "args": "config, which has every setting of the operator",
+    "args": "config, which contains all operator settings",
     "containerSecurityContext": "securityContext",
-    "extraArgs": "config, which has every setting of the operator",
+    "extraArgs": "config, which contains all operator settings",
     "extraEnvFrom": "envFrom",
     "extraEnvVars": "env",
     "ingress": "page.ingress",
     "installCRDs": "crds.enabled",
     "persistence": "extraVolumes and extraVolumeMounts",
     "replicaCount": "replicas",
-    "serviceAccountName": "serviceAccount.name, and serviceAccount.create: false",
+    "serviceAccountName": "serviceAccount.name with serviceAccount.create: false",
     "serviceMonitor": "metrics.serviceMonitor",
     "updateStrategy": "strategy",
     "volumeMounts": "extraVolumeMounts",

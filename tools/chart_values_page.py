@@ -34,7 +34,7 @@ def readme(text: str) -> str:
     before, _, rest = text.partition(_BEGIN)
     _, _, after = rest.partition(_END)
     rows = [f"| `{each.path}` | {each.default} | {each.meaning} |".replace("\n", " ") for each in values()]
-    table = "\n".join(["| value | default | meaning |", "| --- | --- | --- |", *rows])
+    table = "\n".join(["| Value | Default | Description |", "| --- | --- | --- |", *rows])
     return f"{before}{_BEGIN}\n\n{table}\n\n{_END}{after}"
 
 

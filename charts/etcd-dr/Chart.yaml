@@ -1,6 +1,6 @@
 apiVersion: v2
 name: etcd-dr
-description: Proven etcd snapshots on a schedule, a watch over quorum and members, and a way back from the bucket alone
+description: Scheduled and verified etcd snapshots, quorum and member monitoring, and disaster recovery from object storage
 type: application
 version: 0.1.0
 appVersion: "0.1.0"
@@ -31,17 +31,17 @@ annotations:
       version: v1alpha1
       name: etcdsnapshots.etcd-dr.io
       displayName: Etcd snapshot
-      description: A wish for a snapshot now and what became of it, or the record of one in the store
+      description: A request for an on-demand snapshot, or the record of a snapshot in the store
     - kind: EtcdDrill
       version: v1alpha1
       name: etcddrills.etcd-dr.io
       displayName: Etcd drill
-      description: A wish for a rehearsal of a recovery now, and what became of it
+      description: A request for an on-demand restore drill
     - kind: EtcdRecovery
       version: v1alpha1
       name: etcdrecoveries.etcd-dr.io
       displayName: Etcd recovery
-      description: The recovery of an etcd in pods, planned by the operator and approved by a person; with recovery.enabled
+      description: A recovery of etcd in a StatefulSet, planned by the operator and approved by a user (requires recovery.enabled)
   artifacthub.io/crdsExamples: |
     - apiVersion: etcd-dr.io/v1alpha1
       kind: EtcdSnapshot
@@ -55,6 +55,6 @@ annotations:
     - url: https://artifacthub.io/packages/helm/prometheus-community/kube-prometheus-stack
   artifacthub.io/changes: |
     - kind: added
-      description: Two replicas that share the clusters by leases, EtcdSnapshot and EtcdDrill, a status page
+      description: High availability with two replicas and leases, the EtcdSnapshot and EtcdDrill resources, and a status page
     - kind: added
-      description: Values for kubeadm, Talos Linux and external etcd; plain manifests made from them
+      description: Example values and plain manifests for kubeadm, Talos Linux and external etcd

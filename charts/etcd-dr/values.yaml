@@ -1,29 +1,30 @@
-# Values of the etcd-dr chart. Unknown keys are refused (values.schema.json), also below `config`.
+# Default values for the etcd-dr chart. values.schema.json rejects unknown keys, including keys under `config`.
 
 image:
-  # Goes before a repository that names none itself; global.imageRegistry wins over it.
+  # Registry to prepend if the repository does not include one. global.imageRegistry takes precedence.
   registry: ""
-  # Where your registry keeps the image built from deploy/Dockerfile.
+  # Repository of the image that you built from deploy/Dockerfile.
   repository: etcd-dr
-  # Empty: the chart's appVersion.
+  # Image tag. Defaults to the chart's appVersion.
   tag: ""
-  # sha256:… pins the image; it wins over the tag.
+  # Image digest (sha256:…). Takes precedence over the tag.
   digest: ""
-  # Always, IfNotPresent or Never.
+  # Image pull policy: Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
-# Secrets for that registry by their names, such as [registry].
+# Names of the image pull Secrets, such as [registry].
 imagePullSecrets: []
 
-# Instead of the chart's name in labels and names.
+# Overrides the chart name in labels and resource names.
 nameOverride: ""
-# Instead of the release's and the chart's name together.
+# Overrides the full resource name, which by default combines the release name and the chart name.
 fullnameOverride: ""
-# Put on everything.
+# Labels to add to all resources.
 commonLabels: {}
 
-# The file etcd-dr.yaml, as docs/reference/configuration.md describes it. It becomes a ConfigMap: secrets are named by file only.
-# Keep a copy of it outside the cluster: it is half of what a recovery needs. The chart itself sets operator.listen,
-# scratch_dir and page.listen, names leases after the release, and gives an etcd in pods its own image as pods.image.
+# Contents of etcd-dr.yaml (see docs/reference/configuration.md). The configuration is stored in a ConfigMap, so it
+# refers to secrets only by file path. Keep a copy outside the cluster, because you need it for a recovery. The chart
+# sets operator.listen, scratch_dir and page.listen, names the leases after the release, and sets pods.image to its own
+# image.
 config: {}
 #  clusters:
 #    - name: prod
@@ -42,296 +43,325 @@ config: {}
 #  encryption:
 #    recipients: [age1…]
 
-# The client certificate for etcd, mounted at /etc/etcd-dr/pki. Clusters get it where config names no file there.
+# Client certificate for etcd, mounted at /etc/etcd-dr/pki. Clusters use it automatically unless the values already
+# refer to files in that directory.
 etcdCertificates:
-  # A Secret with ca.crt, tls.crt and tls.key; existingSecret means the same. It is re-read when it rotates.
+  # Name of a Secret with ca.crt, tls.crt and tls.key (alias: existingSecret). Rotated certificates are reloaded.
   secretName: ""
-  # kubeadm's directory on the control-plane nodes, such as /etc/kubernetes/pki/etcd, instead of a Secret. Its keys
-  # belong to root with mode 0600, so the pod then runs as user 0 (without any capability).
+  # kubeadm's certificate directory on the control-plane nodes, such as /etc/kubernetes/pki/etcd, to use instead of a
+  # Secret. Only root can read the keys (mode 0600), so the pod then runs as UID 0 with all capabilities dropped.
   hostPath: ""
 
-# Credentials of the store, mounted at /etc/etcd-dr/store. Empty: the cloud's own identity (IRSA, workload identity), by
-# the service account's annotations.
+# Credentials for the store, mounted at /etc/etcd-dr/store. To use a cloud identity (IRSA, workload identity) instead,
+# leave this empty and set serviceAccount.annotations.
 storeCredentials:
-  # A Secret with access-key and secret-key; existingSecret means the same. With other keys, name their files in config.
+  # Name of a Secret with the keys access-key and secret-key (alias: existingSecret). If the Secret has different keys,
+  # specify their file paths in config.
   secretName: ""
 
-# The key that signs snapshots, so that forged ones are told from yours (docs/security.md#signatures), mounted at
-# /etc/etcd-dr/signing. By itself it changes nothing of what is restored: config.trust.signers does, which names its public half.
+# Key for signing snapshots, mounted at /etc/etcd-dr/signing. Signatures distinguish your snapshots from forged ones
+# (see docs/security.md#signatures). They are enforced only after you add the public key to config.trust.signers.
 signing:
-  # Make a key, in a Secret that stays when the release is upgraded or removed. Helm must see the cluster: `helm template` and
-  # Argo CD do not, and would make another key each time. They are refused, and told how to make the Secret by hand.
+  # Generate a signing key in a Secret that is kept when the release is upgraded or uninstalled. Requires Helm to have
+  # access to the cluster. `helm template` and Argo CD would generate a new key each time, so they fail with
+  # instructions for creating the Secret manually.
   create: false
-  # A Secret of your own with signing.key; existingSecret means the same.
+  # Name of an existing Secret with the key signing.key (alias: existingSecret).
   secretName: ""
-  # Names of nodes that have a key of their own, each under its name in the Secret, such as [cp1, cp2, cp3]: then one that
-  # leaked is taken back alone. Empty: one key for all replicas.
+  # Nodes that each have their own signing key, such as [cp1, cp2, cp3], so that a leaked key can be revoked
+  # individually. The Secret stores each key under the node's name. If empty, all replicas share one key.
   nodes: []
 
-# Talos Linux (docs/talos.md); in config, `talos: {}` for the cluster.
+# Talos Linux settings (see docs/talos.md). Also set `talos: {}` for the cluster in config.
 talos:
-  # Make a ServiceAccount of talos.dev, from which Talos makes a Secret with a talosconfig; it is mounted where etcd-dr
-  # looks for it. Talos must allow these roles to the namespace of the release (deploy/talos).
+  # Create a talos.dev ServiceAccount. Talos generates a Secret with a talosconfig from it, which the chart mounts in
+  # the pod. Talos must allow the roles for the release namespace (see deploy/talos).
   serviceAccount: false
-  # os:etcd:backup reads snapshots and can change nothing; with os:reader too, `etcd-dr doctor` works in the pod.
+  # Talos roles to request. os:etcd:backup allows only taking snapshots. Add os:reader to run `etcd-dr doctor` in the
+  # pod.
   roles: ["os:etcd:backup"]
 
-# Further environment for the process, such as {AWS_REGION: eu-central-1}, or a list as Kubernetes has it; extraEnv too.
+# Additional environment variables, as a map such as {AWS_REGION: eu-central-1} or as a Kubernetes env list (alias:
+# extraEnv).
 env: []
-# The same from whole Secrets and ConfigMaps, such as [{secretRef: {name: aws}}].
+# Secrets and ConfigMaps to load environment variables from, such as [{secretRef: {name: aws}}].
 envFrom: []
-# Further volumes, such as a private CA of the store.
+# Additional volumes, for example for the store's private CA certificate.
 extraVolumes: []
-# Where they are mounted.
+# Additional volume mounts for the operator container.
 extraVolumeMounts: []
 
-# Where the scratch copy lies while a snapshot is proven: as large as the largest database.
+# Volume for the temporary copy of the database that is used to verify a snapshot.
 scratch:
-  # Of the emptyDir, beyond which the pod is evicted: the largest database for each of config.operator.snapshot_workers,
-  # and where drills are scheduled twice that database and 200 MB more. Where changes are recorded (config.clusters[].changes), they
-  # wait here while the store is away: for each such cluster changes.max_waiting_bytes more (1 GiB unless you say otherwise), and half a GiB.
+  # Size limit of the emptyDir. The pod is evicted if it exceeds the limit. Allow the size of the largest database for
+  # each of config.operator.snapshot_workers. For scheduled drills, add twice that size plus 200 MB. For each cluster
+  # with a change log (config.clusters[].changes), add changes.max_waiting_bytes (default: 1 GiB) plus 0.5 GiB, to
+  # buffer changes while the store is unreachable.
   sizeLimit: 8Gi
-  # "Memory" keeps it off the disk, and counts against the memory limit, with all that waits there.
+  # Set to "Memory" to keep the volume off the disk. Its contents, including buffered changes, then count toward the
+  # memory limit.
   medium: ""
 
-# EtcdSnapshot and EtcdDrill for requests by kubectl. They, the rights below and the service account's token are there
-# only where `config.kubernetes` is ({} is enough); without it the operator asks nothing of the Kubernetes API.
+# CRDs for requesting snapshots and drills with kubectl (EtcdSnapshot, EtcdDrill). The CRDs, the RBAC rules and the
+# service account token are installed only if `config.kubernetes` is set ({} is enough). Otherwise, the operator does
+# not use the Kubernetes API.
 crds:
-  # Kept when the release is removed, because removing a definition removes every object of it.
+  # Install the CRDs. They are kept when the release is uninstalled, because deleting a CRD deletes all of its objects.
   enabled: true
 rbac:
-  # A Role in the namespace of the requests.
+  # Create a Role and a RoleBinding for the operator in the namespace that it watches for requests.
   create: true
-  # Lets those who view or edit a namespace see or make requests there (two aggregated ClusterRoles).
+  # Create two aggregated ClusterRoles that let users with the view role see requests, and users with the edit role
+  # create them.
   aggregate: true
 
-# What the operator may read of an etcd in pods (config.clusters[].control_plane.platform: pods), beside its StatefulSet, pods and
-# claims. rbac.create makes a Role for that in the namespace of each set.
+# Additional read permissions for etcd clusters that run in a StatefulSet (config.clusters[].control_plane.platform:
+# pods). With rbac.create, the chart creates a Role in each StatefulSet's namespace that covers the StatefulSet, pods,
+# PVCs and the resources listed here.
 statefulSets:
-  # Secrets with the set's certificates and variables, such as [apisix/etcd-tls]; without a namespace, in that of every set.
+  # Secrets with the StatefulSet's certificates and environment variables that the operator may read, such as
+  # [apisix/etcd-tls]. A name without a namespace applies to the namespace of every StatefulSet.
   secrets: []
-  # Likewise ConfigMaps that its variables come from.
+  # ConfigMaps with the StatefulSet's environment variables that the operator may read, in the same format as secrets.
   configMaps: []
-  # List the PersistentVolumes of the whole cluster (a ClusterRole), to warn of those that are deleted with their claims.
+  # Create a ClusterRole to list PersistentVolumes, so that etcd-dr can warn about volumes that are deleted with their
+  # PVCs.
   readVolumes: false
 
-# EtcdRecovery: the operator plans the recovery of an etcd in pods, and carries out what a person approves (docs/kubernetes.md).
+# Recovery of etcd in a StatefulSet through an EtcdRecovery resource. The operator creates a plan and runs it after a
+# user approves it (see docs/kubernetes.md).
 recovery:
-  # Its definition, a volume, and the Roles that a recovery needs, bound to nobody. Needs `config.kubernetes`.
+  # Install the EtcdRecovery CRD, a volume and the Roles for a recovery, without binding the Roles. Requires
+  # `config.kubernetes`.
   enabled: false
-  # Bind these Roles to the operator's account; no pod restarts for it. With them it can read every Secret and claim in the
-  # namespace of a set, and change any PersistentVolume: say true for a recovery, and false after it.
-  # Anyone with `edit` in the release's namespace can act as the operator and use these permissions without an approval.
+  # Bind the recovery Roles to the operator's service account. No pod is restarted. The operator can then read every
+  # Secret and PVC in the StatefulSet's namespace and modify any PersistentVolume, so enable this only for the duration
+  # of a recovery. Anyone with `edit` in the release namespace can act as the operator and use these permissions without
+  # an approval.
   bind: false
   # The RBAC subjects that can create and approve an EtcdRecovery, such as [{kind: Group, name: sre}]. If the list is empty, the
   # permission is aggregated to the `admin` role instead (see rbac.aggregate and docs/security.md#who-can-approve-a-recovery).
   approvers: []
-  # A Secret with an age identity as identity.txt, without which the operator restores no encrypted snapshot. Whoever reads it
-  # opens all snapshots. The other ways of a recovery need none.
+  # Name of a Secret with an age identity (private key) under the key identity.txt. Required only for restoring an
+  # encrypted snapshot, not for the other recovery methods. Anyone who can read this Secret can decrypt all snapshots.
   identitySecretName: ""
-  # Where plans, journals and the copies of members' data outlive the pod. The claim stays when the release is removed.
+  # Persistent volume for plans, journals and copies of the members' data. The PVC is kept when the release is
+  # uninstalled.
   volume:
-    # For each recovery that is kept: a copy of each member's data, and while it runs the database once more for each and one.
+    # Size of the PVC. Each retained recovery needs space for a copy of every member's data. A running recovery also
+    # needs space for one database per member, plus one more.
     size: 20Gi
-    # Empty: the cluster's default class.
+    # Storage class of the PVC. Defaults to the cluster's default storage class.
     storageClassName: ""
-    # With ReadWriteOnce there is one replica; several need ReadWriteMany.
+    # Access mode of the PVC. ReadWriteOnce allows only one replica. Multiple replicas require ReadWriteMany.
     accessMode: ReadWriteOnce
-    # A claim of your own instead.
+    # Name of an existing PVC to use instead of creating one.
     existingClaim: ""
 
-# The pod's identity. Its token is mounted only where `config.kubernetes` is, or an etcd in pods.
+# Service account of the pods. Its token is mounted only if `config.kubernetes` is set or a cluster runs in a
+# StatefulSet.
 serviceAccount:
-  # false: one that is there already.
+  # Create the service account. Set to false to use an existing one.
   create: true
-  # Empty: the name of the release.
+  # Name of the service account. Defaults to the full name of the release.
   name: ""
-  # For rights in the cloud, such as eks.amazonaws.com/role-arn.
+  # Annotations for the service account, such as eks.amazonaws.com/role-arn for cloud permissions.
   annotations: {}
 
-# auto: two where `config.kubernetes` is, because its leases share the clusters out among them, and else one; one, too,
-# where recovery.volume is ReadWriteOnce. More than one without leases is refused: each would take every snapshot.
+# Number of replicas. `auto` means two if `config.kubernetes` is set, and one if it is not set or if the recovery volume
+# is ReadWriteOnce. Multiple replicas require leases, which assign each cluster to one replica. Without leases, every
+# replica would take every snapshot.
 replicas: auto
-# Two replicas on two nodes: preferred, or required (the second then waits where there is one node only).
+# Pod anti-affinity between replicas: preferred or required. With required, the second replica stays pending if only one
+# node is available.
 spread: preferred
-# Of the Deployment, such as {type: Recreate}. Empty: the old pod goes on until the new one is ready, except where both
-# cannot run at once (hostNetwork, a PersistentVolumeClaim in extraVolumes).
+# Update strategy of the Deployment, such as {type: Recreate}. By default, the old pod runs until the new pod is ready,
+# unless the two cannot run at the same time (hostNetwork, or a PVC in extraVolumes).
 strategy: {}
-# Only where there are several replicas.
+# Applies only if there are multiple replicas.
 podDisruptionBudget:
-  # At most one of them is away at a time.
+  # Create a PodDisruptionBudget that allows at most one unavailable replica.
   enabled: true
-# Put on the pods.
+# Annotations to add to the pods.
 podAnnotations: {}
-# Put on the pods.
+# Labels to add to the pods.
 podLabels: {}
-# Goes before ordinary pods when a node is full; empty: none. GKE refuses this class outside kube-system: install there, or
-# say "" or a class of your own.
+# Priority class of the pods. GKE rejects system-cluster-critical outside kube-system. On GKE, install the chart in
+# kube-system, specify your own class, or set "" for no class.
 priorityClassName: system-cluster-critical
-# Above config.operator.shutdown_grace (25 s), in which a running upload is ended cleanly.
+# Termination grace period of the pods. Must be longer than config.operator.shutdown_grace (25 s), so that a running
+# upload can stop cleanly.
 terminationGracePeriodSeconds: 30
 
 # Run on nodes with the role control-plane, master, controlplane or etcd (node-role.kubernetes.io/ROLE with any value), and
 # tolerate the taints of these roles and CriticalAddonsOnly. This covers kubeadm, Talos, k3s, RKE1, RKE2 and OpenShift.
 onControlPlane: true
-# Further labels of the node.
+# Additional node labels that a node must have to run the pods.
 nodeSelector: {}
-# Further taints of the node.
+# Additional tolerations for the pods.
 tolerations: []
-# Replaces `spread`. With onControlPlane, a node must match both this affinity and one of the roles.
+# Affinity rules for the pods. Replaces `spread`. With onControlPlane, a node must match both this affinity and one of
+# the roles.
 affinity: {}
-# Further rules of spreading; without a labelSelector they mean this release's pods.
+# Topology spread constraints. A constraint without a labelSelector applies to the pods of this release.
 topologySpreadConstraints: []
-# User and groups 65532. Say false on OpenShift, whose restricted-v2 gives each namespace its own and refuses all others.
+# Run as user and group 65532. Set to false on OpenShift, where the restricted-v2 SCC assigns each namespace its own IDs
+# and rejects all others.
 fixedUser: true
-# Over the pod's own, which fits Pod Security "restricted"; null leaves a field out.
+# Overrides for the default pod security context, which meets the "restricted" Pod Security Standard. Set a field to
+# null to remove it.
 podSecurityContext: {}
-# Likewise for its container.
+# Overrides for the default container security context. Set a field to null to remove it.
 securityContext: {}
-# Only where etcd's client port is not reachable from pods.
+# Use the host network. Enable this only if etcd's client port is unreachable from the pod network.
 hostNetwork: false
 
-# Measured: within 200 MB while a snapshot runs, up to 8 GB and 12 million keys, beside file cache that the limit reclaims (docs/cost.md),
-# and some 100 MB more for each further one of config.operator.snapshot_workers (2). Recording changes takes 4 MB for a quiet cluster,
-# and up to 100 MB for one to which thousands a second are written. A scheduled drill runs an etcd in this
-# pod: add what a member of that cluster takes. The pod of `helm test` has the same, so that it fits where the operator does.
+# Resources of the operator container and the `helm test` pod. A snapshot uses at most 200 MB of memory plus reclaimable
+# file cache, measured with databases of up to 8 GB and 12 million keys (see docs/cost.md). Each additional worker
+# (config.operator.snapshot_workers, default: 2) uses about 100 MB. Recording changes uses from 4 MB for an idle cluster
+# to 100 MB at thousands of writes per second. A scheduled drill runs etcd in this pod, so add the memory that one
+# member of that cluster uses.
 resources:
-  # What is kept free for it.
+  # Resource requests of the container.
   requests: {cpu: 50m, memory: 192Mi, ephemeral-storage: 256Mi}
-  # All that a ResourceQuota can ask for. Two snapshots at once take 1.4 processors on average, and a throttled one is late: where your
-  # namespace allows it, `cpu: null` leaves that limit out. ephemeral-storage auto: what the volumes of the pod may hold, and 1 GiB.
+  # Resource limits of the container. The defaults set every limit that a ResourceQuota can require. Two concurrent
+  # snapshots use 1.4 CPUs on average, and throttling delays them. If your namespace allows it, set `cpu: null` to
+  # remove the CPU limit. `ephemeral-storage: auto` is the sum of the size limits of the pod's volumes plus 1 GiB.
   limits: {cpu: "2", memory: 512Mi, ephemeral-storage: auto}
 
 service:
-  # The port for /metrics, /healthz, /readyz and /storez.
+  # Service port for /metrics, /healthz, /readyz and /storez.
   port: 9379
-  # On dual-stack clusters PreferDualStack gives the Service an address of each family. Empty: one of the first family.
+  # IP family policy of the Service. On dual-stack clusters, PreferDualStack assigns an address of each family. By
+  # default, the Service uses only the primary family.
   ipFamilyPolicy: ""
-  # Put on the Service.
+  # Annotations to add to the Service.
   annotations: {}
 
-# The status page (docs/status-page.md). It is served on a port of its own once config.page.enabled is true and
-# config.page.token_file or config.page.proxy says who may see it; without these it is on the pod's loopback, for
-# `kubectl port-forward`.
+# Status page (see docs/status-page.md). The Service exposes the page on a separate port if config.page.enabled is true
+# and authentication is configured with config.page.token_file or config.page.proxy. Without authentication, the page
+# listens only on the pod's loopback address, for use with `kubectl port-forward`.
 page:
-  # Of the Service.
+  # Service port for the status page.
   port: 9380
-  # A Secret with the key `token`, mounted at /etc/etcd-dr/page; existingSecret means the same.
+  # Name of a Secret with the key `token`, mounted at /etc/etcd-dr/page (alias: existingSecret).
   secretName: ""
-  # The page to the outside, below config.page.base_path.
+  # Ingress for the status page, at the path config.page.base_path.
   ingress:
-    # Only with somebody asked who they are.
+    # Create an Ingress. Requires authentication to be configured for the status page.
     enabled: false
-    # Empty: the cluster's default class.
+    # Ingress class. Defaults to the cluster's default Ingress class.
     className: ""
-    # The name under which the page is seen.
+    # Host name of the status page.
     host: ""
-    # Put on the Ingress.
+    # Annotations to add to the Ingress.
     annotations: {}
-    # A Secret with the certificate; empty: no TLS here.
+    # Name of a Secret with the TLS certificate. If empty, the Ingress does not use TLS.
     tlsSecretName: ""
 
 networkPolicy:
-  # Has no effect with hostNetwork.
+  # Create a NetworkPolicy. Has no effect with hostNetwork.
   enabled: true
-  # Who may read /metrics: a list of NetworkPolicyPeer. Empty: everybody in the cluster.
+  # NetworkPolicyPeers that can access /metrics. If empty, all sources are allowed.
   metricsFrom: []
-  # Who may reach the status page's port. Empty: everybody in the cluster; the page itself asks who comes.
+  # NetworkPolicyPeers that can access the status page port. If empty, all sources are allowed. The page still requires
+  # authentication.
   pageFrom: []
-  # Egress rules (NetworkPolicyEgressRule). Empty: egress is not restricted, because the store may be anywhere.
+  # Egress rules (NetworkPolicyEgressRule). If empty, egress is not restricted, because the store can be at any address.
   egress: []
 
 # Disabled by default. Enabled objects are skipped only if Helm knows that the cluster lacks the monitoring.coreos.com/v1 API.
 metrics:
-  # By the Service.
+  # Scrape the metrics through the Service.
   serviceMonitor:
-    # Needs the Prometheus operator's resources (monitoring.coreos.com/v1).
+    # Create a ServiceMonitor. Requires the Prometheus operator's CRDs (monitoring.coreos.com/v1).
     enabled: false
-    # Empty: the release's.
+    # Namespace of the ServiceMonitor. Defaults to the release namespace.
     namespace: ""
-    # Time between two readings.
+    # Scrape interval.
     interval: 30s
-    # Below the interval.
+    # Scrape timeout. Must be shorter than the interval.
     scrapeTimeout: 10s
-    # kube-prometheus-stack selects by `release: <its release>` unless it is told otherwise.
+    # Labels to add to the ServiceMonitor. By default, kube-prometheus-stack selects `release: <its release name>`.
     labels: {}
-    # Of targets.
+    # Relabeling rules to apply to targets before scraping.
     relabelings: []
-    # Of samples.
+    # Relabeling rules to apply to samples before ingestion.
     metricRelabelings: []
-    # The operator's own label `cluster` stays what it is.
+    # Keep the operator's `cluster` label if it conflicts with a target label.
     honorLabels: true
-  # By the pods, instead of the ServiceMonitor.
+  # Scrape the pods directly. Use either this or the ServiceMonitor.
   podMonitor:
-    # Needs the Prometheus operator's resources (monitoring.coreos.com/v1).
+    # Create a PodMonitor. Requires the Prometheus operator's CRDs (monitoring.coreos.com/v1).
     enabled: false
-    # Empty: the release's.
+    # Namespace of the PodMonitor. Defaults to the release namespace.
     namespace: ""
-    # Time between two readings.
+    # Scrape interval.
     interval: 30s
-    # Below the interval.
+    # Scrape timeout. Must be shorter than the interval.
     scrapeTimeout: 10s
-    # kube-prometheus-stack selects by `release: <its release>` unless it is told otherwise.
+    # Labels to add to the PodMonitor. By default, kube-prometheus-stack selects `release: <its release name>`.
     labels: {}
-    # Of targets.
+    # Relabeling rules to apply to targets before scraping.
     relabelings: []
-    # Of samples.
+    # Relabeling rules to apply to samples before ingestion.
     metricRelabelings: []
-    # The operator's own label `cluster` stays what it is.
+    # Keep the operator's `cluster` label if it conflicts with a target label.
     honorLabels: true
-  # Alerts, each with a runbook (docs/alerts.md).
+  # Alerting rules. Each alert links to a runbook (see docs/alerts.md).
   prometheusRule:
-    # Needs monitoring.coreos.com/v1 too.
+    # Create a PrometheusRule. Requires the Prometheus operator's CRDs (monitoring.coreos.com/v1).
     enabled: false
-    # Empty: the release's.
+    # Namespace of the PrometheusRule. Defaults to the release namespace.
     namespace: ""
-    # As above.
+    # Labels to add to the PrometheusRule. By default, kube-prometheus-stack selects `release: <its release name>`.
     labels: {}
-    # Put on every alert.
+    # Labels to add to every alert.
     additionalRuleLabels: {}
-    # Names of alerts to leave out, such as {EtcdDRNoFaultTolerance: true}.
+    # Alerts to disable, such as {EtcdDRNoFaultTolerance: true}.
     disabled: {}
-    # Runbooks are <runbookUrl>/<page>.md
+    # Base URL of the runbooks. Each alert links to <runbookUrl>/<page>.md.
     runbookUrl: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks
-    # The newest proven snapshot may be this many intervals of the schedule old; critical at twice that.
+    # Maximum age of the newest verified snapshot, in schedule intervals. The alert becomes critical at twice this age.
     staleIntervals: 1.5
-    # A cluster that is new to the store has its first proven snapshot within this time.
+    # Minutes that a cluster can be without any verified snapshot before an alert fires.
     firstSnapshotMinutes: 30
-    # Of the snapshots that there are, at least so many are proven.
+    # Minimum number of verified snapshots. Applies once the store has at least this many snapshots.
     minRestorePoints: 2
-    # Live keys of the newest snapshot against the average of a week.
+    # Maximum deviation of the newest snapshot's key count from the weekly average, as a fraction.
     sizeAnomalyShare: 0.5
-    # Smaller clusters are left alone.
+    # Minimum average key count for the size anomaly alert. Smaller clusters are ignored.
     sizeAnomalyMinKeys: 1000
-    # A store may be out of reach this long.
+    # Minutes that a store can be unreachable before a warning fires.
     storeWarningMinutes: 15
-    # The same, critical.
+    # Minutes that a store can be unreachable from all replicas before a critical alert fires.
     storeCriticalMinutes: 120
-    # A member may be this many revisions behind the newest one.
+    # Maximum number of revisions that a member can lag behind the most up-to-date member.
     revisionLag: 10000
-    # Share of etcd's quota that a database may take.
+    # Fraction of etcd's quota that a database can use before a warning fires.
     databaseFullShare: 0.8
-    # A certificate ends within so many days.
+    # Days before a certificate expires at which a warning fires.
     certificateWarningDays: 30
-    # The same, critical.
+    # Days before a certificate expires at which a critical alert fires.
     certificateCriticalDays: 7
-    # The last good drill may be this old where neither drill.max_age nor drill.cron says so.
+    # Maximum age of the last successful drill, in days. Applies if neither drill.max_age nor drill.cron is set.
     drillDays: 8
-    # A step of a recovery failed, and for so long nobody went on or back.
+    # Minutes before an alert fires for a failed recovery that has not been resumed or aborted.
     recoveryFailedMinutes: 5
-    # The journal of a recovery that is not over may be silent for so long; longer than your longest step.
+    # Minutes without a journal entry before an unfinished recovery is considered stuck. Must be longer than your
+    # longest recovery step.
     recoveryStuckMinutes: 30
-    # The last health round may have begun so long ago.
+    # Maximum time since the last health check started, in minutes.
     watchStaleMinutes: 10
 
 grafana:
-  # One ConfigMap for each dashboard, as Grafana's sidecar looks for them.
+  # Grafana dashboards (see docs/dashboards.md).
   dashboards:
-    # See docs/dashboards.md.
+    # Create a ConfigMap for each dashboard, for Grafana's dashboard sidecar to load (see docs/dashboards.md).
     enabled: false
-    # Empty: the release's.
+    # Namespace of the ConfigMaps. Defaults to the release namespace.
     namespace: ""
-    # What the sidecar selects by.
+    # Labels that the sidecar uses to find the ConfigMaps.
     labels: {grafana_dashboard: "1"}
-    # Such as {grafana_folder: etcd}.
+    # Annotations to add to the ConfigMaps, such as {grafana_folder: etcd}.
     annotations: {}

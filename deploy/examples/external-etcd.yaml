@@ -1,7 +1,8 @@
-# etcd outside the cluster, several of them, watched from any node. The store's rights come from the cloud: a role for the
-# service account (IRSA), whose token AWS's webhook mounts by itself.
+# Several external etcd clusters, monitored from any node. Access to the store uses an IAM role for the service account
+# (IRSA). The AWS webhook mounts the token automatically.
 #
-# Object Lock keeps snapshots from being removed, and signatures tell forged ones from yours (docs/security.md):
+# Object Lock prevents the deletion of snapshots, and signatures detect forged snapshots (see docs/security.md). To
+# install, run:
 #
 #   etcd-dr keygen --signing --to signing.key
 #   kubectl create namespace etcd-dr
@@ -17,7 +18,7 @@ config:
         cert: /etc/etcd-dr/pki/tls.crt
         key: /etc/etcd-dr/pki/tls.key
       schedule: {cron: "@hourly", jitter: 5m}
-      # Every change between snapshots: any second of the last week can be recovered (docs/changes.md).
+      # Record every change, for point-in-time recovery to any second of the last week (see docs/changes.md).
       changes: {enabled: true}
       retention: {keep_hourly: 48, keep_daily: 30}
     - name: staging
@@ -37,8 +38,8 @@ config:
     recipients: [age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2]
   trust:
     signing_key: /etc/etcd-dr/signing/signing.key
-    # signers: the line of signing.key.pub, here and wherever snapshots are restored
-  # Three replicas share the clusters by leases.
+    # Add the contents of signing.key.pub to `signers`, both here and on every machine that restores snapshots.
+  # Enables the leases that distribute the clusters across the three replicas.
   kubernetes: {}
 replicas: 3
 etcdCertificates:

@@ -1,6 +1,6 @@
-# kubeadm without a Secret: the certificates are read where kubeadm keeps them, and rotate with kubeadm's. Their keys
-# belong to root with mode 0600, so the pod runs as user 0, without any capability and with a read-only root. Nothing is
-# asked of the Kubernetes API, so there is one replica.
+# kubeadm without a certificate Secret. The pod reads the certificates from kubeadm's directory on the node, so it picks
+# up renewals. Only root can read the keys (mode 0600), so the pod runs as UID 0 with all capabilities dropped and a
+# read-only root file system. The operator does not use the Kubernetes API, so there is one replica. To install, run:
 #
 #   helm install etcd-dr charts/etcd-dr -n kube-system -f deploy/examples/kubeadm-host-certificates.yaml
 config:

@@ -1,4 +1,5 @@
-# kubeadm with stacked etcd. The client certificate is a Secret, so that the pod needs no root (on a control-plane node):
+# kubeadm with stacked etcd. The client certificate is stored in a Secret, so the pod does not run as root. To install,
+# run these commands on a control-plane node:
 #
 #   kubectl -n kube-system create secret generic etcd-client \
 #     --from-file=ca.crt=/etc/kubernetes/pki/etcd/ca.crt \
@@ -18,7 +19,8 @@ config:
         key: /etc/etcd-dr/pki/tls.key
       schedule: {cron: "*/30 * * * *", jitter: 1m}
       retention: {keep_last: 8, keep_hourly: 24, keep_daily: 14, keep_weekly: 8}
-      # Every change in between, so that any second of the last week can be recovered (docs/changes.md); off unless it is said.
+      # Uncomment to record every change, for point-in-time recovery to any second of the last week (see
+      # docs/changes.md).
       # changes: {enabled: true}
   stores:
     - name: backups
@@ -30,7 +32,7 @@ config:
         secret_key_file: /etc/etcd-dr/store/secret-key
   encryption:
     recipients: [age1zz2gkz8jlxxk46fkmndsvzg2n3yv07668dytmh996k4lvd8a9ezqxj9tw2]
-  # Two replicas that share the clusters by leases, and EtcdSnapshot and EtcdDrill for kubectl (docs/kubernetes.md).
+  # Enables two replicas with leases, and the EtcdSnapshot and EtcdDrill resources (see docs/kubernetes.md).
   kubernetes: {}
 etcdCertificates:
   secretName: etcd-client

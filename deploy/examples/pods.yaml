@@ -1,5 +1,6 @@
-# An etcd in the pods of a StatefulSet, here the one of APISIX: saved, watched, and recovered by an EtcdRecovery
-# (docs/kubernetes.md). Its members' addresses come from the set, and its certificates from the Secret that it mounts.
+# etcd in a StatefulSet, with APISIX as the example. The operator backs up and monitors the cluster, and can recover it
+# through an EtcdRecovery (see docs/kubernetes.md). It reads the members' addresses from the StatefulSet, and the
+# certificates from the Secret that the StatefulSet mounts. To install, run:
 #
 #   kubectl create namespace etcd-dr
 #   kubectl -n etcd-dr create secret generic etcd-dr-store --from-file=access-key --from-file=secret-key
@@ -27,7 +28,8 @@ statefulSets:
   readVolumes: true
 storeCredentials:
   secretName: etcd-dr-store
-# The operator only reads the set until `--set recovery.bind=true` gives it the rights for a recovery.
+# The operator has read-only access to the StatefulSet until you grant recovery permissions with `--set
+# recovery.bind=true`.
 recovery:
   enabled: true
 onControlPlane: false

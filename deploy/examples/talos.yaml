@@ -1,5 +1,6 @@
-# Talos Linux, through its machine API (port 50000): no etcd certificate and no host path. First let pods of the namespace
-# ask for the role, with the machine-config patch of your release (deploy/talos/README.md), then:
+# Talos Linux, accessed through the machine API (port 50000). No etcd certificate or host path is required. First apply
+# the machine config patch for your Talos version, which allows pods in the namespace to request the role (see
+# deploy/talos/README.md). Then run:
 #
 #   kubectl create namespace etcd-dr
 #   kubectl label namespace etcd-dr pod-security.kubernetes.io/enforce=restricted
@@ -28,7 +29,7 @@ talos:
 storeCredentials:
   secretName: etcd-dr-store
 networkPolicy:
-  # Talos, DNS, the object store and the API server; put your addresses in.
+  # Allow DNS, the Talos API, the Kubernetes API server and the object store. Replace the addresses with your own.
   egress:
     - ports:
         - {protocol: UDP, port: 53}
@@ -39,4 +40,4 @@ networkPolicy:
         - {protocol: TCP, port: 50000}
         - {protocol: TCP, port: 6443}
     - ports:
-        - {protocol: TCP, port: 443} # the object store, and the Service of the API server
+        - {protocol: TCP, port: 443} # the object store and the API server's Service

@@ -1,6 +1,6 @@
-# A weekly drill of the newest proven snapshot, all the way from the store. Its pod is the only one with the age identity:
+# Runs a weekly drill that downloads and restores the newest verified snapshot. Only this pod needs the age identity:
 #   kubectl -n kube-system create secret generic etcd-dr-identity --from-file=key=etcd-dr.key
-# Put your image, namespace and cluster in; the ConfigMap and the other Secret are those of the operator.
+# Set your image, namespace and cluster. The ConfigMap and the store's Secret are shared with the operator.
 apiVersion: batch/v1
 kind: CronJob
 metadata: {name: etcd-dr-drill, namespace: kube-system}
@@ -9,7 +9,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      backoffLimit: 0                          # a failed drill is an answer, not something to repeat
+      backoffLimit: 0                          # do not retry, so that a failed drill is reported
       template:
         spec:
           restartPolicy: Never
@@ -22,7 +22,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: drill
-              image: etcd-dr:0.1.0             # with etcd and etcdutl of the cluster's minor version
+              image: etcd-dr:0.1.0             # must include etcd and etcdutl for the cluster's minor version
               args: [drill, run, --cluster, prod, --identity, /identity/key]
               env:
                 - {name: ETCD_DR_CONFIG, value: /etc/etcd-dr/config/etcd-dr.yaml}
@@ -31,7 +31,7 @@ spec:
                 allowPrivilegeEscalation: false
                 readOnlyRootFilesystem: true
                 capabilities: {drop: [ALL]}
-              resources:                       # an etcd runs here: as much memory as a member of yours takes, and 512Mi
+              resources:                       # the pod runs etcd, so allow the memory of one member plus 512Mi
                 requests: {cpu: 100m, memory: 512Mi, ephemeral-storage: 256Mi}
                 limits: {cpu: "2", memory: 4Gi, ephemeral-storage: 21Gi}
               volumeMounts:
@@ -48,6 +48,6 @@ spec:
             - name: identity
               secret: {secretName: etcd-dr-identity, defaultMode: 0440}
             - name: scratch
-              emptyDir: {sizeLimit: 20Gi}      # twice the database, and 200 MB
+              emptyDir: {sizeLimit: 20Gi}      # twice the database size plus 200 MB
             - name: tmp
               emptyDir: {sizeLimit: 64Mi}

@@ -1,4 +1,4 @@
-# Made from deploy/examples/kubeadm-host-certificates.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
+# Generated from deploy/examples/kubeadm-host-certificates.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
 #   helm template etcd-dr charts/etcd-dr --no-hooks -n kube-system -f VALUES
 ---
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-# A pod that needs a token asks for it itself.
+# Pods that need the token request it in their own spec.
 automountServiceAccountToken: false
 ---
 # Source: etcd-dr/templates/configmap.yaml
@@ -100,7 +100,7 @@ spec:
     app.kubernetes.io/name: etcd-dr
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/component: operator
-  # What is not ready is what somebody wants to see.
+  # Metrics and the status page must remain available when a pod is not ready.
   publishNotReadyAddresses: true
   ports:
     - name: metrics
@@ -121,8 +121,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
-  # The old pods run until a new pod is ready, so a pod with an invalid configuration or a misconfigured store replaces none.
-  # Where they meet at a slot of the schedule without leases, it has two snapshots, each whole.
+  # The old pods run until a new pod is ready, so an invalid configuration or store does not interrupt backups. Without
+  # leases, an old and a new pod may both take a scheduled snapshot. Both snapshots are complete.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
@@ -141,7 +141,7 @@ spec:
         app.kubernetes.io/version: 0.1.0
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
-        # The configuration is read at start, so a change of it begins a new pod.
+        # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: 9c6bead4d15d572fad233d0f8441a9d478b68e7424c837ad1b7419b310c46cd3
     spec:
       serviceAccountName: etcd-dr
@@ -149,7 +149,7 @@ spec:
       enableServiceLinks: false
       priorityClassName: system-cluster-critical
       terminationGracePeriodSeconds: 30
-      # kubeadm's keys belong to root with mode 0600: read by their owner, without any capability.
+      # Only root can read kubeadm's keys (mode 0600), so the pod runs as root with all capabilities dropped.
       securityContext:
         runAsUser: 0
         seccompProfile: {type: RuntimeDefault}
@@ -159,10 +159,10 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [operator]
           env:
-            # In the environment, so that `kubectl exec … etcd-dr health` finds it too.
+            # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
               value: /etc/etcd-dr/config/etcd-dr.yaml
-            # IPv4 and IPv6.
+            # Listen on both IPv4 and IPv6.
             - name: ETCD_DR_OPERATOR__LISTEN
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
@@ -172,7 +172,8 @@ spec:
               value: "a9f7c9687edef6d3"
           ports:
             - {name: metrics, containerPort: 9379}
-          # All three ask this process about itself. None depends on etcd, which a restart would not mend.
+          # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
+          # etcd.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2

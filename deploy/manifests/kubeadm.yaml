@@ -1,4 +1,4 @@
-# Made from deploy/examples/kubeadm.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
+# Generated from deploy/examples/kubeadm.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
 #   helm template etcd-dr charts/etcd-dr --no-hooks -n kube-system -f VALUES
 ---
@@ -27,7 +27,7 @@ spec:
         - {port: metrics, protocol: TCP}
 ---
 # Source: etcd-dr/templates/poddisruptionbudget.yaml
-# One of them goes on while a node is drained. A single replica has no budget: it would only hold the drain up.
+# Keeps a replica running while a node is drained. A single replica gets no budget, which would only block the drain.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -59,7 +59,7 @@ metadata:
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-# A pod that needs a token asks for it itself.
+# Pods that need the token request it in their own spec.
 automountServiceAccountToken: false
 ---
 # Source: etcd-dr/templates/configmap.yaml
@@ -160,8 +160,8 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A wish to rehearse the recovery of a snapshot in a throw-away
-          etcd, and what became of it.
+        description: EtcdDrill requests a drill, which restores a snapshot into a
+          temporary etcd and checks the result.
         properties:
           apiVersion:
             type: string
@@ -170,7 +170,7 @@ spec:
           metadata:
             type: object
           spec:
-            description: What is asked for. It cannot be changed afterwards.
+            description: The requested drill. Immutable.
             properties:
               cluster:
                 description: The name of a cluster in the operator's configuration.
@@ -179,16 +179,17 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
               snapshot:
-                description: 'An id or the beginning of one, `latest-verified`, or
-                  `fresh` for one that is taken for it. Unset: the newest proven one
-                  where the operator can open it, else a fresh one.'
+                description: The snapshot to restore. Specify a snapshot ID or ID
+                  prefix, `latest-verified`, or `fresh` to take a new snapshot. Defaults
+                  to the newest verified snapshot if the operator can decrypt it,
+                  and to a new snapshot otherwise.
                 maxLength: 40
                 minLength: 4
                 pattern: ^[0-9a-zA-Z-]+$
                 type: string
               ttlSecondsAfterFinished:
-                description: How long this object is kept once it is finished. The
-                  proof stays in the store.
+                description: Seconds to keep this object after the drill finishes.
+                  The result remains in the store.
                 format: int64
                 maximum: 31536000
                 minimum: 0
@@ -197,7 +198,7 @@ spec:
             - cluster
             type: object
             x-kubernetes-validations:
-            - message: 'spec cannot be changed: create another EtcdDrill'
+            - message: spec is immutable; create a new EtcdDrill instead
               rule: self == oldSelf
           status:
             default:
@@ -211,7 +212,7 @@ spec:
                 status: Unknown
                 type: Accepted
               phase: Pending
-            description: Written by the operator only.
+            description: The status of the drill. Set by the operator.
             properties:
               checks:
                 items:
@@ -233,7 +234,7 @@ spec:
                 maxItems: 32
                 type: array
               claimedBy:
-                description: The operator process that carries it out.
+                description: The operator process that handles this request.
                 type: string
               conditions:
                 items:
@@ -275,7 +276,7 @@ spec:
               error:
                 properties:
                   code:
-                    description: As in docs/reference/exit-statuses.md.
+                    description: The error code. See docs/reference/exit-statuses.md.
                     type: string
                   message:
                     type: string
@@ -305,13 +306,15 @@ spec:
                 - inconclusive
                 type: string
               rto:
-                description: rtoSeconds for people.
+                description: The measured recovery time in human-readable form.
                 type: string
               rtoSeconds:
-                description: Absent where the drill did not run every phase of a recovery.
+                description: The measured recovery time. Omitted if the drill did
+                  not run every recovery phase.
                 type: number
               snapshotID:
-                description: 'What was drilled: etcd-dr snapshot show ID'
+                description: The ID of the restored snapshot. For details, run `etcd-dr
+                  snapshot show ID`.
                 type: string
               startedAt:
                 format: date-time
@@ -365,7 +368,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Proven
+      name: Verified
       type: string
     - jsonPath: .status.store
       name: Store
@@ -390,9 +393,10 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A wish for a snapshot now, and what became of it; or, with the
-          label etcd-dr.io/record, one snapshot of the store as it was last read.
-          Deleting either deletes nothing in the store.
+        description: EtcdSnapshot requests an on-demand snapshot and reports the result.
+          With the label etcd-dr.io/record, it instead represents a snapshot in the
+          store, as of the last time the store was read. Deleting an EtcdSnapshot
+          does not delete anything from the store.
         properties:
           apiVersion:
             type: string
@@ -401,7 +405,7 @@ spec:
           metadata:
             type: object
           spec:
-            description: What is asked for. It cannot be changed afterwards.
+            description: The requested snapshot. Immutable.
             properties:
               cluster:
                 description: The name of a cluster in the operator's configuration.
@@ -410,18 +414,18 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
               note:
-                description: Why it is taken; kept in the snapshot's manifest as the
-                  label `note`.
+                description: The reason for the snapshot. Stored in the snapshot's
+                  manifest as the label `note`.
                 maxLength: 200
                 type: string
               pin:
                 default: false
-                description: Keep it from retention until it is unpinned with `etcd-dr
-                  snapshot unpin`.
+                description: Protect the snapshot from deletion by retention until
+                  you unpin it with `etcd-dr snapshot unpin`.
                 type: boolean
               ttlSecondsAfterFinished:
-                description: How long this object is kept once it is finished. The
-                  snapshot stays in the store.
+                description: Seconds to keep this object after the request finishes.
+                  The snapshot remains in the store.
                 format: int64
                 maximum: 31536000
                 minimum: 0
@@ -430,7 +434,7 @@ spec:
             - cluster
             type: object
             x-kubernetes-validations:
-            - message: 'spec cannot be changed: create another EtcdSnapshot'
+            - message: spec is immutable; create a new EtcdSnapshot instead
               rule: self == oldSelf
           status:
             default:
@@ -444,7 +448,7 @@ spec:
                 status: Unknown
                 type: Accepted
               phase: Pending
-            description: Written by the operator only.
+            description: The status of the snapshot. Set by the operator.
             properties:
               caution:
                 description: '`none`, or the reason why the snapshot is probably not
@@ -453,7 +457,7 @@ spec:
                   snapshot of a recovery.'
                 type: string
               claimedBy:
-                description: The operator process that carries it out.
+                description: The operator process that handles this request.
                 type: string
               conditions:
                 items:
@@ -495,7 +499,7 @@ spec:
               error:
                 properties:
                   code:
-                    description: As in docs/reference/exit-statuses.md.
+                    description: The error code. See docs/reference/exit-statuses.md.
                     type: string
                   message:
                     type: string
@@ -537,22 +541,24 @@ spec:
                 maxItems: 16
                 type: array
               proven:
-                description: The highest level that is proven, or `no`, `damaged`,
-                  or `unsigned`.
+                description: The highest verification level that the snapshot has
+                  passed, or `no`, `damaged` or `unsigned`.
                 type: string
               revision:
-                description: etcd revision, read from the file.
+                description: The etcd revision of the snapshot file.
                 format: int64
                 type: integer
               size:
-                description: sizeBytes for people.
+                description: The size of the uncompressed database in human-readable
+                  form.
                 type: string
               sizeBytes:
-                description: The plain database.
+                description: The size of the uncompressed database.
                 format: int64
                 type: integer
               snapshotID:
-                description: 'Its id in the store: etcd-dr snapshot show ID'
+                description: The ID of the snapshot in the store. For details, run
+                  `etcd-dr snapshot show ID`.
                 type: string
               startedAt:
                 format: date-time
@@ -560,7 +566,7 @@ spec:
               store:
                 type: string
               storedBytes:
-                description: What it takes in the store.
+                description: The size of the snapshot in the store.
                 format: int64
                 type: integer
               takenAt:
@@ -576,7 +582,7 @@ spec:
       status: {}
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -595,7 +601,7 @@ rules:
     verbs: ["create","delete"]
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -613,7 +619,7 @@ rules:
     verbs: ["get","list","watch"]
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Requests, records, events and leases of one namespace, and nothing else.
+# Grants access only to requests, records, events and leases in one namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -626,7 +632,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 rules:
-  # Records are made, corrected and removed; finished requests are removed after their time.
+  # The operator creates, updates and deletes records, and deletes finished requests when they expire.
   - apiGroups: [etcd-dr.io]
     resources: [etcdsnapshots]
     verbs: [get, list, watch, create, patch, delete]
@@ -639,7 +645,7 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-  # One for each protected cluster.
+  # The operator uses one lease for each protected cluster.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, create, update]
@@ -682,7 +688,7 @@ spec:
     app.kubernetes.io/name: etcd-dr
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/component: operator
-  # What is not ready is what somebody wants to see.
+  # Metrics and the status page must remain available when a pod is not ready.
   publishNotReadyAddresses: true
   ports:
     - name: metrics
@@ -703,8 +709,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 2
-  # The old pods run until a new pod is ready, so a pod with an invalid configuration or a misconfigured store replaces none.
-  # Where they meet at a slot of the schedule without leases, it has two snapshots, each whole.
+  # The old pods run until a new pod is ready, so an invalid configuration or store does not interrupt backups. Without
+  # leases, an old and a new pod may both take a scheduled snapshot. Both snapshots are complete.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
@@ -723,11 +729,11 @@ spec:
         app.kubernetes.io/version: 0.1.0
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
-        # The configuration is read at start, so a change of it begins a new pod.
+        # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: 8616edd61d98f9104d17e0aecd6654e182d0a6d94135f4742c5076a40552fb56
     spec:
       serviceAccountName: etcd-dr
-      # For requests, records, events and leases of one namespace; rbac.yaml says which rights that are.
+      # Required for requests, records, events and leases in one namespace. See the permissions in rbac.yaml.
       automountServiceAccountToken: true
       enableServiceLinks: false
       priorityClassName: system-cluster-critical
@@ -744,10 +750,10 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [operator]
           env:
-            # In the environment, so that `kubectl exec … etcd-dr health` finds it too.
+            # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
               value: /etc/etcd-dr/config/etcd-dr.yaml
-            # IPv4 and IPv6.
+            # Listen on both IPv4 and IPv6.
             - name: ETCD_DR_OPERATOR__LISTEN
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
@@ -757,7 +763,8 @@ spec:
               value: "3b8c17ddb860d021"
           ports:
             - {name: metrics, containerPort: 9379}
-          # All three ask this process about itself. None depends on etcd, which a restart would not mend.
+          # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
+          # etcd.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2
@@ -861,11 +868,11 @@ spec:
         -
           alert: EtcdDRSnapshotStale
           annotations:
-            description: It was taken {{ $value | humanizeDuration }} ago. What was written
-              since would be lost.
+            description: The newest verified snapshot of cluster {{ $labels.cluster }} was taken
+              {{ $value | humanizeDuration }} ago. A restore from this snapshot would lose all
+              later writes.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: The newest proven snapshot of {{ $labels.cluster }} is older than its schedule
-              allows.
+            summary: Newest verified etcd snapshot is too old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
             > 0) > on (cluster, store) 1.5 * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
             or (time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
@@ -877,11 +884,11 @@ spec:
         -
           alert: EtcdDRSnapshotStaleCritical
           annotations:
-            description: It was taken {{ $value | humanizeDuration }} ago. What was written
-              since would be lost.
+            description: The newest verified snapshot of cluster {{ $labels.cluster }} was taken
+              {{ $value | humanizeDuration }} ago. A restore from this snapshot would lose all
+              later writes.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: The newest proven snapshot of {{ $labels.cluster }} is far older than its
-              schedule allows.
+            summary: Newest verified etcd snapshot is critically old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
             > 0) > on (cluster, store) 2 * 1.5 * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
           for: 15m
@@ -890,9 +897,10 @@ spec:
         -
           alert: EtcdDRSnapshotNeverSucceeded
           annotations:
-            description: Nothing could be restored today from the store {{ $labels.store }}.
+            description: Snapshots of cluster {{ $labels.cluster }} are scheduled, but store
+              {{ $labels.store }} has no verified snapshot to restore.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: '{{ $labels.cluster }} has a schedule and not one proven snapshot.'
+            summary: etcd cluster has no verified snapshot.
           expr: max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) == 0 and
             on (cluster, store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
           for: 30m
@@ -901,20 +909,20 @@ spec:
         -
           alert: EtcdDRSnapshotFailing
           annotations:
-            description: '{{ $value }} runs in a row failed; the log has the reason of each
-              (snapshot.failed).'
+            description: The last {{ $value }} snapshot runs of cluster {{ $labels.cluster }}
+              failed. For the causes, see the snapshot.failed events in the operator log.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: Snapshots of {{ $labels.cluster }} fail.
+            summary: etcd snapshots are failing.
           expr: max by (cluster, store) (etcd_dr_snapshot_failures_in_a_row) >= 2
           labels:
             severity: warning
         -
           alert: EtcdDRTooFewRestorePoints
           annotations:
-            description: '{{ $value }} of them could be restored; at least 2 are wanted in {{
-              $labels.store }}.'
+            description: The number of verified snapshots of cluster {{ $labels.cluster }} in
+              store {{ $labels.store }} is {{ $value }}, below the minimum of 2.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: Few snapshots of {{ $labels.cluster }} are proven.
+            summary: etcd cluster has too few verified snapshots.
           expr: max by (cluster, store) (etcd_dr_restorable_points) < 2 and on (cluster, store)
             sum by (cluster, store) (max by (cluster, store, level) (etcd_dr_snapshots)) >=
             2
@@ -924,20 +932,23 @@ spec:
         -
           alert: EtcdDRStoredObjectDamaged
           annotations:
-            description: '{{ $value }} in the store {{ $labels.store }} are not what was written,
-              or not what the members held.'
+            description: Store {{ $labels.store }} contains damaged objects of cluster {{ $labels.cluster
+              }} ({{ $value }} in total). They differ from the uploaded data or from the members'
+              data, or cannot be parsed.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: A stored snapshot of {{ $labels.cluster }} is damaged.
+            summary: Stored etcd snapshot is damaged.
           expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
           labels:
             severity: critical
         -
           alert: EtcdDRSnapshotUnsigned
           annotations:
-            description: '{{ $value }} in the store {{ $labels.store }}: what took them has
-              no key, or somebody else can write there.'
+            description: Store {{ $labels.store }} contains snapshots of cluster {{ $labels.cluster
+              }} without a trusted signature ({{ $value }} in total). Either the process that
+              took them has no trusted signing key, or another party has write access to the
+              store.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
-            summary: No trusted signer vouches for new snapshots of {{ $labels.cluster }}.
+            summary: New etcd snapshots have no trusted signature.
           expr: sum by (cluster, store) (max by (cluster, store, reason) (etcd_dr_snapshots_unsigned{reason=~"missing|untrusted"}))
             > 0
           for: 5m
@@ -946,32 +957,31 @@ spec:
         -
           alert: EtcdDRSnapshotVanished
           annotations:
-            description: '{{ $value }} are named by signed records in {{ $labels.store }}, and
-              nobody says to have removed them.'
+            description: Snapshots of cluster {{ $labels.cluster }} are missing from store {{
+              $labels.store }} ({{ $value }} in total). Signed records list them, and no deletion
+              was recorded.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
-            summary: Snapshots of {{ $labels.cluster }} vanished from the store.
+            summary: etcd snapshots are missing from the store.
           expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
           labels:
             severity: critical
         -
           alert: EtcdDRHashMismatch
           annotations:
-            description: HashKV of the file and of a live member differ at the same revision
-              and compact revision.
+            description: The newest snapshot of cluster {{ $labels.cluster }} and a live member
+              have different HashKV values at the same revision and compact revision.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
-            summary: The newest snapshot of {{ $labels.cluster }} does not hold what the live
-              members hold.
+            summary: Newest etcd snapshot does not match the live members.
           expr: min by (cluster, store) (etcd_dr_hashkv_match) == 0
           labels:
             severity: critical
         -
           alert: EtcdDRSnapshotSizeAnomaly
           annotations:
-            description: The number of live keys is {{ $value | humanizePercentage }} off the
-              week's average.
+            description: The number of live keys in the newest snapshot of cluster {{ $labels.cluster
+              }} differs from the weekly average by {{ $value | humanizePercentage }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/contents.md
-            summary: The newest snapshot of {{ $labels.cluster }} holds far more or far fewer
-              keys than those of the last week.
+            summary: Number of keys in the newest etcd snapshot is unusual.
           expr: abs(max by (cluster, store) (etcd_dr_live_keys) / (avg_over_time(max by (cluster,
             store) (etcd_dr_live_keys)[7d:1h]) > 1000) - 1) > 0.5 and on (cluster, store) count_over_time(max
             by (cluster, store) (etcd_dr_live_keys)[7d:1h]) >= 24
@@ -981,21 +991,22 @@ spec:
         -
           alert: EtcdDRMassDeletion
           annotations:
-            description: The last good snapshot is pinned, and one was taken of what is left.
-              Restore nothing yet.
+            description: A large share of the keys in cluster {{ $labels.cluster }} has been
+              deleted. The last good snapshot is pinned, and a new snapshot of the remaining
+              data was taken. Do not restore before you have read the runbook.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/mass-deletion.md
-            summary: Many keys of {{ $labels.cluster }} have vanished.
+            summary: Mass deletion of etcd keys detected.
           expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
           labels:
             severity: critical
         -
           alert: EtcdDRCompanionsMissing
           annotations:
-            description: Certificates, manifests or the encryption configuration were asked
-              for and are not in it.
+            description: The newest snapshot of cluster {{ $labels.cluster }} does not include
+              all configured companion files, such as certificates, manifests or the encryption
+              configuration. A recovery needs these files in addition to the database.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: The newest snapshot of {{ $labels.cluster }} lacks files that a recovery
-              needs beside the database.
+            summary: Newest etcd snapshot is missing companion files.
           expr: max by (cluster, store) (etcd_dr_recoverable_reason{code="companions.missing"})
             > 0
           for: 30m
@@ -1004,10 +1015,10 @@ spec:
         -
           alert: EtcdDRNotRecoverable
           annotations:
-            description: There is nothing proven in {{ $labels.store }} to begin with; etcd-dr
-              readiness says why.
+            description: Store {{ $labels.store }} has no verified snapshot from which to recover
+              cluster {{ $labels.cluster }}. For details, run `etcd-dr readiness`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: '{{ $labels.cluster }} could not be recovered right now.'
+            summary: etcd cluster is not recoverable.
           expr: min by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1 unless on (cluster,
             store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
           for: 30m
@@ -1016,10 +1027,10 @@ spec:
         -
           alert: EtcdDRStoreUnreachable
           annotations:
-            description: Snapshots of {{ $labels.cluster }} can be neither written nor checked
-              from there.
+            description: At least one etcd-dr replica cannot read store {{ $labels.store }}.
+              That replica cannot upload or verify snapshots of cluster {{ $labels.cluster }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
-            summary: The store {{ $labels.store }} cannot be read.
+            summary: Snapshot store is unreachable.
           expr: min by (cluster, store) (etcd_dr_store_probe_success) == 0
           for: 15m
           labels:
@@ -1027,10 +1038,10 @@ spec:
         -
           alert: EtcdDRStoreUnreachableCritical
           annotations:
-            description: No snapshot of {{ $labels.cluster }} is taken, and none could be fetched
-              for a recovery.
+            description: No etcd-dr replica can read store {{ $labels.store }}. Snapshots of
+              cluster {{ $labels.cluster }} cannot be uploaded, or downloaded for a recovery.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
-            summary: Nobody can read the store {{ $labels.store }} any more.
+            summary: Snapshot store is unreachable from all replicas.
           expr: max by (cluster, store) (etcd_dr_store_probe_success) == 0
           for: 120m
           labels:
@@ -1038,10 +1049,11 @@ spec:
         -
           alert: EtcdDRRetentionBlocked
           annotations:
-            description: A lock outlives the retention policy, so the store grows.
+            description: Store {{ $labels.store }} rejects the deletion of expired snapshots
+              of cluster {{ $labels.cluster }}. An object lock lasts longer than the retention
+              policy, so storage usage is growing.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
-            summary: The store {{ $labels.store }} refuses to let old snapshots of {{ $labels.cluster
-              }} go.
+            summary: Expired etcd snapshots cannot be deleted.
           expr: sum by (cluster, store) (increase(etcd_dr_retention_total{result="refused"}[1d]))
             > 0
           for: 1d
@@ -1052,10 +1064,11 @@ spec:
         -
           alert: EtcdDRChangesStopped
           annotations:
-            description: 'No replica writes the log of changes into {{ $labels.store }}: what
-              is written after the last snapshot would be lost.'
+            description: No replica is writing the change log of cluster {{ $labels.cluster
+              }} to store {{ $labels.store }}. A restore would lose the writes since the last
+              snapshot.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
-            summary: The changes of {{ $labels.cluster }} are not recorded.
+            summary: etcd changes are not being recorded.
           expr: (max by (cluster, store) (etcd_dr_changes_recording) == 0 or max by (cluster,
             store) (etcd_dr_changes_covered_until_timestamp_seconds) == 0) and on (cluster,
             store) max by (cluster, store) (etcd_dr_changes_enabled) == 1
@@ -1065,10 +1078,11 @@ spec:
         -
           alert: EtcdDRChangesBehind
           annotations:
-            description: Its end in {{ $labels.store }} is {{ $value | humanizeDuration }} old.
-              What came later is on the operator's disk, or nowhere.
+            description: The change log of cluster {{ $labels.cluster }} in store {{ $labels.store
+              }} is {{ $value | humanizeDuration }} behind. Newer changes are either buffered
+              on the operator's disk or not recorded.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
-            summary: The log of changes of {{ $labels.cluster }} is behind.
+            summary: etcd change log is lagging.
           expr: (time() - (max by (cluster, store) (etcd_dr_changes_covered_until_timestamp_seconds)
             > 0) > on (cluster, store) max by (cluster, store) (etcd_dr_changes_behind_limit_seconds))
             and on (cluster, store) max by (cluster, store) (etcd_dr_changes_recording) == 1
@@ -1078,10 +1092,10 @@ spec:
         -
           alert: EtcdDRChangesGap
           annotations:
-            description: It is {{ $value | humanizeDuration }} long. Of that time there are
-              the snapshots alone.
+            description: The change log of cluster {{ $labels.cluster }} has a gap of {{ $value
+              | humanizeDuration }}. For that period, snapshots are the only restore points.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
-            summary: The log of changes of {{ $labels.cluster }} has a gap.
+            summary: etcd change log has a gap.
           expr: max by (cluster, store) (etcd_dr_changes_gap_seconds) and on (cluster, store)
             time() - max by (cluster, store) (etcd_dr_changes_gap_ended_timestamp_seconds) <
             3600
@@ -1090,11 +1104,11 @@ spec:
         -
           alert: EtcdDRChangesDisagree
           annotations:
-            description: That part of the log in {{ $labels.store }} is never used. The snapshot
-              is as good as its proofs say.
+            description: Part of the change log of cluster {{ $labels.cluster }} in store {{
+              $labels.store }} differs from the newest snapshot and will not be used for recovery.
+              The snapshot's verification results are not affected.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
-            summary: The log of changes of {{ $labels.cluster }} is not what its newest snapshot
-              holds.
+            summary: etcd change log does not match the newest snapshot.
           expr: min by (cluster, store) (etcd_dr_changes_agree) == 0
           labels:
             severity: warning
@@ -1103,10 +1117,11 @@ spec:
         -
           alert: EtcdDRQuorumLost
           annotations:
-            description: Writes and linearizable reads fail. Wipe nothing, remove no member;
-              begin with the runbook.
+            description: etcd-dr cannot confirm that cluster {{ $labels.cluster }} has quorum.
+              Without quorum, writes and linearizable reads fail. Do not delete any data or
+              remove any member. Follow the runbook.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
-            summary: '{{ $labels.cluster }} has lost its quorum, or nobody can be asked.'
+            summary: etcd cluster has lost quorum or is unreachable.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict=~"lost-may-return|cannot-tell"})
             == 1 unless on (cluster) max by (cluster) (etcd_dr_quorum_verdict{verdict=~"held|held-without-tolerance"})
             == 1
@@ -1116,10 +1131,11 @@ spec:
         -
           alert: EtcdDRNoFaultTolerance
           annotations:
-            description: A member is down or lags. Bring it back, or replace it, before anything
-              else is done.
+            description: A member of cluster {{ $labels.cluster }} is down or lagging, and one
+              more failure would cause a loss of quorum. Repair or replace the member before
+              you make any other change.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
-            summary: One more lost member ends the quorum of {{ $labels.cluster }}.
+            summary: etcd cluster cannot tolerate another member failure.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict="held-without-tolerance"})
             == 1 unless on (cluster) max by (cluster) (etcd_dr_quorum_verdict{verdict="held"})
             == 1 and on (cluster) max by (cluster) (etcd_dr_voters) > 1
@@ -1129,11 +1145,11 @@ spec:
         -
           alert: EtcdDRMemberDown
           annotations:
-            description: It is down, was never started, cannot be reached from there, or a login
-              or certificate does not fit.
+            description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} is down,
+              was never started, is unreachable from etcd-dr, or rejects etcd-dr's credentials
+              or certificate.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
-            summary: Member {{ $labels.member }} of {{ $labels.cluster }} does not answer, or
-              refuses etcd-dr.
+            summary: etcd member is down or denies access.
           expr: max by (cluster, member) (etcd_dr_member_up) == 0
           for: 10m
           labels:
@@ -1141,10 +1157,10 @@ spec:
         -
           alert: EtcdDRLearnerStuck
           annotations:
-            description: It has no vote, so the cluster tolerates no more than it did without
-              it.
+            description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} is still
+              a learner. Learners do not vote, so this member adds no fault tolerance.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
-            summary: Member {{ $labels.member }} of {{ $labels.cluster }} stays a learner.
+            summary: etcd learner has not been promoted.
           expr: max by (cluster, member) (etcd_dr_finding{code="member.learner_stuck"}) > 0
           for: 5m
           labels:
@@ -1152,10 +1168,11 @@ spec:
         -
           alert: EtcdDRRevisionLag
           annotations:
-            description: It is {{ $value }} revisions behind the newest member, and answers
-              local reads from the past.
+            description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} is {{
+              $value }} revisions behind the most up-to-date member. Serializable reads from
+              this member return stale data.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
-            summary: Member {{ $labels.member }} of {{ $labels.cluster }} lags behind.
+            summary: etcd member is lagging.
           expr: max by (cluster) (etcd_dr_member_revision) - on (cluster) group_right () max
             by (cluster, member) (etcd_dr_member_revision) > 10000
           for: 5m
@@ -1164,10 +1181,10 @@ spec:
         -
           alert: EtcdDRMembersDiverged
           annotations:
-            description: The same revision has different content; clients read one or the other,
-              by chance.
+            description: Members of cluster {{ $labels.cluster }} have different data at the
+              same revision. Read results depend on which member serves the request.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
-            summary: Members of {{ $labels.cluster }} hold different data.
+            summary: etcd members have inconsistent data.
           expr: max by (cluster) (etcd_dr_finding{code="members.diverged", severity="critical"})
             > 0
           labels:
@@ -1175,22 +1192,22 @@ spec:
         -
           alert: EtcdDRAlarmActive
           annotations:
-            description: With NOSPACE the cluster takes no writes; with CORRUPT a member's data
-              is not to be trusted.
+            description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} has raised
+              a {{ $labels.type }} alarm. NOSPACE means that the cluster rejects writes. CORRUPT
+              means that a member's data cannot be trusted.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
-            summary: Member {{ $labels.member }} of {{ $labels.cluster }} raised {{ $labels.type
-              }}.
+            summary: etcd alarm is active.
           expr: max by (cluster, member, type) (etcd_dr_alarm) == 1
           labels:
             severity: critical
         -
           alert: EtcdDRDatabaseNearQuota
           annotations:
-            description: '{{ $value | humanizePercentage }} of its quota is taken. At the quota
-              the whole cluster refuses writes.'
+            description: The database of member {{ $labels.member }} of cluster {{ $labels.cluster
+              }} uses {{ $value | humanizePercentage }} of its quota. When it reaches the quota,
+              the entire cluster rejects writes.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
-            summary: The database of {{ $labels.member }} of {{ $labels.cluster }} is nearly
-              full.
+            summary: etcd database is approaching its quota.
           expr: max by (cluster, member) (etcd_dr_member_db_size_bytes) / on (cluster, member)
             max by (cluster, member) (etcd_dr_member_db_quota_bytes) > 0.8
           for: 10m
@@ -1199,10 +1216,10 @@ spec:
         -
           alert: EtcdDRCertificateExpiry
           annotations:
-            description: '{{ $labels.subject }} of {{ $labels.source }} ends in {{ $value |
-              humanizeDuration }}.'
+            description: The {{ $labels.role }} certificate {{ $labels.subject }} ({{ $labels.source
+              }}) of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
-            summary: A certificate of {{ $labels.cluster }} ends soon ({{ $labels.role }}).
+            summary: etcd certificate expires soon.
           expr: min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
             < on (cluster, role, source, subject) clamp_max( 0.25 * min by (cluster, role, source,
             subject) (etcd_dr_cert_lifetime_seconds), 30 * 86400)
@@ -1212,11 +1229,10 @@ spec:
         -
           alert: EtcdDRCertificateExpiryCritical
           annotations:
-            description: '{{ $labels.subject }} of {{ $labels.source }} ends in {{ $value |
-              humanizeDuration }}.'
+            description: The {{ $labels.role }} certificate {{ $labels.subject }} ({{ $labels.source
+              }}) of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
-            summary: A certificate of {{ $labels.cluster }} is about to end ({{ $labels.role
-              }}).
+            summary: etcd certificate is about to expire.
           expr: min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
             < on (cluster, role, source, subject) clamp_max( 0.25 * min by (cluster, role, source,
             subject) (etcd_dr_cert_lifetime_seconds), 7 * 86400)
@@ -1225,11 +1241,11 @@ spec:
         -
           alert: EtcdDRFindingCritical
           annotations:
-            description: A health rule of etcd-dr says that something is broken, or will be
-              within days.
+            description: Cluster {{ $labels.cluster }} has the critical finding {{ $labels.code
+              }}{{ with $labels.member }} on member {{ . }}{{ end }}. Something is broken or
+              will break within days.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
-            summary: '{{ $labels.cluster }}: {{ $labels.code }}{{ with $labels.member }} ({{
-              . }}){{ end }}.'
+            summary: etcd health check reports a critical finding.
           expr: max by (cluster, code, member) (etcd_dr_finding{severity="critical", code!~"quorum[.].*|alarm[.].*|certificate[.].*|snapshot[.].*|members[.]diverged|db[.]near_quota|data[.]mass_deletion|drill[.].*|objective[.].*"})
             > 0
           for: 5m
@@ -1238,10 +1254,10 @@ spec:
         -
           alert: EtcdDRFindingWarning
           annotations:
-            description: A health rule of etcd-dr says that somebody should look, soon.
+            description: Cluster {{ $labels.cluster }} has the finding {{ $labels.code }}{{
+              with $labels.member }} on member {{ . }}{{ end }}. Investigate it soon.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
-            summary: '{{ $labels.cluster }}: {{ $labels.code }}{{ with $labels.member }} ({{
-              . }}){{ end }}.'
+            summary: etcd health check reports a warning.
           expr: max by (cluster, code, member) (etcd_dr_finding{severity="warning", code!~"quorum[.].*|certificate[.].*|changes[.](stopped|behind|gap|disagrees)|snapshot[.].*|signature[.].*|store[.].*|drill[.].*|member[.](unreachable|learner_stuck|never_started|revision_lag)|members[.](removed|learner)_in_database|etcd[.]downgrade_open|db[.]near_quota|objective[.](rpo|rto)_.*"})
             > 0
           for: 30m
@@ -1252,19 +1268,20 @@ spec:
         -
           alert: EtcdDRDrillFailed
           annotations:
-            description: A real etcd refused the restored data, or held something else than
-              was saved.
+            description: The last drill of cluster {{ $labels.cluster }} failed. The test etcd
+              rejected the restored data, or its data differed from the snapshot.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
-            summary: The last drill of {{ $labels.cluster }} could not restore its snapshot.
+            summary: etcd restore drill failed.
           expr: min by (cluster, store) (etcd_dr_drill_last_result) == 0
           labels:
             severity: critical
         -
           alert: EtcdDRDrillStale
           annotations:
-            description: The last drill that passed was {{ $value | humanizeDuration }} ago.
+            description: The last successful drill of cluster {{ $labels.cluster }} was {{ $value
+              | humanizeDuration }} ago.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
-            summary: No snapshot of {{ $labels.cluster }} was rehearsed for long.
+            summary: etcd restore drill is overdue.
           expr: time() - (max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds)
             > 0) > on (cluster, store) ( max by (cluster, store) (etcd_dr_drill_max_age_seconds)
             or max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) * 0 +
@@ -1275,10 +1292,10 @@ spec:
         -
           alert: EtcdDRDrillNever
           annotations:
-            description: Drills are asked for, and none has shown yet that a snapshot in {{
-              $labels.store }} can be restored.
+            description: Drills are configured for cluster {{ $labels.cluster }}, but no drill
+              has successfully restored a snapshot from store {{ $labels.store }} yet.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
-            summary: No drill of {{ $labels.cluster }} has ever passed.
+            summary: No etcd restore drill has passed.
           expr: max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) == 0
             and on (cluster, store) max by (cluster, store) (etcd_dr_drill_max_age_seconds)
             > 0
@@ -1290,11 +1307,11 @@ spec:
         -
           alert: EtcdDRRecoveryFailed
           annotations:
-            description: '{{ $labels.recovery }} has stood still for {{ $value | humanizeDuration
-              }}. The cluster is as the step left it.'
+            description: Recovery {{ $labels.recovery }} of cluster {{ $labels.cluster }} has
+              a failed step and has made no progress for {{ $value | humanizeDuration }}. The
+              cluster remains in the state that the step left it in. Resume or abort the recovery.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
-            summary: A step of a recovery of {{ $labels.cluster }} failed, and nobody has gone
-              on or back.
+            summary: etcd recovery step failed.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
             > 5 * 60 and on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state="failed"})
             == 1 unless on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state=~"finished|aborted|locked"})
@@ -1304,10 +1321,11 @@ spec:
         -
           alert: EtcdDRRecoveryStuck
           annotations:
-            description: '{{ $labels.recovery }} has written nothing for {{ $value | humanizeDuration
-              }}, and is neither finished nor aborted.'
+            description: Recovery {{ $labels.recovery }} of cluster {{ $labels.cluster }} has
+              not written to its journal for {{ $value | humanizeDuration }}. It has neither
+              finished nor been aborted.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
-            summary: A recovery of {{ $labels.cluster }} was begun and does not go on.
+            summary: etcd recovery is not making progress.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
             > 30 * 60 and on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state=~"running|stopped|aborting|locked|damaged"})
             == 1 unless on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state=~"finished|aborted|failed"})
@@ -1319,10 +1337,11 @@ spec:
         -
           alert: EtcdDRRPOExceeded
           annotations:
-            description: What was written in the last {{ $value | humanizeDuration }} could
-              not be restored from {{ $labels.store }}.
+            description: Writes to cluster {{ $labels.cluster }} in the last {{ $value | humanizeDuration
+              }} cannot be restored from store {{ $labels.store }}. This exceeds the recovery
+              point objective.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
-            summary: More of {{ $labels.cluster }} would be lost than its objective allows.
+            summary: etcd RPO is exceeded.
           expr: min by (cluster, store) (etcd_dr_rpo_seconds) > on (cluster, store) max by (cluster,
             store) (etcd_dr_rpo_objective_seconds)
           for: 15m
@@ -1331,10 +1350,11 @@ spec:
         -
           alert: EtcdDRRPOAtRisk
           annotations:
-            description: The next snapshot comes too late, the last ones failed, or none is
-              proven at all.
+            description: Cluster {{ $labels.cluster }} will miss its recovery point objective
+              unless you intervene. The next snapshot is scheduled too late, recent snapshots
+              failed, or no snapshot is verified.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
-            summary: The RPO of {{ $labels.cluster }} will not be kept if nothing is done.
+            summary: etcd RPO is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rpo", status=~"at-risk|broken"})
             == 1
           for: 10m
@@ -1343,10 +1363,11 @@ spec:
         -
           alert: EtcdDRRPOBudgetSpent
           annotations:
-            description: Of the misses that its share of the window allows, {{ $value | humanizePercentage
-              }} are left.
+            description: Cluster {{ $labels.cluster }} has exceeded its recovery point objective
+              for more time than objectives.rpo_share allows. The remaining error budget is
+              {{ $value | humanizePercentage }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
-            summary: The RPO of {{ $labels.cluster }} was broken more often than it may be.
+            summary: etcd RPO error budget is exhausted.
           expr: max by (cluster, store) (etcd_dr_rpo_budget_left_ratio) < 0
           for: 30m
           labels:
@@ -1354,11 +1375,11 @@ spec:
         -
           alert: EtcdDRRTOAtRisk
           annotations:
-            description: It is judged by the last drill that passed, and by how much the database
-              has grown since.
+            description: The estimated recovery time of cluster {{ $labels.cluster }} is close
+              to or above its recovery time objective. The estimate is based on the last successful
+              drill and the growth of the database since then.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
-            summary: A recovery of {{ $labels.cluster }} would take longer than its objective
-              allows, or nearly so.
+            summary: etcd RTO is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rto", status=~"at-risk|broken"})
             == 1
           for: 10m
@@ -1369,10 +1390,10 @@ spec:
         -
           alert: EtcdDRMetricsAbsent
           annotations:
-            description: Prometheus has had no metrics of etcd-dr for 15 minutes, so none of
-              its other alerts can fire.
+            description: Prometheus has received no metrics from etcd-dr for 15 minutes, so
+              no other etcd-dr alert can fire.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
-            summary: Nobody watches etcd.
+            summary: etcd-dr has disappeared from Prometheus.
           expr: absent_over_time(etcd_dr_build_info[10m])
           for: 5m
           labels:
@@ -1380,10 +1401,10 @@ spec:
         -
           alert: EtcdDRWatchStale
           annotations:
-            description: The last health round began {{ $value | humanizeDuration }} ago. What
-              is said about its quorum is as old.
+            description: The last health check of cluster {{ $labels.cluster }} started {{ $value
+              | humanizeDuration }} ago. The reported quorum status is equally out of date.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
-            summary: Nobody has looked at the members of {{ $labels.cluster }} for long.
+            summary: etcd health checks have stalled.
           expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > 10 * 60
           for: 2m
           labels:
@@ -1391,9 +1412,10 @@ spec:
         -
           alert: EtcdDRNoLeader
           annotations:
-            description: It is watched, and nobody takes or verifies its snapshots.
+            description: No etcd-dr replica is the leader for cluster {{ $labels.cluster }}.
+              The cluster is still monitored, but no snapshots are being taken or verified.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
-            summary: No process of etcd-dr leads {{ $labels.cluster }}.
+            summary: No etcd-dr replica is the leader for a cluster.
           expr: max by (cluster) (etcd_dr_leader) == 0 unless on () max by (mode) (etcd_dr_leadership_mode{mode="survival"})
             == 1
           for: 10m
@@ -1402,10 +1424,11 @@ spec:
         -
           alert: EtcdDRSeveralLeaders
           annotations:
-            description: They run without leases (no config.kubernetes) or in different namespaces,
-              and do all work twice.
+            description: '{{ $value }} etcd-dr replicas are the leader for cluster {{ $labels.cluster
+              }} and duplicate each other''s work. They run without leases (config.kubernetes
+              is not set) or in different namespaces.'
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
-            summary: '{{ $value }} processes of etcd-dr lead {{ $labels.cluster }}.'
+            summary: Multiple etcd-dr replicas are the leader for a cluster.
           expr: sum by (cluster) (etcd_dr_leader) > 1
           for: 15m
           labels:
@@ -1413,10 +1436,11 @@ spec:
         -
           alert: EtcdDRSurvivalMode
           annotations:
-            description: Health, metrics and scheduled snapshots go on; requests by kubectl,
-              verification and drills wait.
+            description: etcd-dr is running without the Kubernetes API. Health checks, metrics
+              and scheduled snapshots continue. Requests made with kubectl, verification and
+              drills are paused.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
-            summary: etcd-dr cannot reach the Kubernetes API, and goes on without it.
+            summary: etcd-dr cannot reach the Kubernetes API.
           expr: max by (mode) (etcd_dr_leadership_mode{mode="survival"}) == 1
           for: 10m
           labels:
@@ -1424,10 +1448,11 @@ spec:
         -
           alert: EtcdDRJobFailing
           annotations:
-            description: The log has the reason ({{ $labels.task }}.failed), and what to do
-              about it.
+            description: The {{ $labels.task }} task of cluster {{ $labels.cluster }} failed.
+              For the cause and the next step, see the {{ $labels.task }}.failed event in the
+              operator log.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
-            summary: '{{ $labels.cluster }}: {{ $labels.task }} ended with an error.'
+            summary: etcd-dr background task is failing.
           expr: max by (cluster, task) (etcd_dr_job_failing{task!~"snapshot|catalogue|health"}
             and on (cluster, instance) etcd_dr_leader == 1) == 1
           for: 15m
@@ -1436,10 +1461,11 @@ spec:
         -
           alert: EtcdDRNotificationsFailing
           annotations:
-            description: Within 30 minutes {{ $value }} could not be delivered; the log has
-              the reason (notification.failed).
+            description: Notifications to receiver {{ $labels.receiver }} could not be delivered
+              ({{ $value }} in the last 30 minutes). For the cause, see the notification.failed
+              events in the operator log.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/notifications.md
-            summary: Messages of etcd-dr to {{ $labels.receiver }} do not arrive.
+            summary: etcd-dr is failing to send notifications.
           expr: sum by (receiver) (increase(etcd_dr_notifications_total{result=~"failed|dropped"}[30m]))
             > 0
           labels:

@@ -1,4 +1,4 @@
-# Made from deploy/examples/pods.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
+# Generated from deploy/examples/pods.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
 #   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
 ---
@@ -38,7 +38,7 @@ metadata:
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-# A pod that needs a token asks for it itself.
+# Pods that need the token request it in their own spec.
 automountServiceAccountToken: false
 ---
 # Source: etcd-dr/templates/configmap.yaml
@@ -95,7 +95,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
   annotations:
-    # It may have the last copy of a member's data.
+    # The volume may contain the last copy of a member's data.
     helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
@@ -153,8 +153,8 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A wish to rehearse the recovery of a snapshot in a throw-away
-          etcd, and what became of it.
+        description: EtcdDrill requests a drill, which restores a snapshot into a
+          temporary etcd and checks the result.
         properties:
           apiVersion:
             type: string
@@ -163,7 +163,7 @@ spec:
           metadata:
             type: object
           spec:
-            description: What is asked for. It cannot be changed afterwards.
+            description: The requested drill. Immutable.
             properties:
               cluster:
                 description: The name of a cluster in the operator's configuration.
@@ -172,16 +172,17 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
               snapshot:
-                description: 'An id or the beginning of one, `latest-verified`, or
-                  `fresh` for one that is taken for it. Unset: the newest proven one
-                  where the operator can open it, else a fresh one.'
+                description: The snapshot to restore. Specify a snapshot ID or ID
+                  prefix, `latest-verified`, or `fresh` to take a new snapshot. Defaults
+                  to the newest verified snapshot if the operator can decrypt it,
+                  and to a new snapshot otherwise.
                 maxLength: 40
                 minLength: 4
                 pattern: ^[0-9a-zA-Z-]+$
                 type: string
               ttlSecondsAfterFinished:
-                description: How long this object is kept once it is finished. The
-                  proof stays in the store.
+                description: Seconds to keep this object after the drill finishes.
+                  The result remains in the store.
                 format: int64
                 maximum: 31536000
                 minimum: 0
@@ -190,7 +191,7 @@ spec:
             - cluster
             type: object
             x-kubernetes-validations:
-            - message: 'spec cannot be changed: create another EtcdDrill'
+            - message: spec is immutable; create a new EtcdDrill instead
               rule: self == oldSelf
           status:
             default:
@@ -204,7 +205,7 @@ spec:
                 status: Unknown
                 type: Accepted
               phase: Pending
-            description: Written by the operator only.
+            description: The status of the drill. Set by the operator.
             properties:
               checks:
                 items:
@@ -226,7 +227,7 @@ spec:
                 maxItems: 32
                 type: array
               claimedBy:
-                description: The operator process that carries it out.
+                description: The operator process that handles this request.
                 type: string
               conditions:
                 items:
@@ -268,7 +269,7 @@ spec:
               error:
                 properties:
                   code:
-                    description: As in docs/reference/exit-statuses.md.
+                    description: The error code. See docs/reference/exit-statuses.md.
                     type: string
                   message:
                     type: string
@@ -298,13 +299,15 @@ spec:
                 - inconclusive
                 type: string
               rto:
-                description: rtoSeconds for people.
+                description: The measured recovery time in human-readable form.
                 type: string
               rtoSeconds:
-                description: Absent where the drill did not run every phase of a recovery.
+                description: The measured recovery time. Omitted if the drill did
+                  not run every recovery phase.
                 type: number
               snapshotID:
-                description: 'What was drilled: etcd-dr snapshot show ID'
+                description: The ID of the restored snapshot. For details, run `etcd-dr
+                  snapshot show ID`.
                 type: string
               startedAt:
                 format: date-time
@@ -351,12 +354,12 @@ spec:
     - jsonPath: .status.phase
       name: Phase
       type: string
-    - description: When the plan was made.
+    - description: The quorum status when the plan was created.
       jsonPath: .status.assessment.quorum
       name: Quorum
       type: string
     - jsonPath: .status.plan.way
-      name: Way
+      name: Method
       type: string
     - jsonPath: .status.progress
       name: Steps
@@ -365,7 +368,7 @@ spec:
       name: Reason
       type: string
     - jsonPath: .status.plan.loses
-      name: Loses
+      name: Data Loss
       priority: 1
       type: string
     - jsonPath: .status.plan.digest
@@ -378,8 +381,9 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: The recovery of an etcd in pods. The operator assesses and plans,
-          and carries out what a person approves.
+        description: EtcdRecovery requests the recovery of an etcd cluster that runs
+          in a StatefulSet. The operator assesses the cluster, creates a plan, and
+          runs the plan after a user approves it.
         properties:
           apiVersion:
             type: string
@@ -388,20 +392,21 @@ spec:
           metadata:
             type: object
           spec:
-            description: What a person says. Until the approval, a change of anything
-              but `approved` makes a new plan.
+            description: The requested recovery. Until the plan is approved, changing
+              any field except `approved` creates a new plan.
             properties:
               abort:
-                description: Stop, and undo what was done. What was written since
-                  is moved aside with the new data.
+                description: Stop the recovery and undo its steps. The recovered data
+                  is moved aside, including any writes made since the recovery.
                 type: boolean
               approved:
-                description: status.plan.digest, whole, and set after that plan was
-                  made.
+                description: To approve the plan, set this field to the full value
+                  of status.plan.digest after the plan is created.
                 maxLength: 100
                 type: string
               at:
-                description: Restore the cluster as it was then, such as 2026-08-20T03:00:00Z.
+                description: The point in time to restore the cluster to, such as
+                  2026-08-20T03:00:00Z.
                 maxLength: 64
                 type: string
               cluster:
@@ -411,16 +416,17 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
               foreignSnapshot:
-                description: The snapshot may come from another etcd cluster.
+                description: Allow a snapshot from a different etcd cluster.
                 type: boolean
               hold:
-                description: Before the look, keep new and failing pods of the StatefulSet
-                  behind a scheduling gate, so that none begins an empty cluster.
-                  Taken back, it releases the set, unless a pod waits there.
+                description: Before the assessment, block the scheduling of new and
+                  failing pods of the StatefulSet with a scheduling gate, so that
+                  no pod bootstraps an empty cluster. Setting this back to false removes
+                  the gate, unless a pod is waiting at the gate.
                 type: boolean
               intact:
-                description: Members that cannot be seen, and whose data you know
-                  is there.
+                description: Members that cannot be inspected and whose data you know
+                  is intact.
                 items:
                   maxLength: 253
                   minLength: 1
@@ -428,8 +434,8 @@ spec:
                 maxItems: 16
                 type: array
               lost:
-                description: Members that cannot be seen, and whose data you know
-                  will not come back.
+                description: Members that cannot be inspected and whose data you know
+                  is permanently lost.
                 items:
                   maxLength: 253
                   minLength: 1
@@ -437,37 +443,40 @@ spec:
                 maxItems: 16
                 type: array
               member:
-                description: The member to replace, or the survivor to rebuild from.
+                description: The member to replace, or the surviving member to rebuild
+                  the cluster from.
                 maxLength: 253
                 type: string
               noBump:
-                description: Keep the old revisions. Watchers will then miss events.
+                description: Skip the revision bump. Watch clients will miss events.
                 type: boolean
               otherMinor:
-                description: The snapshot may come from another minor version of etcd.
+                description: Allow a snapshot from a different minor version of etcd.
                 type: boolean
               retry:
-                description: Raise it to look and plan again, or to resume a recovery
-                  that has failed.
+                description: Increase this number to repeat the assessment and create
+                  a new plan, or to resume a failed recovery.
                 format: int64
                 minimum: 0
                 type: integer
               revision:
-                description: Restore the cluster as it was at this revision of etcd.
+                description: The etcd revision to restore the cluster to.
                 format: int64
                 minimum: 0
                 type: integer
               rollBack:
-                description: Restore although the quorum is held, or would return
-                  with less, and give up what was written since.
+                description: Restore even if the cluster has quorum, or would regain
+                  it with less data than it had. Discards all writes after the restore
+                  point.
                 type: boolean
               snapshot:
-                description: Restore this one instead of the newest proven one.
+                description: The snapshot to restore. Defaults to the newest verified
+                  snapshot.
                 maxLength: 40
                 type: string
               trustUnsigned:
-                description: Ids of snapshots that may be used although no trusted
-                  signer vouches for them.
+                description: IDs of snapshots that can be used even though they have
+                  no trusted signature.
                 items:
                   maxLength: 253
                   minLength: 1
@@ -475,7 +484,7 @@ spec:
                 maxItems: 16
                 type: array
               volume:
-                description: Released PersistentVolumes to give back to their members.
+                description: Released PersistentVolumes to reattach to their members.
                 items:
                   maxLength: 253
                   minLength: 1
@@ -483,14 +492,15 @@ spec:
                 maxItems: 16
                 type: array
               way:
-                description: One of status.options; unset, the recommended one.
+                description: The recovery method, from status.options. Defaults to
+                  the recommended method.
                 maxLength: 32
                 type: string
             required:
             - cluster
             type: object
             x-kubernetes-validations:
-            - message: 'spec.cluster cannot be changed: create another EtcdRecovery'
+            - message: spec.cluster is immutable; create a new EtcdRecovery instead
               rule: self.cluster == oldSelf.cluster
           status:
             default:
@@ -504,10 +514,10 @@ spec:
                 status: Unknown
                 type: Accepted
               phase: Pending
-            description: Written by the operator only.
+            description: The status of the recovery. Set by the operator.
             properties:
               assessment:
-                description: What was seen before the plan was made.
+                description: The state of the cluster before the plan was created.
                 properties:
                   at:
                     format: date-time
@@ -533,7 +543,8 @@ spec:
                       type: string
                     type: array
                   quorum:
-                    description: held, may-return, lost-for-good or cannot-tell.
+                    description: 'The quorum status: held, may-return, lost-for-good
+                      or cannot-tell.'
                     type: string
                   reason:
                     type: string
@@ -543,7 +554,7 @@ spec:
                     type: array
                 type: object
               claimedBy:
-                description: The operator process that carries it out.
+                description: The operator process that handles this request.
                 type: string
               conditions:
                 items:
@@ -585,7 +596,7 @@ spec:
               error:
                 properties:
                   code:
-                    description: As in docs/reference/exit-statuses.md.
+                    description: The error code. See docs/reference/exit-statuses.md.
                     type: string
                   message:
                     type: string
@@ -596,22 +607,22 @@ spec:
                 format: date-time
                 type: string
               held:
-                description: The StatefulSet was held for spec.hold.
+                description: Whether pod scheduling was blocked because of spec.hold.
                 type: boolean
               nextStep:
-                description: What a person can do now, with its command.
+                description: The next action to take, including the command to run.
                 type: string
               observedGeneration:
                 format: int64
                 type: integer
               observedSpec:
-                description: What the spec said when this was answered; only what
-                  differs from it is acted on.
+                description: The spec that the operator last processed. The operator
+                  acts only on fields that have changed since.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               options:
-                description: The ways to recover, the recommended one first, and last
-                  those that are not possible.
+                description: The recovery methods. The recommended method is listed
+                  first, and unavailable methods are listed last.
                 items:
                   properties:
                     byHand:
@@ -619,10 +630,11 @@ spec:
                         type: string
                       type: array
                     choose:
-                      description: The command that makes its plan.
+                      description: The command that creates a plan for this method.
                       type: string
                     confirms:
-                      description: What a person confirms by choosing it.
+                      description: The conditions that you confirm by choosing this
+                        method.
                       items:
                         type: string
                       type: array
@@ -657,7 +669,8 @@ spec:
                       type: string
                     type: array
                   digest:
-                    description: What spec.approved is set to.
+                    description: The digest of the plan. To approve the plan, copy
+                      it to spec.approved.
                     type: string
                   effects:
                     items:
@@ -673,7 +686,8 @@ spec:
                       type: string
                     type: array
                   recoveryID:
-                    description: 'Once it runs: etcd-dr recover status ID'
+                    description: The ID of the recovery. After the recovery starts,
+                      run `etcd-dr recover status ID` for details.
                     type: string
                   summary:
                     type: string
@@ -681,27 +695,28 @@ spec:
                     type: string
                 type: object
               progress:
-                description: Steps that are done, of all.
+                description: The number of completed steps out of the total.
                 type: string
               report:
                 properties:
                   afterwards:
-                    description: What is left to do by hand.
+                    description: The remaining manual steps.
                     items:
                       type: string
                     type: array
                   lost:
                     type: string
                   seconds:
-                    description: From the first step until etcd was verified.
+                    description: The time from the first step until etcd was verified.
                     type: number
                   setAside:
-                    description: Where the old data lies.
+                    description: The locations of the old data.
                     items:
                       type: string
                     type: array
                   stillOut:
-                    description: Members that this recovery did not bring back.
+                    description: Members that this recovery did not return to the
+                      cluster.
                     items:
                       type: string
                     type: array
@@ -723,7 +738,8 @@ spec:
                     seconds:
                       type: number
                     state:
-                      description: to-do, open, done, failed or undone.
+                      description: 'The state of the step: to-do, open, done, failed
+                        or undone.'
                       type: string
                     title:
                       type: string
@@ -778,7 +794,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Proven
+      name: Verified
       type: string
     - jsonPath: .status.store
       name: Store
@@ -803,9 +819,10 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A wish for a snapshot now, and what became of it; or, with the
-          label etcd-dr.io/record, one snapshot of the store as it was last read.
-          Deleting either deletes nothing in the store.
+        description: EtcdSnapshot requests an on-demand snapshot and reports the result.
+          With the label etcd-dr.io/record, it instead represents a snapshot in the
+          store, as of the last time the store was read. Deleting an EtcdSnapshot
+          does not delete anything from the store.
         properties:
           apiVersion:
             type: string
@@ -814,7 +831,7 @@ spec:
           metadata:
             type: object
           spec:
-            description: What is asked for. It cannot be changed afterwards.
+            description: The requested snapshot. Immutable.
             properties:
               cluster:
                 description: The name of a cluster in the operator's configuration.
@@ -823,18 +840,18 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
               note:
-                description: Why it is taken; kept in the snapshot's manifest as the
-                  label `note`.
+                description: The reason for the snapshot. Stored in the snapshot's
+                  manifest as the label `note`.
                 maxLength: 200
                 type: string
               pin:
                 default: false
-                description: Keep it from retention until it is unpinned with `etcd-dr
-                  snapshot unpin`.
+                description: Protect the snapshot from deletion by retention until
+                  you unpin it with `etcd-dr snapshot unpin`.
                 type: boolean
               ttlSecondsAfterFinished:
-                description: How long this object is kept once it is finished. The
-                  snapshot stays in the store.
+                description: Seconds to keep this object after the request finishes.
+                  The snapshot remains in the store.
                 format: int64
                 maximum: 31536000
                 minimum: 0
@@ -843,7 +860,7 @@ spec:
             - cluster
             type: object
             x-kubernetes-validations:
-            - message: 'spec cannot be changed: create another EtcdSnapshot'
+            - message: spec is immutable; create a new EtcdSnapshot instead
               rule: self == oldSelf
           status:
             default:
@@ -857,7 +874,7 @@ spec:
                 status: Unknown
                 type: Accepted
               phase: Pending
-            description: Written by the operator only.
+            description: The status of the snapshot. Set by the operator.
             properties:
               caution:
                 description: '`none`, or the reason why the snapshot is probably not
@@ -866,7 +883,7 @@ spec:
                   snapshot of a recovery.'
                 type: string
               claimedBy:
-                description: The operator process that carries it out.
+                description: The operator process that handles this request.
                 type: string
               conditions:
                 items:
@@ -908,7 +925,7 @@ spec:
               error:
                 properties:
                   code:
-                    description: As in docs/reference/exit-statuses.md.
+                    description: The error code. See docs/reference/exit-statuses.md.
                     type: string
                   message:
                     type: string
@@ -950,22 +967,24 @@ spec:
                 maxItems: 16
                 type: array
               proven:
-                description: The highest level that is proven, or `no`, `damaged`,
-                  or `unsigned`.
+                description: The highest verification level that the snapshot has
+                  passed, or `no`, `damaged` or `unsigned`.
                 type: string
               revision:
-                description: etcd revision, read from the file.
+                description: The etcd revision of the snapshot file.
                 format: int64
                 type: integer
               size:
-                description: sizeBytes for people.
+                description: The size of the uncompressed database in human-readable
+                  form.
                 type: string
               sizeBytes:
-                description: The plain database.
+                description: The size of the uncompressed database.
                 format: int64
                 type: integer
               snapshotID:
-                description: 'Its id in the store: etcd-dr snapshot show ID'
+                description: The ID of the snapshot in the store. For details, run
+                  `etcd-dr snapshot show ID`.
                 type: string
               startedAt:
                 format: date-time
@@ -973,7 +992,7 @@ spec:
               store:
                 type: string
               storedBytes:
-                description: What it takes in the store.
+                description: The size of the snapshot in the store.
                 format: int64
                 type: integer
               takenAt:
@@ -989,7 +1008,7 @@ spec:
       status: {}
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -1008,7 +1027,7 @@ rules:
     verbs: ["create","delete"]
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -1093,7 +1112,7 @@ subjects:
     namespace: etcd-dr
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Requests, records, events and leases of one namespace, and nothing else.
+# Grants access only to requests, records, events and leases in one namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -1106,7 +1125,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 rules:
-  # Records are made, corrected and removed; finished requests are removed after their time.
+  # The operator creates, updates and deletes records, and deletes finished requests when they expire.
   - apiGroups: [etcd-dr.io]
     resources: [etcdsnapshots]
     verbs: [get, list, watch, create, patch, delete]
@@ -1116,7 +1135,7 @@ rules:
   - apiGroups: [etcd-dr.io]
     resources: [etcdsnapshots/status, etcddrills/status]
     verbs: [patch]
-  # It cannot write their spec, and so approves nothing itself.
+  # The operator cannot modify the spec, so it cannot approve a recovery.
   - apiGroups: [etcd-dr.io]
     resources: [etcdrecoveries]
     verbs: [get, list, watch]
@@ -1126,7 +1145,7 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-  # One for each protected cluster.
+  # The operator uses one lease for each protected cluster.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, create, update]
@@ -1164,18 +1183,18 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [get]}
   - {apiGroups: [""], resources: [pods, persistentvolumeclaims], verbs: [get, list]}
   - {apiGroups: [""], resources: [secrets], resourceNames: ["etcd-tls"], verbs: [get]}
-  # The scheduling gate, in the template and in single pods.
+  # Add and remove the scheduling gate in the pod template and in individual pods.
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: ["etcd"], verbs: [patch]}
-  # Members are stopped and started; keepers mount their claims.
+  # Stop and start members, and run utility pods that mount their PVCs.
   - {apiGroups: [""], resources: [pods], verbs: [create, patch, delete]}
   - {apiGroups: [""], resources: [pods/exec], verbs: [get, create]}
   - {apiGroups: [""], resources: [pods/log], verbs: [get]}
-  # A new claim makes way for a volume that was released.
+  # Recreate a PVC to reattach a released volume.
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
-  # A Job fetches a large snapshot, with a Secret of its own.
+  # Run a Job, with its own Secret, to download a large snapshot.
   - {apiGroups: [batch], resources: [jobs], verbs: [get, create, delete]}
   - {apiGroups: [""], resources: [secrets], verbs: [create]}
-  # Whether the set's owner is paused; Helm keeps its releases in Secrets.
+  # Check whether the StatefulSet's owner is paused. Helm stores its releases in Secrets.
   - {apiGroups: [""], resources: [secrets], verbs: [list]}
   - {apiGroups: [helm.toolkit.fluxcd.io], resources: [helmreleases], verbs: [get]}
   - {apiGroups: [hypershift.openshift.io], resources: [hostedcontrolplanes], verbs: [get]}
@@ -1240,7 +1259,7 @@ spec:
     app.kubernetes.io/name: etcd-dr
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/component: operator
-  # What is not ready is what somebody wants to see.
+  # Metrics and the status page must remain available when a pod is not ready.
   publishNotReadyAddresses: true
   ports:
     - name: metrics
@@ -1261,7 +1280,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 1
-  # The new pod cannot start beside the old one, which has the volume of recoveries.
+  # The old and new pods cannot run at the same time, because they cannot share the recovery volume.
   strategy: {type: Recreate}
   selector:
     matchLabels:
@@ -1278,11 +1297,11 @@ spec:
         app.kubernetes.io/version: 0.1.0
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
-        # The configuration is read at start, so a change of it begins a new pod.
+        # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: aae1efba7e2cc5fd23da014cb205d626dc550384566e444041bacd6036ad414b
     spec:
       serviceAccountName: etcd-dr
-      # For requests, records, events and leases of one namespace; rbac.yaml says which rights that are.
+      # Required for requests, records, events and leases in one namespace. See the permissions in rbac.yaml.
       automountServiceAccountToken: true
       enableServiceLinks: false
       terminationGracePeriodSeconds: 30
@@ -1298,10 +1317,10 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [operator]
           env:
-            # In the environment, so that `kubectl exec … etcd-dr health` finds it too.
+            # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
               value: /etc/etcd-dr/config/etcd-dr.yaml
-            # IPv4 and IPv6.
+            # Listen on both IPv4 and IPv6.
             - name: ETCD_DR_OPERATOR__LISTEN
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
@@ -1315,7 +1334,8 @@ spec:
               value: /var/lib/etcd-dr/recovery
           ports:
             - {name: metrics, containerPort: 9379}
-          # All three ask this process about itself. None depends on etcd, which a restart would not mend.
+          # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
+          # etcd.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2

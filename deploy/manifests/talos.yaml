@@ -1,4 +1,4 @@
-# Made from deploy/examples/talos.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
+# Generated from deploy/examples/talos.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
 #   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
 ---
@@ -74,7 +74,7 @@ spec:
         - {port: 9379, protocol: TCP}
 ---
 # Source: etcd-dr/templates/poddisruptionbudget.yaml
-# One of them goes on while a node is drained. A single replica has no budget: it would only hold the drain up.
+# Keeps a replica running while a node is drained. A single replica gets no budget, which would only block the drain.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -106,12 +106,13 @@ metadata:
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-# A pod that needs a token asks for it itself.
+# Pods that need the token request it in their own spec.
 automountServiceAccountToken: false
 ---
 # Source: etcd-dr/templates/talos-serviceaccount.yaml
-# Talos answers with a Secret of the same name: a talosconfig with these roles, for six hours, renewed. Nothing else may
-# make that Secret, or Talos refuses ("Secret already exists and is not managed by controller").
+# Talos creates a Secret with the same name. It contains a talosconfig with these roles, which is valid for six hours
+# and renewed automatically. Do not create that Secret yourself, or Talos fails with "Secret already exists and is not
+# managed by controller".
 apiVersion: talos.dev/v1alpha1
 kind: ServiceAccount
 metadata:
@@ -222,8 +223,8 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A wish to rehearse the recovery of a snapshot in a throw-away
-          etcd, and what became of it.
+        description: EtcdDrill requests a drill, which restores a snapshot into a
+          temporary etcd and checks the result.
         properties:
           apiVersion:
             type: string
@@ -232,7 +233,7 @@ spec:
           metadata:
             type: object
           spec:
-            description: What is asked for. It cannot be changed afterwards.
+            description: The requested drill. Immutable.
             properties:
               cluster:
                 description: The name of a cluster in the operator's configuration.
@@ -241,16 +242,17 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
               snapshot:
-                description: 'An id or the beginning of one, `latest-verified`, or
-                  `fresh` for one that is taken for it. Unset: the newest proven one
-                  where the operator can open it, else a fresh one.'
+                description: The snapshot to restore. Specify a snapshot ID or ID
+                  prefix, `latest-verified`, or `fresh` to take a new snapshot. Defaults
+                  to the newest verified snapshot if the operator can decrypt it,
+                  and to a new snapshot otherwise.
                 maxLength: 40
                 minLength: 4
                 pattern: ^[0-9a-zA-Z-]+$
                 type: string
               ttlSecondsAfterFinished:
-                description: How long this object is kept once it is finished. The
-                  proof stays in the store.
+                description: Seconds to keep this object after the drill finishes.
+                  The result remains in the store.
                 format: int64
                 maximum: 31536000
                 minimum: 0
@@ -259,7 +261,7 @@ spec:
             - cluster
             type: object
             x-kubernetes-validations:
-            - message: 'spec cannot be changed: create another EtcdDrill'
+            - message: spec is immutable; create a new EtcdDrill instead
               rule: self == oldSelf
           status:
             default:
@@ -273,7 +275,7 @@ spec:
                 status: Unknown
                 type: Accepted
               phase: Pending
-            description: Written by the operator only.
+            description: The status of the drill. Set by the operator.
             properties:
               checks:
                 items:
@@ -295,7 +297,7 @@ spec:
                 maxItems: 32
                 type: array
               claimedBy:
-                description: The operator process that carries it out.
+                description: The operator process that handles this request.
                 type: string
               conditions:
                 items:
@@ -337,7 +339,7 @@ spec:
               error:
                 properties:
                   code:
-                    description: As in docs/reference/exit-statuses.md.
+                    description: The error code. See docs/reference/exit-statuses.md.
                     type: string
                   message:
                     type: string
@@ -367,13 +369,15 @@ spec:
                 - inconclusive
                 type: string
               rto:
-                description: rtoSeconds for people.
+                description: The measured recovery time in human-readable form.
                 type: string
               rtoSeconds:
-                description: Absent where the drill did not run every phase of a recovery.
+                description: The measured recovery time. Omitted if the drill did
+                  not run every recovery phase.
                 type: number
               snapshotID:
-                description: 'What was drilled: etcd-dr snapshot show ID'
+                description: The ID of the restored snapshot. For details, run `etcd-dr
+                  snapshot show ID`.
                 type: string
               startedAt:
                 format: date-time
@@ -427,7 +431,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Proven
+      name: Verified
       type: string
     - jsonPath: .status.store
       name: Store
@@ -452,9 +456,10 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A wish for a snapshot now, and what became of it; or, with the
-          label etcd-dr.io/record, one snapshot of the store as it was last read.
-          Deleting either deletes nothing in the store.
+        description: EtcdSnapshot requests an on-demand snapshot and reports the result.
+          With the label etcd-dr.io/record, it instead represents a snapshot in the
+          store, as of the last time the store was read. Deleting an EtcdSnapshot
+          does not delete anything from the store.
         properties:
           apiVersion:
             type: string
@@ -463,7 +468,7 @@ spec:
           metadata:
             type: object
           spec:
-            description: What is asked for. It cannot be changed afterwards.
+            description: The requested snapshot. Immutable.
             properties:
               cluster:
                 description: The name of a cluster in the operator's configuration.
@@ -472,18 +477,18 @@ spec:
                 pattern: ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$
                 type: string
               note:
-                description: Why it is taken; kept in the snapshot's manifest as the
-                  label `note`.
+                description: The reason for the snapshot. Stored in the snapshot's
+                  manifest as the label `note`.
                 maxLength: 200
                 type: string
               pin:
                 default: false
-                description: Keep it from retention until it is unpinned with `etcd-dr
-                  snapshot unpin`.
+                description: Protect the snapshot from deletion by retention until
+                  you unpin it with `etcd-dr snapshot unpin`.
                 type: boolean
               ttlSecondsAfterFinished:
-                description: How long this object is kept once it is finished. The
-                  snapshot stays in the store.
+                description: Seconds to keep this object after the request finishes.
+                  The snapshot remains in the store.
                 format: int64
                 maximum: 31536000
                 minimum: 0
@@ -492,7 +497,7 @@ spec:
             - cluster
             type: object
             x-kubernetes-validations:
-            - message: 'spec cannot be changed: create another EtcdSnapshot'
+            - message: spec is immutable; create a new EtcdSnapshot instead
               rule: self == oldSelf
           status:
             default:
@@ -506,7 +511,7 @@ spec:
                 status: Unknown
                 type: Accepted
               phase: Pending
-            description: Written by the operator only.
+            description: The status of the snapshot. Set by the operator.
             properties:
               caution:
                 description: '`none`, or the reason why the snapshot is probably not
@@ -515,7 +520,7 @@ spec:
                   snapshot of a recovery.'
                 type: string
               claimedBy:
-                description: The operator process that carries it out.
+                description: The operator process that handles this request.
                 type: string
               conditions:
                 items:
@@ -557,7 +562,7 @@ spec:
               error:
                 properties:
                   code:
-                    description: As in docs/reference/exit-statuses.md.
+                    description: The error code. See docs/reference/exit-statuses.md.
                     type: string
                   message:
                     type: string
@@ -599,22 +604,24 @@ spec:
                 maxItems: 16
                 type: array
               proven:
-                description: The highest level that is proven, or `no`, `damaged`,
-                  or `unsigned`.
+                description: The highest verification level that the snapshot has
+                  passed, or `no`, `damaged` or `unsigned`.
                 type: string
               revision:
-                description: etcd revision, read from the file.
+                description: The etcd revision of the snapshot file.
                 format: int64
                 type: integer
               size:
-                description: sizeBytes for people.
+                description: The size of the uncompressed database in human-readable
+                  form.
                 type: string
               sizeBytes:
-                description: The plain database.
+                description: The size of the uncompressed database.
                 format: int64
                 type: integer
               snapshotID:
-                description: 'Its id in the store: etcd-dr snapshot show ID'
+                description: The ID of the snapshot in the store. For details, run
+                  `etcd-dr snapshot show ID`.
                 type: string
               startedAt:
                 format: date-time
@@ -622,7 +629,7 @@ spec:
               store:
                 type: string
               storedBytes:
-                description: What it takes in the store.
+                description: The size of the snapshot in the store.
                 format: int64
                 type: integer
               takenAt:
@@ -638,7 +645,7 @@ spec:
       status: {}
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -657,7 +664,7 @@ rules:
     verbs: ["create","delete"]
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -675,7 +682,7 @@ rules:
     verbs: ["get","list","watch"]
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Requests, records, events and leases of one namespace, and nothing else.
+# Grants access only to requests, records, events and leases in one namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -688,7 +695,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 rules:
-  # Records are made, corrected and removed; finished requests are removed after their time.
+  # The operator creates, updates and deletes records, and deletes finished requests when they expire.
   - apiGroups: [etcd-dr.io]
     resources: [etcdsnapshots]
     verbs: [get, list, watch, create, patch, delete]
@@ -701,7 +708,7 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-  # One for each protected cluster.
+  # The operator uses one lease for each protected cluster.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, create, update]
@@ -744,7 +751,7 @@ spec:
     app.kubernetes.io/name: etcd-dr
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/component: operator
-  # What is not ready is what somebody wants to see.
+  # Metrics and the status page must remain available when a pod is not ready.
   publishNotReadyAddresses: true
   ports:
     - name: metrics
@@ -765,8 +772,8 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 2
-  # The old pods run until a new pod is ready, so a pod with an invalid configuration or a misconfigured store replaces none.
-  # Where they meet at a slot of the schedule without leases, it has two snapshots, each whole.
+  # The old pods run until a new pod is ready, so an invalid configuration or store does not interrupt backups. Without
+  # leases, an old and a new pod may both take a scheduled snapshot. Both snapshots are complete.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
@@ -785,11 +792,11 @@ spec:
         app.kubernetes.io/version: 0.1.0
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
-        # The configuration is read at start, so a change of it begins a new pod.
+        # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: 4ef1d99a6b73b464640bb7f4404e13a2aff8921d538d8c62ae73561e4b5a318d
     spec:
       serviceAccountName: etcd-dr
-      # For requests, records, events and leases of one namespace; rbac.yaml says which rights that are.
+      # Required for requests, records, events and leases in one namespace. See the permissions in rbac.yaml.
       automountServiceAccountToken: true
       enableServiceLinks: false
       priorityClassName: system-cluster-critical
@@ -806,10 +813,10 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [operator]
           env:
-            # In the environment, so that `kubectl exec … etcd-dr health` finds it too.
+            # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
               value: /etc/etcd-dr/config/etcd-dr.yaml
-            # IPv4 and IPv6.
+            # Listen on both IPv4 and IPv6.
             - name: ETCD_DR_OPERATOR__LISTEN
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
@@ -819,7 +826,8 @@ spec:
               value: "9b498a26a17128ff"
           ports:
             - {name: metrics, containerPort: 9379}
-          # All three ask this process about itself. None depends on etcd, which a restart would not mend.
+          # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
+          # etcd.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2
@@ -863,7 +871,7 @@ spec:
           emptyDir: {sizeLimit: 64Mi}
         - name: store-credentials
           secret: {secretName: etcd-dr-store, defaultMode: 0440}
-        # Made by Talos from the ServiceAccount of talos.dev; the pod waits until it is there.
+        # Talos creates this Secret from the talos.dev ServiceAccount. The pod waits until it exists.
         - name: talos
           secret: {secretName: etcd-dr-talos, defaultMode: 0440}
       tolerations:

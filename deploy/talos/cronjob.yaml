@@ -1,5 +1,5 @@
-# A snapshot every ten minutes without the operator: no schedule store, no retention, no metrics. Fill in the image, the
-# store and the recipient; the S3 credentials come from the Secret etcd-dr-store.
+# Takes a snapshot every ten minutes without the operator, so there is no schedule state, retention or metrics. Set the
+# image, the store and the recipient. The S3 credentials are read from the Secret etcd-dr-store.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

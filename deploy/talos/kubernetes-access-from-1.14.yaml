@@ -1,4 +1,5 @@
-# Machine-config document for control plane nodes, Talos 1.14 and later; it replaces the feature of the same purpose.
+# Machine-config document for control plane nodes, Talos 1.14 and later. It replaces the kubernetesTalosAPIAccess
+# feature.
 apiVersion: v1alpha1
 kind: KubeTalosAPIAccessConfig
 allowedRoles:

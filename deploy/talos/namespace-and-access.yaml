@@ -5,7 +5,7 @@ metadata:
   labels:
     pod-security.kubernetes.io/enforce: restricted
 ---
-# Talos makes a Secret of the same name from this, with a talosconfig in its key `config`.
+# Talos creates a Secret with the same name, which contains a talosconfig under the key `config`.
 apiVersion: talos.dev/v1alpha1
 kind: ServiceAccount
 metadata:

@@ -1,4 +1,5 @@
-# What the pod may reach: Talos' API on the control plane nodes, DNS, and the object store. Put your addresses in.
+# Allows egress to the Talos API on the control plane nodes, DNS and the object store. Replace the addresses with your
+# own.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:

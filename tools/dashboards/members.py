@@ -9,23 +9,25 @@ from .queries import MEMBER, UP_IS_GOOD, VERDICT, VERDICTS, YES_NO, best, worst
 
 MEMBERS: Sequence[Row | Panel] = (
     Row("Quorum"),
-    Panel("Verdict", "state-timeline", (Query(VERDICT, "{{cluster}}"),), width=12, words=VERDICTS, steps=UP_IS_GOOD),
     Panel(
-        "May still fail",
+        "Quorum status", "state-timeline", (Query(VERDICT, "{{cluster}}"),), width=12, words=VERDICTS, steps=UP_IS_GOOD
+    ),
+    Panel(
+        "Fault tolerance",
         "stat",
         (Query(best("fault_tolerance", "cluster"), "{{cluster}}", instant=True),),
         steps=((None, RED), (0, ORANGE), (1, GREEN)),
     ),
     Panel(
-        "Healthy voters",
+        "Voting members",
         "stat",
         (
             Query(best("healthy_voters", "cluster"), "{{cluster}} healthy", instant=True),
-            Query(best("voters", "cluster"), "{{cluster}} in all", instant=True),
+            Query(best("voters", "cluster"), "{{cluster}} total", instant=True),
         ),
     ),
     Panel(
-        "Members answer",
+        "Member up",
         "state-timeline",
         (Query(best("member_up", "cluster, member"), MEMBER),),
         width=24,
@@ -36,23 +38,24 @@ MEMBERS: Sequence[Row | Panel] = (
         "Findings",
         "table",
         (Query(best("finding", "cluster, severity, code, member"), instant=True, format="table"),),
-        "Codes are in docs/health.md; etcd-dr health has the evidence and the next step.",
+        "The codes are described in docs/health.md. For evidence and next steps, run `etcd-dr health`.",
         width=16,
         height=7,
         columns={"cluster": "cluster", "severity": "severity", "code": "code", "member": "member"},
     ),
     Panel(
-        "Next version of etcd",
+        "Upgrade readiness",
         "table",
         (Query(f"{best('upgrade_outlook', 'cluster, minor, verdict')} == 1", instant=True, format="table"),),
-        "Whether it would bring out what nobody notices now (docs/status-page.md). etcd-dr upgrade check tells more.",
+        "Whether an upgrade to the next minor version of etcd would expose latent problems (see "
+        "docs/status-page.md). For details, run `etcd-dr upgrade check`.",
         width=8,
         height=7,
         columns={"cluster": "cluster", "minor": "version", "verdict": "verdict"},
     ),
     Row("Data"),
     Panel(
-        "Behind the newest revision",
+        "Revision lag",
         "timeseries",
         (
             Query(
@@ -65,14 +68,14 @@ MEMBERS: Sequence[Row | Panel] = (
         height=8,
     ),
     Panel(
-        "Committed and not applied",
+        "Apply lag (committed entries not yet applied)",
         "timeseries",
         (Query(best("member_applied_lag", "cluster, member"), MEMBER),),
         width=12,
         height=8,
     ),
     Panel(
-        "Size of the database",
+        "Database size",
         "timeseries",
         (
             Query(best("member_db_size_bytes", "cluster, member"), f"{MEMBER} file"),
@@ -91,9 +94,9 @@ MEMBERS: Sequence[Row | Panel] = (
         height=8,
         columns={"cluster": "cluster", "member": "member", "type": "alarm"},
     ),
-    Row("The way to the members"),
+    Row("Connectivity"),
     Panel(
-        "Round trip",
+        "Round-trip time",
         "timeseries",
         (Query(best("member_round_trip_seconds", "cluster, member"), MEMBER),),
         width=8,
@@ -101,16 +104,16 @@ MEMBERS: Sequence[Row | Panel] = (
         unit="s",
     ),
     Panel(
-        "Clock ahead of ours",
+        "Clock skew",
         "timeseries",
         (Query(best("member_clock_offset_seconds", "cluster, member"), MEMBER),),
-        "Good to about half a second.",
+        "How far each member's clock is ahead of the operator's clock. Accurate to about half a second.",
         width=8,
         height=7,
         unit="s",
     ),
     Panel(
-        "Duration of a round",
+        "Health check duration",
         "timeseries",
         (Query(best("health_round_duration_seconds", "cluster"), "{{cluster}}"),),
         width=8,
@@ -118,7 +121,7 @@ MEMBERS: Sequence[Row | Panel] = (
         unit="s",
     ),
     Panel(
-        "Certificates end in",
+        "Time until certificate expiry",
         "bargauge",
         (
             Query(

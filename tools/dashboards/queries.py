@@ -44,10 +44,10 @@ def _selector(more: dict[str, str]) -> str:
 
 
 VERDICTS = {
-    "3": ("held", GREEN),
-    "2": ("held, no tolerance", ORANGE),
-    "1": ("lost, may return", RED),
-    "0": ("cannot tell", RED),
+    "3": ("has quorum", GREEN),
+    "2": ("has quorum, no fault tolerance", ORANGE),
+    "1": ("quorum lost, possibly temporarily", RED),
+    "0": ("unknown", RED),
 }
 VERDICT = " or ".join(
     f"({best('quorum_verdict', 'cluster', verdict=verdict)} == 1) * 0 + {number}"

@@ -7,38 +7,38 @@ from collections.abc import Sequence
 from .panels import GREEN, ORANGE, RED, Panel, Query, Row
 from .queries import NONE_IS_GOOD, PLACE, UP_IS_GOOD, VERDICT, VERDICTS, age, best, worst
 
-_ANSWERS = {"3": ("yes", GREEN), "2": ("yes, but", ORANGE), "1": ("unknown", ORANGE), "0": ("no", RED)}
+_ANSWERS = {"3": ("yes", GREEN), "2": ("yes, with caveats", ORANGE), "1": ("unknown", ORANGE), "0": ("no", RED)}
 _ANSWER = " or ".join(
     f"({best('recoverable', answer=answer)} == 1) * 0 + {number}"
     for number, answer in enumerate(("no", "unknown", "yes-but", "yes"))
 )
 READINESS: Sequence[Row | Panel] = (
-    Row("Now"),
+    Row("Current status"),
     Panel(
-        "Could it be recovered right now?",
+        "Recoverable now",
         "stat",
         (Query(_ANSWER, PLACE, instant=True),),
-        "The verdict of etcd-dr readiness (docs/status-page.md).",
+        "The verdict of `etcd-dr readiness` (see docs/status-page.md).",
         words=_ANSWERS,
         steps=((None, RED), (1, ORANGE), (3, GREEN)),
     ),
     Panel(
-        "Would lose",
+        "Potential data loss",
         "stat",
         (Query(worst("rpo_seconds"), PLACE, instant=True),),
-        "The time since the newest proven snapshot, or since the end of the log of changes.",
+        "Time since the newest verified snapshot or the last change in the change log.",
         unit="s",
     ),
     Panel(
-        "Would take",
+        "Estimated recovery time",
         "stat",
         (Query(best("recovery_estimate_seconds"), PLACE, instant=True),),
-        "From the last drill and the size of the database; the time that people need is not in it.",
+        "Based on the last drill and the database size. Does not include the time for human response and manual steps.",
         unit="s",
     ),
     Panel("Quorum", "stat", (Query(VERDICT, "{{cluster}}", instant=True),), words=VERDICTS, steps=UP_IS_GOOD),
     Panel(
-        "Proven snapshots",
+        "Verified snapshots",
         "stat",
         (Query(best("restorable_points"), PLACE, instant=True),),
         steps=((None, RED), (1, ORANGE), (2, GREEN)),
@@ -50,28 +50,28 @@ READINESS: Sequence[Row | Panel] = (
         steps=NONE_IS_GOOD,
     ),
     Panel(
-        "Last good drill",
+        "Time since last successful drill",
         "stat",
         (Query(age("drill_last_success_timestamp_seconds"), PLACE, instant=True),),
-        "Nothing is shown where none ever passed.",
+        "Empty if no drill has passed yet.",
         unit="s",
     ),
-    Panel("Keys vanished", "stat", (Query(best("mass_deletion"), PLACE, instant=True),), steps=NONE_IS_GOOD),
+    Panel("Mass deletion detected", "stat", (Query(best("mass_deletion"), PLACE, instant=True),), steps=NONE_IS_GOOD),
     Panel(
-        "What speaks against a recovery",
+        "Recovery risks",
         "table",
         (Query(best("recoverable_reason", "cluster, store, code, weight"), instant=True, format="table"),),
-        "Codes are in docs/status-page.md.",
+        "The codes are described in docs/status-page.md.",
         width=24,
         columns={"cluster": "cluster", "store": "store", "weight": "weight", "code": "code"},
     ),
-    Row("Against the objectives"),
+    Row("Objectives"),
     Panel(
-        "What would be lost",
+        "Potential data loss and RPO",
         "timeseries",
         (
-            Query(worst("rpo_seconds"), f"{PLACE} now"),
-            Query(worst("rpo_projected_seconds"), f"{PLACE} before the next one"),
+            Query(worst("rpo_seconds"), f"{PLACE} current"),
+            Query(worst("rpo_projected_seconds"), f"{PLACE} projected until the next snapshot"),
             Query(best("rpo_objective_seconds"), f"{PLACE} objective"),
         ),
         width=12,
@@ -79,10 +79,10 @@ READINESS: Sequence[Row | Panel] = (
         unit="s",
     ),
     Panel(
-        "How long a restore would take",
+        "Estimated restore time and RTO",
         "timeseries",
         (
-            Query(best("rto_seconds"), f"{PLACE} expected"),
+            Query(best("rto_seconds"), f"{PLACE} estimated"),
             Query(best("rto_objective_seconds"), f"{PLACE} objective"),
         ),
         width=12,
@@ -90,15 +90,15 @@ READINESS: Sequence[Row | Panel] = (
         unit="s",
     ),
     Panel(
-        "RPO kept",
+        "RPO compliance",
         "stat",
         (Query(worst("rpo_kept_ratio"), PLACE, instant=True),),
-        "Share of the window in which no more would have been lost than the objective allows.",
+        "Fraction of the objectives window during which the potential data loss was within the RPO.",
         unit="percentunit",
         width=8,
     ),
     Panel(
-        "Budget of misses left",
+        "Remaining RPO error budget",
         "stat",
         (Query(worst("rpo_budget_left_ratio"), PLACE, instant=True),),
         unit="percentunit",
@@ -106,7 +106,7 @@ READINESS: Sequence[Row | Panel] = (
         width=8,
     ),
     Panel(
-        "Longest loss in the window",
+        "Largest potential data loss in the window",
         "stat",
         (Query(best("rpo_worst_seconds"), PLACE, instant=True),),
         unit="s",
@@ -114,7 +114,7 @@ READINESS: Sequence[Row | Panel] = (
     ),
     Row("Restore points"),
     Panel(
-        "Snapshots by their highest proof",
+        "Snapshots by verification level",
         "timeseries",
         (Query(best("snapshots", "cluster, store, level"), f"{PLACE} {{{{level}}}}"),),
         width=12,
@@ -126,9 +126,9 @@ READINESS: Sequence[Row | Panel] = (
         "timeseries",
         (
             Query(best("live_keys"), f"{PLACE} in the newest snapshot"),
-            Query(best("keys"), f"{PLACE} counted"),
+            Query(best("keys"), f"{PLACE} in the cluster"),
         ),
-        "A fall is told by the tripwire (docs/objectives.md).",
+        "Mass-deletion detection reports a sudden drop (see docs/objectives.md).",
         width=12,
         height=8,
     ),

@@ -10,21 +10,23 @@ from .queries import PLACE, SELECTED, YES_NO, age, best, increase, worst
 _STEPS_OF_TASKS = ((None, GREEN), (1, RED))
 SNAPSHOTS: Sequence[Row | Panel] = (
     Row("Runs"),
-    Panel("Newest snapshot", "stat", (Query(age("last_success_timestamp_seconds"), PLACE, instant=True),), unit="s"),
     Panel(
-        "Newest proven snapshot",
+        "Age of newest snapshot", "stat", (Query(age("last_success_timestamp_seconds"), PLACE, instant=True),), unit="s"
+    ),
+    Panel(
+        "Age of newest verified snapshot",
         "stat",
         (Query(age("newest_restorable_timestamp_seconds"), PLACE, instant=True),),
         unit="s",
     ),
     Panel(
-        "Next run",
+        "Time until next run",
         "stat",
         (Query(f"{best('next_run_timestamp_seconds')} - time()", PLACE, instant=True),),
         unit="s",
     ),
     Panel(
-        "Failures in a row",
+        "Consecutive failures",
         "stat",
         (Query(best("snapshot_failures_in_a_row"), PLACE, instant=True),),
         steps=((None, GREEN), (1, ORANGE), (2, RED)),
@@ -46,15 +48,15 @@ SNAPSHOTS: Sequence[Row | Panel] = (
                 f"(rate(etcd_dr_snapshot_duration_seconds_bucket{SELECTED}[1d])))",
                 f"{PLACE} {name}",
             )
-            for share, name in ((0.5, "median"), (0.95, "95 %"))
+            for share, name in ((0.5, "median"), (0.95, "p95"))
         ),
-        "Of committed snapshots within a day.",
+        "Duration of successful snapshot runs over the last day.",
         width=12,
         height=8,
         unit="s",
     ),
     Panel(
-        "Time in each phase of a run",
+        "Duration by phase",
         "timeseries",
         (
             Query(
@@ -64,7 +66,7 @@ SNAPSHOTS: Sequence[Row | Panel] = (
                 f"{PLACE} {{{{phase}}}}",
             ),
         ),
-        "Average of a day. Phases overlap: they are not the parts of a whole.",
+        "Average over the last day. Phases overlap, so they do not add up to the total duration.",
         width=12,
         height=8,
         unit="s",
@@ -79,17 +81,17 @@ SNAPSHOTS: Sequence[Row | Panel] = (
                 PLACE,
             ),
         ),
-        "Bytes as they are stored, by the time of the whole run; average of a day.",
+        "Stored bytes divided by the total run time, averaged over the last day.",
         width=12,
         height=8,
         unit="Bps",
     ),
-    Row("What is stored"),
+    Row("Storage"),
     Panel(
         "Size of the newest snapshot",
         "timeseries",
         (
-            Query(best("snapshot_size_bytes"), f"{PLACE} plain"),
+            Query(best("snapshot_size_bytes"), f"{PLACE} uncompressed"),
             Query(best("snapshot_stored_size_bytes"), f"{PLACE} stored"),
         ),
         width=12,
@@ -97,29 +99,29 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         unit="bytes",
     ),
     Panel(
-        "Compression",
+        "Compression ratio",
         "timeseries",
         (Query(f"{best('snapshot_size_bytes')} / {best('snapshot_stored_size_bytes')}", PLACE),),
-        "Plain size by stored size.",
+        "Uncompressed size divided by stored size.",
         width=12,
         height=8,
     ),
     Panel(
-        "The store can be read",
+        "Store reachable",
         "state-timeline",
         (Query(worst("store_probe_success"), PLACE),),
         width=12,
         words=YES_NO,
     ),
     Panel(
-        "Hash equals that of live members",
+        "Snapshot hash matches live members",
         "state-timeline",
         (Query(worst("hashkv_match"), PLACE),),
         width=12,
         words=YES_NO,
     ),
     Panel(
-        "Verified again",
+        "Periodic verifications",
         "timeseries",
         (Query(increase("verification", "cluster, store, result"), f"{PLACE} {{{{result}}}}"),),
         width=8,
@@ -133,22 +135,22 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         height=7,
     ),
     Panel(
-        "Folders without a manifest",
+        "Incomplete snapshots",
         "timeseries",
         (Query(best("catalog_uncommitted"), PLACE),),
-        "Under way, or left by an interrupted run; swept after a day.",
+        "Snapshot folders without a manifest, from running or interrupted uploads. They are deleted after a day.",
         width=8,
         height=7,
     ),
-    Row("Log of changes"),
+    Row("Change log"),
     Panel(
-        "How old its end is",
+        "Change log lag",
         "timeseries",
         (
             Query(age("changes_covered_until_timestamp_seconds"), PLACE),
             Query(best("changes_behind_limit_seconds"), f"{PLACE} limit"),
         ),
-        "What was written since would be lost. Nothing is shown where changes are not recorded.",
+        "A restore would lose the writes of this period. Empty if the change log is disabled.",
         width=8,
         height=7,
         unit="s",
@@ -161,7 +163,7 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         height=7,
     ),
     Panel(
-        "Waiting for the store",
+        "Changes buffered for upload",
         "timeseries",
         (
             Query(best("changes_waiting_bytes"), PLACE),
@@ -175,21 +177,21 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         "Gaps",
         "stat",
         (Query(best("changes_gaps"), PLACE, instant=True),),
-        "Times of which there are the snapshots alone.",
+        "Periods that the change log does not cover. For these periods, snapshots are the only restore points.",
         steps=((None, GREEN), (1, ORANGE)),
         width=12,
     ),
     Panel(
-        "Snapshots agree with it",
+        "Change log matches snapshots",
         "stat",
         (Query(worst("changes_agree"), PLACE, instant=True),),
         words=YES_NO,
         steps=((None, RED), (1, GREEN)),
         width=12,
     ),
-    Row("The operator itself"),
+    Row("Operator"),
     Panel(
-        "Tasks that fail",
+        "Failing tasks",
         "table",
         (Query(f"{best('job_failing', 'cluster, task')} == 1", instant=True, format="table"),),
         width=8,
@@ -204,7 +206,7 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         height=7,
     ),
     Panel(
-        "Messages",
+        "Notifications",
         "timeseries",
         (
             Query(
@@ -216,18 +218,19 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         height=7,
     ),
     Panel(
-        "Leads",
+        "Leader",
         "state-timeline",
         (Query(f"max by (cluster, instance) (etcd_dr_leader{SELECTED})", "{{cluster}} {{instance}}"),),
-        "The one dashboard line that is told apart by process: which of the replicas does the work.",
+        "The replica that is the leader for each cluster.",
         width=16,
-        words={"0": ("watches", BLUE), "1": ("leads", GREEN)},
+        words={"0": ("standby", BLUE), "1": ("leader", GREEN)},
     ),
     Panel(
-        "Without the Kubernetes API",
+        "Leadership mode",
         "stat",
         (Query("max by (mode) (etcd_dr_leadership_mode == 1)", "{{mode}}", instant=True),),
-        "sole: one process; leases: several; survival: the API does not answer, and work goes on.",
+        "sole: a single process. leases: replicas coordinate through leases. survival: the Kubernetes API is "
+        "unreachable, and work continues without it.",
         width=8,
     ),
 )

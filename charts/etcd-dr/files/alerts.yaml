@@ -1,15 +1,14 @@
 {{- /*
-Prometheus rules; templates/prometheusrule.yaml wraps them, docs/alerts.md explains them, tests/alerts tries each one.
-What stands above an alert behind `# When` is its row in docs/reference/alerts.md, which `python -m tools.alerts_page` makes.
+Prometheus alerting rules. templates/prometheusrule.yaml wraps them, docs/alerts.md explains them, and tests/alerts tests them.
+`python -m tools.alerts_page` copies the `# When` comment above each alert into docs/reference/alerts.md.
 
-Every expression is aggregated over the processes that are scraped (`max by (cluster, store)` and the like): two
-replicas, or a pod that replaces another, expose every series twice under other labels, and neither may make an alert
-fire twice, begin its `for` anew, or break on a join. What only one of two replicas sees counts on the side that is
-named beside it.
+Every expression aggregates over the scraped processes, for example with `max by (cluster, store)`. Two replicas, or a pod and
+its replacement, expose each series twice with different labels. That must not duplicate an alert, reset its `for` timer or
+break a join. If it matters how disagreeing replicas are combined, a comment in the rule explains the choice.
 */ -}}
 {{- $said := .Values.metrics.prometheusRule -}}
 {{- $runbooks := $said.runbookUrl | trimSuffix "/" -}}
-{{- /* Prometheus' own braces. */ -}}
+{{- /* Templates that Prometheus expands, not Helm. */ -}}
 {{- $cluster := "{{ $labels.cluster }}" -}}
 {{- $store := "{{ $labels.store }}" -}}
 {{- $member := "{{ $labels.member }}" -}}
@@ -20,7 +19,8 @@ named beside it.
 groups:
   - name: etcd-dr.snapshots
     rules:
-      # When the newest *proven* snapshot is older than 1.5 intervals of its schedule, or an external backup with an unknown schedule is older than 36 hours
+      # When the newest verified snapshot is older than 1.5 schedule intervals, or an external backup with an unknown
+      # schedule is older than 36 hours
       - alert: EtcdDRSnapshotStale
         expr: >-
           time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) > 0)
@@ -31,22 +31,26 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The newest proven snapshot of {{ $cluster }} is older than its schedule allows.
-          description: It was taken {{ $duration }} ago. What was written since would be lost.
+          summary: Newest verified etcd snapshot is too old.
+          description: >-
+            The newest verified snapshot of cluster {{ $cluster }} was taken {{ $duration }} ago. A restore from this
+            snapshot would lose all later writes.
           runbook_url: {{ $runbooks }}/snapshots.md
-      # When it is older than 3 intervals, for 15 minutes
+      # When the newest verified snapshot has been older than 3 schedule intervals for 15 minutes
       - alert: EtcdDRSnapshotStaleCritical
         expr: >-
           time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) > 0)
           > on (cluster, store) 2 * {{ $said.staleIntervals }} * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
-        # After a pause of everything the first snapshot is on its way, and ends it.
+        # After an outage of the operator, allow time for the first snapshot to finish.
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: The newest proven snapshot of {{ $cluster }} is far older than its schedule allows.
-          description: It was taken {{ $duration }} ago. What was written since would be lost.
+          summary: Newest verified etcd snapshot is critically old.
+          description: >-
+            The newest verified snapshot of cluster {{ $cluster }} was taken {{ $duration }} ago. A restore from this
+            snapshot would lose all later writes.
           runbook_url: {{ $runbooks }}/snapshots.md
-      # When there is a schedule, and for 30 minutes not one proven snapshot
+      # When snapshots are scheduled, but there has been no verified snapshot for 30 minutes
       - alert: EtcdDRSnapshotNeverSucceeded
         expr: >-
           max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) == 0
@@ -54,20 +58,24 @@ groups:
         for: {{ $said.firstSnapshotMinutes }}m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $cluster }} has a schedule and not one proven snapshot."
-          description: Nothing could be restored today from the store {{ $store }}.
+          summary: etcd cluster has no verified snapshot.
+          description: >-
+            Snapshots of cluster {{ $cluster }} are scheduled, but store {{ $store }} has no verified snapshot to
+            restore.
           runbook_url: {{ $runbooks }}/snapshots.md
-      # When two runs in a row failed
+      # When two consecutive snapshot runs have failed
       - alert: EtcdDRSnapshotFailing
         expr: max by (cluster, store) (etcd_dr_snapshot_failures_in_a_row) >= 2
         labels: {severity: warning}
         annotations:
-          summary: Snapshots of {{ $cluster }} fail.
-          description: "{{ $value }} runs in a row failed; the log has the reason of each (snapshot.failed)."
+          summary: etcd snapshots are failing.
+          description: >-
+            The last {{ $value }} snapshot runs of cluster {{ $cluster }} failed. For the causes, see the
+            snapshot.failed events in the operator log.
           runbook_url: {{ $runbooks }}/snapshots.md
-      # When fewer than two of the snapshots are proven
+      # When the store has at least two snapshots, but fewer than two are verified
       - alert: EtcdDRTooFewRestorePoints
-        # A young store has few snapshots, and that is no fault; one that has them and cannot vouch for them is.
+        # A new store has few snapshots, which is normal. Alert only if enough snapshots exist but are not verified.
         expr: >-
           max by (cluster, store) (etcd_dr_restorable_points) < {{ $said.minRestorePoints }}
           and on (cluster, store)
@@ -75,47 +83,58 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: Few snapshots of {{ $cluster }} are proven.
-          description: "{{ $value }} of them could be restored; at least {{ $said.minRestorePoints }} are wanted in {{ $store }}."
+          summary: etcd cluster has too few verified snapshots.
+          description: >-
+            The number of verified snapshots of cluster {{ $cluster }} in store {{ $store }} is {{ $value }}, below the
+            minimum of {{ $said.minRestorePoints }}.
           runbook_url: {{ $runbooks }}/snapshots.md
-      # When a stored object is not what was written or what members held, or a record does not parse
+      # When a stored object differs from the uploaded data or from the members' data, or a record cannot be parsed
       - alert: EtcdDRStoredObjectDamaged
         expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
         labels: {severity: critical}
         annotations:
-          summary: A stored snapshot of {{ $cluster }} is damaged.
-          description: "{{ $value }} in the store {{ $store }} are not what was written, or not what the members held."
+          summary: Stored etcd snapshot is damaged.
+          description: >-
+            Store {{ $store }} contains damaged objects of cluster {{ $cluster }} ({{ $value }} in total). They differ
+            from the uploaded data or from the members' data, or cannot be parsed.
           runbook_url: {{ $runbooks }}/snapshots.md
-      # When for 5 minutes there are snapshots from after signing began that no trusted signer vouches for
+      # When a snapshot taken after signing was enabled has had no trusted signature for 5 minutes
       - alert: EtcdDRSnapshotUnsigned
-        # Those from before signing began are no alarm, and a broken signature is a critical finding.
+        # Ignore snapshots from before signing was enabled. An invalid signature is reported as a critical finding.
         expr: sum by (cluster, store) (max by (cluster, store, reason) (etcd_dr_snapshots_unsigned{reason=~"missing|untrusted"})) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: No trusted signer vouches for new snapshots of {{ $cluster }}.
-          description: "{{ $value }} in the store {{ $store }}: what took them has no key, or somebody else can write there."
+          summary: New etcd snapshots have no trusted signature.
+          description: >-
+            Store {{ $store }} contains snapshots of cluster {{ $cluster }} without a trusted signature ({{ $value }} in
+            total). Either the process that took them has no trusted signing key, or another party has write access to
+            the store.
           runbook_url: {{ $runbooks }}/signatures.md
-      # When a signed record names a snapshot that is gone, and nobody says to have removed it
+      # When a snapshot that is listed in a signed record is missing, and its deletion was not recorded
       - alert: EtcdDRSnapshotVanished
         expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
         labels: {severity: critical}
         annotations:
-          summary: Snapshots of {{ $cluster }} vanished from the store.
-          description: "{{ $value }} are named by signed records in {{ $store }}, and nobody says to have removed them."
+          summary: etcd snapshots are missing from the store.
+          description: >-
+            Snapshots of cluster {{ $cluster }} are missing from store {{ $store }} ({{ $value }} in total). Signed
+            records list them, and no deletion was recorded.
           runbook_url: {{ $runbooks }}/signatures.md
-      # When the newest snapshot does not hold what live members hold
+      # When the data in the newest snapshot differs from the data on the live members
       - alert: EtcdDRHashMismatch
         expr: min by (cluster, store) (etcd_dr_hashkv_match) == 0
         labels: {severity: critical}
         annotations:
-          summary: The newest snapshot of {{ $cluster }} does not hold what the live members hold.
-          description: HashKV of the file and of a live member differ at the same revision and compact revision.
+          summary: Newest etcd snapshot does not match the live members.
+          description: >-
+            The newest snapshot of cluster {{ $cluster }} and a live member have different HashKV values at the same
+            revision and compact revision.
           runbook_url: {{ $runbooks }}/divergence.md
-      # When live keys are 50 % off the average of a week
+      # When the number of live keys differs from the weekly average by more than 50%
       - alert: EtcdDRSnapshotSizeAnomaly
-        # Data that go missing show here first. The last week is looked at hour by hour, so that a new pod, whose
-        # series begin anew, has the history of the old one. Small clusters double and halve every day.
+        # This is often the first sign of data loss. The hourly subquery preserves the history when a new pod starts new
+        # series. Small clusters are excluded because their key counts fluctuate widely.
         expr: >-
           abs(max by (cluster, store) (etcd_dr_live_keys)
           / (avg_over_time(max by (cluster, store) (etcd_dr_live_keys)[7d:1h]) > {{ $said.sizeAnomalyMinKeys }}) - 1)
@@ -125,71 +144,86 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The newest snapshot of {{ $cluster }} holds far more or far fewer keys than those of the last week.
-          description: The number of live keys is {{ $percent }} off the week's average.
+          summary: Number of keys in the newest etcd snapshot is unusual.
+          description: >-
+            The number of live keys in the newest snapshot of cluster {{ $cluster }} differs from the weekly average by
+            {{ $percent }}.
           runbook_url: {{ $runbooks }}/contents.md
-      # When a large share of all keys has vanished ([the tripwire](objectives.md#the-tripwire))
+      # When a large share of all keys has been deleted ([mass-deletion detection](objectives.md#the-tripwire))
       - alert: EtcdDRMassDeletion
         expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
         labels: {severity: critical}
         annotations:
-          summary: Many keys of {{ $cluster }} have vanished.
-          description: The last good snapshot is pinned, and one was taken of what is left. Restore nothing yet.
+          summary: Mass deletion of etcd keys detected.
+          description: >-
+            A large share of the keys in cluster {{ $cluster }} has been deleted. The last good snapshot is pinned, and
+            a new snapshot of the remaining data was taken. Do not restore before you have read the runbook.
           runbook_url: {{ $runbooks }}/mass-deletion.md
-      # When files beside the database were asked for and are not in the newest snapshot
+      # When configured companion files are missing from the newest snapshot
       - alert: EtcdDRCompanionsMissing
         expr: max by (cluster, store) (etcd_dr_recoverable_reason{code="companions.missing"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: The newest snapshot of {{ $cluster }} lacks files that a recovery needs beside the database.
-          description: Certificates, manifests or the encryption configuration were asked for and are not in it.
+          summary: Newest etcd snapshot is missing companion files.
+          description: >-
+            The newest snapshot of cluster {{ $cluster }} does not include all configured companion files, such as
+            certificates, manifests or the encryption configuration. A recovery needs these files in addition to the
+            database.
           runbook_url: {{ $runbooks }}/snapshots.md
-      # When for 30 minutes the [verdict](status-page.md#the-verdict) on recovery has been "no", and no schedule would
-      # change it
+      # When the [readiness verdict](status-page.md#the-verdict) has been "no" for 30 minutes, and no snapshots are
+      # scheduled
       - alert: EtcdDRNotRecoverable
-        # Where there is a schedule, EtcdDRSnapshotNeverSucceeded says it.
+        # EtcdDRSnapshotNeverSucceeded covers clusters that have a schedule.
         expr: >-
           min by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1
           unless on (cluster, store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
         for: {{ $said.firstSnapshotMinutes }}m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $cluster }} could not be recovered right now."
-          description: There is nothing proven in {{ $store }} to begin with; etcd-dr readiness says why.
+          summary: etcd cluster is not recoverable.
+          description: >-
+            Store {{ $store }} has no verified snapshot from which to recover cluster {{ $cluster }}. For details, run
+            `etcd-dr readiness`.
           runbook_url: {{ $runbooks }}/snapshots.md
-      # When any process could not read the store for 15 minutes
+      # When at least one replica has been unable to read the store for 15 minutes
       - alert: EtcdDRStoreUnreachable
-        # The worst of all processes: the one that cannot read the store may be the one that has to write.
+        # Use the worst replica, because it may be the one that has to upload snapshots.
         expr: min by (cluster, store) (etcd_dr_store_probe_success) == 0
         for: {{ $said.storeWarningMinutes }}m
         labels: {severity: warning}
         annotations:
-          summary: The store {{ $store }} cannot be read.
-          description: Snapshots of {{ $cluster }} can be neither written nor checked from there.
+          summary: Snapshot store is unreachable.
+          description: >-
+            At least one etcd-dr replica cannot read store {{ $store }}. That replica cannot upload or verify snapshots
+            of cluster {{ $cluster }}.
           runbook_url: {{ $runbooks }}/store.md
-      # When no process could read it for two hours
+      # When no replica has been able to read the store for two hours
       - alert: EtcdDRStoreUnreachableCritical
-        # The best of all processes: nobody knows any more what the store holds.
+        # Use the best replica, so the alert fires only if no replica can read the store.
         expr: max by (cluster, store) (etcd_dr_store_probe_success) == 0
         for: {{ $said.storeCriticalMinutes }}m
         labels: {severity: critical}
         annotations:
-          summary: Nobody can read the store {{ $store }} any more.
-          description: No snapshot of {{ $cluster }} is taken, and none could be fetched for a recovery.
+          summary: Snapshot store is unreachable from all replicas.
+          description: >-
+            No etcd-dr replica can read store {{ $store }}. Snapshots of cluster {{ $cluster }} cannot be uploaded, or
+            downloaded for a recovery.
           runbook_url: {{ $runbooks }}/store.md
-      # When a lock of the store has refused deletions all day
+      # When an object lock has blocked deletions for a day
       - alert: EtcdDRRetentionBlocked
         expr: sum by (cluster, store) (increase(etcd_dr_retention_total{result="refused"}[1d])) > 0
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: The store {{ $store }} refuses to let old snapshots of {{ $cluster }} go.
-          description: A lock outlives the retention policy, so the store grows.
+          summary: Expired etcd snapshots cannot be deleted.
+          description: >-
+            Store {{ $store }} rejects the deletion of expired snapshots of cluster {{ $cluster }}. An object lock lasts
+            longer than the retention policy, so storage usage is growing.
           runbook_url: {{ $runbooks }}/store.md
   - name: etcd-dr.changes
     rules:
-      # When `changes.enabled` is on, and for 5 minutes no replica has recorded
+      # When `changes.enabled` is set, but no replica has recorded changes for 5 minutes
       - alert: EtcdDRChangesStopped
         expr: >-
           (max by (cluster, store) (etcd_dr_changes_recording) == 0
@@ -198,12 +232,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The changes of {{ $cluster }} are not recorded.
-          description: "No replica writes the log of changes into {{ $store }}: what is written after the last snapshot would be lost."
+          summary: etcd changes are not being recorded.
+          description: >-
+            No replica is writing the change log of cluster {{ $cluster }} to store {{ $store }}. A restore would lose
+            the writes since the last snapshot.
           runbook_url: {{ $runbooks }}/changes.md
-      # When the end of the log is older than six intervals and three minutes, for 2 minutes
+      # When the change log has lagged by more than six upload intervals plus three minutes, for 2 minutes
       - alert: EtcdDRChangesBehind
-        # The newest end that any replica knows; where nobody records, EtcdDRChangesStopped says it.
+        # Use the newest position that any replica reports. EtcdDRChangesStopped fires if no replica is recording.
         expr: >-
           (time() - (max by (cluster, store) (etcd_dr_changes_covered_until_timestamp_seconds) > 0)
           > on (cluster, store) max by (cluster, store) (etcd_dr_changes_behind_limit_seconds))
@@ -211,44 +247,52 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: The log of changes of {{ $cluster }} is behind.
-          description: Its end in {{ $store }} is {{ $duration }} old. What came later is on the operator's disk, or nowhere.
+          summary: etcd change log is lagging.
+          description: >-
+            The change log of cluster {{ $cluster }} in store {{ $store }} is {{ $duration }} behind. Newer changes are
+            either buffered on the operator's disk or not recorded.
           runbook_url: {{ $runbooks }}/changes.md
-      # When a gap in the log ended within the last hour
+      # When a gap in the change log ended within the last hour
       - alert: EtcdDRChangesGap
-        # It is over when it can be measured; it is told for an hour, because nothing else remains to be done.
+        # A gap can be measured only after it has ended. No action can close it, so the alert resolves after an hour.
         expr: >-
           max by (cluster, store) (etcd_dr_changes_gap_seconds)
           and on (cluster, store)
           time() - max by (cluster, store) (etcd_dr_changes_gap_ended_timestamp_seconds) < 3600
         labels: {severity: warning}
         annotations:
-          summary: The log of changes of {{ $cluster }} has a gap.
-          description: It is {{ $duration }} long. Of that time there are the snapshots alone.
+          summary: etcd change log has a gap.
+          description: >-
+            The change log of cluster {{ $cluster }} has a gap of {{ $duration }}. For that period, snapshots are the
+            only restore points.
           runbook_url: {{ $runbooks }}/changes.md
-      # When the newest snapshot that was compared with the log holds something else
+      # When the change log differs from the newest snapshot that it was compared with
       - alert: EtcdDRChangesDisagree
         expr: min by (cluster, store) (etcd_dr_changes_agree) == 0
         labels: {severity: warning}
         annotations:
-          summary: The log of changes of {{ $cluster }} is not what its newest snapshot holds.
-          description: That part of the log in {{ $store }} is never used. The snapshot is as good as its proofs say.
+          summary: etcd change log does not match the newest snapshot.
+          description: >-
+            Part of the change log of cluster {{ $cluster }} in store {{ $store }} differs from the newest snapshot and
+            will not be used for recovery. The snapshot's verification results are not affected.
           runbook_url: {{ $runbooks }}/changes.md
   - name: etcd-dr.members
     rules:
-      # When for a minute no process has had a proof of quorum
+      # When no replica has been able to confirm quorum for a minute
       - alert: EtcdDRQuorumLost
-        # One process with a proof of quorum is enough; without one it is no matter which verdict says so.
+        # The alert is suppressed if any replica confirms quorum.
         expr: >-
           max by (cluster) (etcd_dr_quorum_verdict{verdict=~"lost-may-return|cannot-tell"}) == 1
           unless on (cluster) max by (cluster) (etcd_dr_quorum_verdict{verdict=~"held|held-without-tolerance"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $cluster }} has lost its quorum, or nobody can be asked."
-          description: Writes and linearizable reads fail. Wipe nothing, remove no member; begin with the runbook.
+          summary: etcd cluster has lost quorum or is unreachable.
+          description: >-
+            etcd-dr cannot confirm that cluster {{ $cluster }} has quorum. Without quorum, writes and linearizable reads
+            fail. Do not delete any data or remove any member. Follow the runbook.
           runbook_url: {{ $runbooks }}/quorum.md
-      # When for ten minutes, one more lost member would end the quorum
+      # When the cluster has been one member failure away from losing quorum for 10 minutes
       - alert: EtcdDRNoFaultTolerance
         expr: >-
           max by (cluster) (etcd_dr_quorum_verdict{verdict="held-without-tolerance"}) == 1
@@ -257,28 +301,34 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: One more lost member ends the quorum of {{ $cluster }}.
-          description: A member is down or lags. Bring it back, or replace it, before anything else is done.
+          summary: etcd cluster cannot tolerate another member failure.
+          description: >-
+            A member of cluster {{ $cluster }} is down or lagging, and one more failure would cause a loss of quorum.
+            Repair or replace the member before you make any other change.
           runbook_url: {{ $runbooks }}/quorum.md
-      # When a member has not answered, or has refused us, for ten minutes
+      # When a member has not responded, or has denied access, for 10 minutes
       - alert: EtcdDRMemberDown
         expr: max by (cluster, member) (etcd_dr_member_up) == 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Member {{ $member }} of {{ $cluster }} does not answer, or refuses etcd-dr.
-          description: It is down, was never started, cannot be reached from there, or a login or certificate does not fit.
+          summary: etcd member is down or denies access.
+          description: >-
+            Member {{ $member }} of cluster {{ $cluster }} is down, was never started, is unreachable from etcd-dr, or
+            rejects etcd-dr's credentials or certificate.
           runbook_url: {{ $runbooks }}/members.md
-      # When a learner is not promoted (15 minutes, [health.md](health.md#thresholds))
+      # When a learner has not been promoted for 15 minutes ([thresholds](health.md#thresholds))
       - alert: EtcdDRLearnerStuck
         expr: max by (cluster, member) (etcd_dr_finding{code="member.learner_stuck"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Member {{ $member }} of {{ $cluster }} stays a learner.
-          description: It has no vote, so the cluster tolerates no more than it did without it.
+          summary: etcd learner has not been promoted.
+          description: >-
+            Member {{ $member }} of cluster {{ $cluster }} is still a learner. Learners do not vote, so this member adds
+            no fault tolerance.
           runbook_url: {{ $runbooks }}/members.md
-      # When a member is 10,000 revisions behind
+      # When a member is more than 10,000 revisions behind
       - alert: EtcdDRRevisionLag
         expr: >-
           max by (cluster) (etcd_dr_member_revision)
@@ -287,26 +337,32 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Member {{ $member }} of {{ $cluster }} lags behind.
-          description: It is {{ $value }} revisions behind the newest member, and answers local reads from the past.
+          summary: etcd member is lagging.
+          description: >-
+            Member {{ $member }} of cluster {{ $cluster }} is {{ $value }} revisions behind the most up-to-date member.
+            Serializable reads from this member return stale data.
           runbook_url: {{ $runbooks }}/members.md
-      # When members hold different data at the same revision, seen twice
+      # When two checks have found that members have different data at the same revision
       - alert: EtcdDRMembersDiverged
         expr: max by (cluster) (etcd_dr_finding{code="members.diverged", severity="critical"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: Members of {{ $cluster }} hold different data.
-          description: The same revision has different content; clients read one or the other, by chance.
+          summary: etcd members have inconsistent data.
+          description: >-
+            Members of cluster {{ $cluster }} have different data at the same revision. Read results depend on which
+            member serves the request.
           runbook_url: {{ $runbooks }}/divergence.md
-      # When etcd raised NOSPACE or CORRUPT
+      # When etcd has raised a NOSPACE or CORRUPT alarm
       - alert: EtcdDRAlarmActive
         expr: max by (cluster, member, type) (etcd_dr_alarm) == 1
         labels: {severity: critical}
         annotations:
-          summary: Member {{ $member }} of {{ $cluster }} raised {{ "{{ $labels.type }}" }}.
-          description: With NOSPACE the cluster takes no writes; with CORRUPT a member's data is not to be trusted.
+          summary: etcd alarm is active.
+          description: >-
+            Member {{ $member }} of cluster {{ $cluster }} has raised a {{ "{{ $labels.type }}" }} alarm. NOSPACE means
+            that the cluster rejects writes. CORRUPT means that a member's data cannot be trusted.
           runbook_url: {{ $runbooks }}/space.md
-      # When a database takes 80 % of its quota
+      # When a database uses more than 80% of its quota
       - alert: EtcdDRDatabaseNearQuota
         expr: >-
           max by (cluster, member) (etcd_dr_member_db_size_bytes)
@@ -315,12 +371,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The database of {{ $member }} of {{ $cluster }} is nearly full.
-          description: "{{ $percent }} of its quota is taken. At the quota the whole cluster refuses writes."
+          summary: etcd database is approaching its quota.
+          description: >-
+            The database of member {{ $member }} of cluster {{ $cluster }} uses {{ $percent }} of its quota. When it
+            reaches the quota, the entire cluster rejects writes.
           runbook_url: {{ $runbooks }}/space.md
-      # When a certificate of etcd's or of ours ends within 30 days
+      # When a certificate of etcd or etcd-dr expires within 30 days
       - alert: EtcdDRCertificateExpiry
-        # No limit is more than a quarter of a lifetime: certificates of a day would warn all day.
+        # The threshold is capped at a quarter of the lifetime, so short-lived certificates do not alert constantly.
         expr: >-
           min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
           < on (cluster, role, source, subject) clamp_max(
@@ -329,10 +387,12 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: A certificate of {{ $cluster }} ends soon ({{ "{{ $labels.role }}" }}).
-          description: "{{ "{{ $labels.subject }}" }} of {{ "{{ $labels.source }}" }} ends in {{ $duration }}."
+          summary: etcd certificate expires soon.
+          description: >-
+            The {{ "{{ $labels.role }}" }} certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) of
+            cluster {{ $cluster }} expires in {{ $duration }}.
           runbook_url: {{ $runbooks }}/certificates.md
-      # When it ends within 7 days
+      # When a certificate of etcd or etcd-dr expires within 7 days
       - alert: EtcdDRCertificateExpiryCritical
         expr: >-
           min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
@@ -341,46 +401,55 @@ groups:
           {{ $said.certificateCriticalDays }} * 86400)
         labels: {severity: critical}
         annotations:
-          summary: A certificate of {{ $cluster }} is about to end ({{ "{{ $labels.role }}" }}).
-          description: "{{ "{{ $labels.subject }}" }} of {{ "{{ $labels.source }}" }} ends in {{ $duration }}."
+          summary: etcd certificate is about to expire.
+          description: >-
+            The {{ "{{ $labels.role }}" }} certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) of
+            cluster {{ $cluster }} expires in {{ $duration }}.
           runbook_url: {{ $runbooks }}/certificates.md
-      # When a [health rule](findings.md) without an alert of its own found something, for 5 minutes
+      # When a [health rule](findings.md) without a dedicated alert has reported a critical finding for 5 minutes
       - alert: EtcdDRFindingCritical
-        # What has an alert of its own is left to it.
+        # Exclude findings that have a dedicated alert.
         expr: >-
           max by (cluster, code, member) (etcd_dr_finding{severity="critical",
           code!~"quorum[.].*|alarm[.].*|certificate[.].*|snapshot[.].*|members[.]diverged|db[.]near_quota|data[.]mass_deletion|drill[.].*|objective[.].*"}) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $cluster }}: {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} ({{ "{{ . }}" }}){{ "{{ end }}" }}."
-          description: A health rule of etcd-dr says that something is broken, or will be within days.
+          summary: etcd health check reports a critical finding.
+          description: >-
+            Cluster {{ $cluster }} has the critical finding {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }}
+            on member {{ "{{ . }}" }}{{ "{{ end }}" }}. Something is broken or will break within days.
           runbook_url: {{ $runbooks }}/findings.md
-      # When likewise, for 30 minutes
+      # When a [health rule](findings.md) without a dedicated alert has reported a warning for 30 minutes
       - alert: EtcdDRFindingWarning
-        # What has an alert of its own is left to it. What only an upgrade of etcd would bring out is no reason to call anybody.
+        # Exclude findings that have a dedicated alert, and those that matter only for an etcd upgrade.
         expr: >-
           max by (cluster, code, member) (etcd_dr_finding{severity="warning",
           code!~"quorum[.].*|certificate[.].*|changes[.](stopped|behind|gap|disagrees)|snapshot[.].*|signature[.].*|store[.].*|drill[.].*|member[.](unreachable|learner_stuck|never_started|revision_lag)|members[.](removed|learner)_in_database|etcd[.]downgrade_open|db[.]near_quota|objective[.](rpo|rto)_.*"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $cluster }}: {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} ({{ "{{ . }}" }}){{ "{{ end }}" }}."
-          description: A health rule of etcd-dr says that somebody should look, soon.
+          summary: etcd health check reports a warning.
+          description: >-
+            Cluster {{ $cluster }} has the finding {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member
+            {{ "{{ . }}" }}{{ "{{ end }}" }}. Investigate it soon.
           runbook_url: {{ $runbooks }}/findings.md
   - name: etcd-dr.drills
     rules:
-      # When the last drill could not restore its snapshot
+      # When the last drill failed to restore its snapshot
       - alert: EtcdDRDrillFailed
         expr: min by (cluster, store) (etcd_dr_drill_last_result) == 0
         labels: {severity: critical}
         annotations:
-          summary: The last drill of {{ $cluster }} could not restore its snapshot.
-          description: A real etcd refused the restored data, or held something else than was saved.
+          summary: etcd restore drill failed.
+          description: >-
+            The last drill of cluster {{ $cluster }} failed. The test etcd rejected the restored data, or its data
+            differed from the snapshot.
           runbook_url: {{ $runbooks }}/drills.md
-      # When the last good drill is older than `drill.max_age`, else two intervals of `drill.cron`, else 8 days
+      # When the last successful drill is older than `drill.max_age` (default: two intervals of `drill.cron`, or 8 days
+      # if neither is set)
       - alert: EtcdDRDrillStale
-        # Where nobody said how old a drill may be, one that passed once is not to be the last one.
+        # If no maximum age is configured, use a default, so that drills do not stop unnoticed.
         expr: >-
           time() - (max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) > 0)
           > on (cluster, store) (
@@ -389,10 +458,11 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: No snapshot of {{ $cluster }} was rehearsed for long.
-          description: The last drill that passed was {{ $duration }} ago.
+          summary: etcd restore drill is overdue.
+          description: >-
+            The last successful drill of cluster {{ $cluster }} was {{ $duration }} ago.
           runbook_url: {{ $runbooks }}/drills.md
-      # When drills are configured, and none has ever passed
+      # When drills are configured, but no drill has ever passed
       - alert: EtcdDRDrillNever
         expr: >-
           max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) == 0
@@ -400,14 +470,16 @@ groups:
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: No drill of {{ $cluster }} has ever passed.
-          description: Drills are asked for, and none has shown yet that a snapshot in {{ $store }} can be restored.
+          summary: No etcd restore drill has passed.
+          description: >-
+            Drills are configured for cluster {{ $cluster }}, but no drill has successfully restored a snapshot from
+            store {{ $store }} yet.
           runbook_url: {{ $runbooks }}/drills.md
   - name: etcd-dr.recovery
     rules:
-      # When a step of a recovery failed, and for 5 minutes it was neither resumed nor aborted
+      # When a recovery step has failed, and the recovery has not been resumed or aborted for 5 minutes
       - alert: EtcdDRRecoveryFailed
-        # Of two views that differ, the newer one knows whether somebody went on: the journal grew.
+        # If replicas disagree, use the newest journal entry, which shows whether the recovery was resumed or aborted.
         expr: >-
           time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
           > {{ $said.recoveryFailedMinutes }} * 60
@@ -417,12 +489,15 @@ groups:
           max by (cluster, recovery) (etcd_dr_recovery_state{state=~"finished|aborted|locked"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: A step of a recovery of {{ $cluster }} failed, and nobody has gone on or back.
-          description: "{{ $recovery }} has stood still for {{ $duration }}. The cluster is as the step left it."
+          summary: etcd recovery step failed.
+          description: >-
+            Recovery {{ $recovery }} of cluster {{ $cluster }} has a failed step and has made no progress for
+            {{ $duration }}. The cluster remains in the state that the step left it in. Resume or abort the recovery.
           runbook_url: {{ $runbooks }}/recovery.md
-      # When an unfinished recovery has written nothing to its journal for 30 minutes, or left its lock behind
+      # When an unfinished recovery has not written to its journal for 30 minutes, or a recovery did not release its
+      # lock
       - alert: EtcdDRRecoveryStuck
-        # A lock that was left behind is one as well: it keeps everybody else out.
+        # A leftover lock also counts, because it blocks other recoveries.
         expr: >-
           time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
           > {{ $said.recoveryStuckMinutes }} * 60
@@ -432,122 +507,145 @@ groups:
           max by (cluster, recovery) (etcd_dr_recovery_state{state=~"finished|aborted|failed"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: A recovery of {{ $cluster }} was begun and does not go on.
-          description: "{{ $recovery }} has written nothing for {{ $duration }}, and is neither finished nor aborted."
+          summary: etcd recovery is not making progress.
+          description: >-
+            Recovery {{ $recovery }} of cluster {{ $cluster }} has not written to its journal for {{ $duration }}. It
+            has neither finished nor been aborted.
           runbook_url: {{ $runbooks }}/recovery.md
   - name: etcd-dr.objectives
     rules:
-      # When for 15 minutes more would be lost than [`objectives.rpo`](objectives.md)
+      # When the potential data loss has exceeded [`objectives.rpo`](objectives.md) for 15 minutes
       - alert: EtcdDRRPOExceeded
         expr: >-
           min by (cluster, store) (etcd_dr_rpo_seconds)
           > on (cluster, store) max by (cluster, store) (etcd_dr_rpo_objective_seconds)
-        # After a pause of everything the first snapshot is on its way, and ends it.
+        # After an outage of the operator, allow time for the first snapshot to finish.
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: More of {{ $cluster }} would be lost than its objective allows.
-          description: What was written in the last {{ $duration }} could not be restored from {{ $store }}.
+          summary: etcd RPO is exceeded.
+          description: >-
+            Writes to cluster {{ $cluster }} in the last {{ $duration }} cannot be restored from store {{ $store }}.
+            This exceeds the recovery point objective.
           runbook_url: {{ $runbooks }}/objectives.md
-      # When it will be exceeded unless something is done
+      # When the RPO will be exceeded unless you intervene
       - alert: EtcdDRRPOAtRisk
-        # Any replica: only the one that takes the snapshots knows that they fail.
+        # Any replica can trigger the alert, because only the replica that takes the snapshots sees them fail.
         expr: max by (cluster, store) (etcd_dr_objective_status{objective="rpo", status=~"at-risk|broken"}) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The RPO of {{ $cluster }} will not be kept if nothing is done.
-          description: The next snapshot comes too late, the last ones failed, or none is proven at all.
+          summary: etcd RPO is at risk.
+          description: >-
+            Cluster {{ $cluster }} will miss its recovery point objective unless you intervene. The next snapshot is
+            scheduled too late, recent snapshots failed, or no snapshot is verified.
           runbook_url: {{ $runbooks }}/objectives.md
-      # When it was broken more often than `objectives.rpo_share` allows
+      # When the RPO has been exceeded for more time than `objectives.rpo_share` allows
       - alert: EtcdDRRPOBudgetSpent
         expr: max by (cluster, store) (etcd_dr_rpo_budget_left_ratio) < 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: The RPO of {{ $cluster }} was broken more often than it may be.
-          description: Of the misses that its share of the window allows, {{ $percent }} are left.
+          summary: etcd RPO error budget is exhausted.
+          description: >-
+            Cluster {{ $cluster }} has exceeded its recovery point objective for more time than objectives.rpo_share
+            allows. The remaining error budget is {{ $percent }}.
           runbook_url: {{ $runbooks }}/objectives.md
-      # When a recovery would take longer than `objectives.rto`, or nearly so
+      # When the estimated recovery time is close to or above `objectives.rto`
       - alert: EtcdDRRTOAtRisk
         expr: max by (cluster, store) (etcd_dr_objective_status{objective="rto", status=~"at-risk|broken"}) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: A recovery of {{ $cluster }} would take longer than its objective allows, or nearly so.
-          description: It is judged by the last drill that passed, and by how much the database has grown since.
+          summary: etcd RTO is at risk.
+          description: >-
+            The estimated recovery time of cluster {{ $cluster }} is close to or above its recovery time objective. The
+            estimate is based on the last successful drill and the growth of the database since then.
           runbook_url: {{ $runbooks }}/objectives.md
   - name: etcd-dr.itself
     rules:
-      # When Prometheus has had no metrics of etcd-dr for 15 minutes
+      # When Prometheus has received no metrics from etcd-dr for 15 minutes
       - alert: EtcdDRMetricsAbsent
-        # In two parts, so that a Prometheus that was off itself has time for its first scrapes.
+        # The 15 minutes are split in two, so that a restarted Prometheus has time for its first scrapes.
         expr: absent_over_time(etcd_dr_build_info[10m])
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Nobody watches etcd.
-          description: Prometheus has had no metrics of etcd-dr for 15 minutes, so none of its other alerts can fire.
+          summary: etcd-dr has disappeared from Prometheus.
+          description: >-
+            Prometheus has received no metrics from etcd-dr for 15 minutes, so no other etcd-dr alert can fire.
           runbook_url: {{ $runbooks }}/operator.md
-      # When the last health round began more than ten minutes ago
+      # When the last health check started more than 10 minutes ago
       - alert: EtcdDRWatchStale
-        # Gauges keep their last value: a round that never ends would look like health.
-        # A machine that slept shows its last round at first.
+        # Gauges keep their last value, so a hung health check would look healthy. The `for` duration gives a machine
+        # that resumes from sleep time to run a new check.
         expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > {{ $said.watchStaleMinutes }} * 60
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: Nobody has looked at the members of {{ $cluster }} for long.
-          description: The last health round began {{ $duration }} ago. What is said about its quorum is as old.
+          summary: etcd health checks have stalled.
+          description: >-
+            The last health check of cluster {{ $cluster }} started {{ $duration }} ago. The reported quorum status is
+            equally out of date.
           runbook_url: {{ $runbooks }}/operator.md
-      # When no replica has led a cluster for ten minutes
+      # When no replica has been the leader for a cluster for 10 minutes
       - alert: EtcdDRNoLeader
-        # In survival mode nobody leads, and snapshots are taken all the same.
+        # In survival mode there is no leader, but snapshots are still taken.
         expr: >-
           max by (cluster) (etcd_dr_leader) == 0
           unless on () max by (mode) (etcd_dr_leadership_mode{mode="survival"}) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: No process of etcd-dr leads {{ $cluster }}.
-          description: It is watched, and nobody takes or verifies its snapshots.
+          summary: No etcd-dr replica is the leader for a cluster.
+          description: >-
+            No etcd-dr replica is the leader for cluster {{ $cluster }}. The cluster is still monitored, but no
+            snapshots are being taken or verified.
           runbook_url: {{ $runbooks }}/replicas.md
-      # When several processes do the same work, for 15 minutes
+      # When several replicas have been the leader for the same cluster for 15 minutes
       - alert: EtcdDRSeveralLeaders
         expr: sum by (cluster) (etcd_dr_leader) > 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} processes of etcd-dr lead {{ $cluster }}."
-          description: They run without leases (no config.kubernetes) or in different namespaces, and do all work twice.
+          summary: Multiple etcd-dr replicas are the leader for a cluster.
+          description: >-
+            {{ $value }} etcd-dr replicas are the leader for cluster {{ $cluster }} and duplicate each other's work.
+            They run without leases (config.kubernetes is not set) or in different namespaces.
           runbook_url: {{ $runbooks }}/replicas.md
-      # When the Kubernetes API has not been reached for ten minutes
+      # When the Kubernetes API has been unreachable for 10 minutes
       - alert: EtcdDRSurvivalMode
         expr: max by (mode) (etcd_dr_leadership_mode{mode="survival"}) == 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: etcd-dr cannot reach the Kubernetes API, and goes on without it.
-          description: Health, metrics and scheduled snapshots go on; requests by kubectl, verification and drills wait.
+          summary: etcd-dr cannot reach the Kubernetes API.
+          description: >-
+            etcd-dr is running without the Kubernetes API. Health checks, metrics and scheduled snapshots continue.
+            Requests made with kubectl, verification and drills are paused.
           runbook_url: {{ $runbooks }}/replicas.md
-      # When retention, verification, a drill or the sweep ended with an error
+      # When retention, verification, a drill or the cleanup of interrupted uploads has failed
       - alert: EtcdDRJobFailing
-        # Snapshots, readings of the store and health rounds have alerts of their own. A replica that no longer leads
-        # does not try again, so its last failure says nothing.
+        # Snapshots, store listings and health checks have dedicated alerts. A replica that is no longer the leader does
+        # not retry, so its last failure is ignored.
         expr: >-
           max by (cluster, task) (etcd_dr_job_failing{task!~"snapshot|catalogue|health"}
           and on (cluster, instance) etcd_dr_leader == 1) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $cluster }}: {{ "{{ $labels.task }}" }} ended with an error."
-          description: The log has the reason ({{ "{{ $labels.task }}" }}.failed), and what to do about it.
+          summary: etcd-dr background task is failing.
+          description: >-
+            The {{ "{{ $labels.task }}" }} task of cluster {{ $cluster }} failed. For the cause and the next step, see
+            the {{ "{{ $labels.task }}" }}.failed event in the operator log.
           runbook_url: {{ $runbooks }}/operator.md
-      # When the operator's own messages do not arrive
+      # When the operator cannot deliver its webhook notifications
       - alert: EtcdDRNotificationsFailing
         expr: sum by (receiver) (increase(etcd_dr_notifications_total{result=~"failed|dropped"}[30m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: Messages of etcd-dr to {{ "{{ $labels.receiver }}" }} do not arrive.
-          description: Within 30 minutes {{ $value }} could not be delivered; the log has the reason (notification.failed).
+          summary: etcd-dr is failing to send notifications.
+          description: >-
+            Notifications to receiver {{ "{{ $labels.receiver }}" }} could not be delivered ({{ $value }} in the last 30
+            minutes). For the cause, see the notification.failed events in the operator log.
           runbook_url: {{ $runbooks }}/notifications.md

@@ -1,4 +1,4 @@
-# Made from the configuration's models by `python -m tools.chart_checks`; templates/_checks.tpl reads it.
+# Generated from the configuration models by `python -m tools.chart_checks`. Read by templates/_checks.tpl.
 sections:
   image:
     registry: ''
@@ -209,16 +209,16 @@ sections:
   grafana.dashboards.labels: {}
   grafana.dashboards.annotations: {}
 other_names:
-  args: config, which has every setting of the operator
+  args: config, which contains all operator settings
   containerSecurityContext: securityContext
-  extraArgs: config, which has every setting of the operator
+  extraArgs: config, which contains all operator settings
   extraEnvFrom: envFrom
   extraEnvVars: env
   ingress: page.ingress
   installCRDs: crds.enabled
   persistence: extraVolumes and extraVolumeMounts
   replicaCount: replicas
-  serviceAccountName: 'serviceAccount.name, and serviceAccount.create: false'
+  serviceAccountName: 'serviceAccount.name with serviceAccount.create: false'
   serviceMonitor: metrics.serviceMonitor
   updateStrategy: strategy
   volumeMounts: extraVolumeMounts
@@ -226,87 +226,87 @@ other_names:
 kinds:
   bucket:
     pattern: ^(?:[A-Za-z0-9_-]*:)?[A-Za-z0-9._-]+$|^arn:[A-Za-z0-9_.:/-]+$
-    mistake: is not the name of a bucket; write the name alone, and what follows it as prefix beside s3
+    mistake: is not a valid bucket name; specify only the name, and set any path as prefix at the same level as s3
   listen:
     pattern: ^[^/]*:[0-9]{1,5}$
-    mistake: is not an address to listen on; write for example 127.0.0.1:9380
+    mistake: is not a valid listen address; use an address such as 127.0.0.1:9380
   cron:
     pattern: (?i)^\s*(?:@?(?:hourly|daily|midnight|weekly|monthly|yearly|annually)|(?:@?every\s+)?(?:[0-9.]+\s*(?:ms|s|sec|m|min|h|hour|d|day|w|week)\s*)+|(?:[?]|(?:(?:[*]|0*[1-5]?[0-9](?:-0*[1-5]?[0-9])?)(?:/0*[1-9][0-9]*)?)(?:,(?:(?:[*]|0*[1-5]?[0-9](?:-0*[1-5]?[0-9])?)(?:/0*[1-9][0-9]*)?))*)\s+(?:[?]|(?:(?:[*]|0*(?:1?[0-9]|2[0-3])(?:-0*(?:1?[0-9]|2[0-3]))?)(?:/0*[1-9][0-9]*)?)(?:,(?:(?:[*]|0*(?:1?[0-9]|2[0-3])(?:-0*(?:1?[0-9]|2[0-3]))?)(?:/0*[1-9][0-9]*)?))*)\s+(?:[?]|(?:(?:[*]|0*(?:[1-9]|[12][0-9]|3[01])(?:-0*(?:[1-9]|[12][0-9]|3[01]))?)(?:/0*[1-9][0-9]*)?|LW?(?:/0*[1-9][0-9]*)?)(?:,(?:(?:[*]|0*(?:[1-9]|[12][0-9]|3[01])(?:-0*(?:[1-9]|[12][0-9]|3[01]))?)(?:/0*[1-9][0-9]*)?|LW?(?:/0*[1-9][0-9]*)?))*)\s+(?:[?]|(?:(?:[*]|(?:0*(?:[1-9]|1[0-2])|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(?:-(?:0*(?:[1-9]|1[0-2])|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(?:/0*[1-9][0-9]*)?)(?:,(?:(?:[*]|(?:0*(?:[1-9]|1[0-2])|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(?:-(?:0*(?:[1-9]|1[0-2])|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(?:/0*[1-9][0-9]*)?))*)\s+(?:[?]|(?:(?:[*]|(?:0*[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(?:-(?:0*[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(?:/0*[1-9][0-9]*)?|0*[0-7]L|(?:0*[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)#0*[1-5])(?:,(?:(?:[*]|(?:0*[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(?:-(?:0*[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(?:/0*[1-9][0-9]*)?|0*[0-7]L|(?:0*[0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)#0*[1-5]))*))\s*$
-    mistake: is not a cron expression; write five fields in quotes (minute, hour, day of month, month, day of week), such as "0 */6 * * *", or one of @hourly, @daily, @midnight, @weekly, @monthly, @yearly, @annually
+    mistake: is not a valid cron expression; use five fields in quotes (minute, hour, day of month, month, day of week), such as "0 */6 * * *", or one of @hourly, @daily, @midnight, @weekly, @monthly, @yearly, @annually
     but:
-      ^\s*(?:CRON_)?TZ=: names a time zone, which has a key of its own; write time_zone beside cron
-      ^\s*[-0-9*,/?]+\s+(?:\S+\s+){4}\S+\s*$: has six fields, and there is none for seconds or years; write the five from minute to day of week
+      ^\s*(?:CRON_)?TZ=: must not include a time zone; set time_zone at the same level as cron
+      ^\s*[-0-9*,/?]+\s+(?:\S+\s+){4}\S+\s*$: has six fields, but seconds and years are not supported; use the five fields from minute to day of week
       ? (?i)^\s*\S+\s+\S+\s+(?:0*3[01](?:-0*3[01])?(?:/0*1)?(?:,0*3[01])*\s+(?:0*2|FEB)(?:,(?:0*2|FEB))*|0*31(?:-0*3[01])?(?:/0*1)?(?:,0*31)*\s+(?:0*(?:2|4|6|9|11)|FEB|APR|JUN|SEP|NOV)(?:,(?:0*(?:2|4|6|9|11)|FEB|APR|JUN|SEP|NOV))*)\s+[*?]\S*\s*$
-      : never runs, because no such month has that day; write a day up to 28, or L for the last one
+      : never runs, because that day does not exist in the specified months; use a day up to 28, or L for the last day of the month
   time_zone:
     pattern: ^(?:localtime|posixrules|(?:posix/|right/)?(?:Africa/(?:Abidjan|Accra|Addis_Ababa|Algiers|Asmara|Asmera|Bamako|Bangui|Banjul|Bissau|Blantyre|Brazzaville|Bujumbura|Cairo|Casablanca|Ceuta|Conakry|Dakar|Dar_es_Salaam|Djibouti|Douala|El_Aaiun|Freetown|Gaborone|Harare|Johannesburg|Juba|Kampala|Khartoum|Kigali|Kinshasa|Lagos|Libreville|Lome|Luanda|Lubumbashi|Lusaka|Malabo|Maputo|Maseru|Mbabane|Mogadishu|Monrovia|Nairobi|Ndjamena|Niamey|Nouakchott|Ouagadougou|Porto\-Novo|Sao_Tome|Timbuktu|Tripoli|Tunis|Windhoek)|America/(?:Adak|Anchorage|Anguilla|Antigua|Araguaina)|America/Argentina/(?:Buenos_Aires|Catamarca|ComodRivadavia|Cordoba|Jujuy|La_Rioja|Mendoza|Rio_Gallegos|Salta|San_Juan|San_Luis|Tucuman|Ushuaia)|America/(?:Aruba|Asuncion|Atikokan|Atka|Bahia|Bahia_Banderas|Barbados|Belem|Belize|Blanc\-Sablon|Boa_Vista|Bogota|Boise|Buenos_Aires|Cambridge_Bay|Campo_Grande|Cancun|Caracas|Catamarca|Cayenne|Cayman|Chicago|Chihuahua|Ciudad_Juarez|Coral_Harbour|Cordoba|Costa_Rica|Coyhaique|Creston|Cuiaba|Curacao|Danmarkshavn|Dawson|Dawson_Creek|Denver|Detroit|Dominica|Edmonton|Eirunepe|El_Salvador|Ensenada|Fort_Nelson|Fort_Wayne|Fortaleza|Glace_Bay|Godthab|Goose_Bay|Grand_Turk|Grenada|Guadeloupe|Guatemala|Guayaquil|Guyana|Halifax|Havana|Hermosillo)|America/Indiana/(?:Indianapolis|Knox|Marengo|Petersburg|Tell_City|Vevay|Vincennes|Winamac)|America/(?:Indianapolis|Inuvik|Iqaluit|Jamaica|Jujuy|Juneau)|America/Kentucky/(?:Louisville|Monticello)|America/(?:Knox_IN|Kralendijk|La_Paz|Lima|Los_Angeles|Louisville|Lower_Princes|Maceio|Managua|Manaus|Marigot|Martinique|Matamoros|Mazatlan|Mendoza|Menominee|Merida|Metlakatla|Mexico_City|Miquelon|Moncton|Monterrey|Montevideo|Montreal|Montserrat|Nassau|New_York|Nipigon|Nome|Noronha)|America/North_Dakota/(?:Beulah|Center|New_Salem)|America/(?:Nuuk|Ojinaga|Panama|Pangnirtung|Paramaribo|Phoenix|Port\-au\-Prince|Port_of_Spain|Porto_Acre|Porto_Velho|Puerto_Rico|Punta_Arenas|Rainy_River|Rankin_Inlet|Recife|Regina|Resolute|Rio_Branco|Rosario|Santa_Isabel|Santarem|Santiago|Santo_Domingo|Sao_Paulo|Scoresbysund|Shiprock|Sitka|St_Barthelemy|St_Johns|St_Kitts|St_Lucia|St_Thomas|St_Vincent|Swift_Current|Tegucigalpa|Thule|Thunder_Bay|Tijuana|Toronto|Tortola|Vancouver|Virgin|Whitehorse|Winnipeg|Yakutat|Yellowknife)|Antarctica/(?:Casey|Davis|DumontDUrville|Macquarie|Mawson|McMurdo|Palmer|Rothera|South_Pole|Syowa|Troll|Vostok)|Arctic/(?:Longyearbyen)|Asia/(?:Aden|Almaty|Amman|Anadyr|Aqtau|Aqtobe|Ashgabat|Ashkhabad|Atyrau|Baghdad|Bahrain|Baku|Bangkok|Barnaul|Beirut|Bishkek|Brunei|Calcutta|Chita|Choibalsan|Chongqing|Chungking|Colombo|Dacca|Damascus|Dhaka|Dili|Dubai|Dushanbe|Famagusta|Gaza|Harbin|Hebron|Ho_Chi_Minh|Hong_Kong|Hovd|Irkutsk|Istanbul|Jakarta|Jayapura|Jerusalem|Kabul|Kamchatka|Karachi|Kashgar|Kathmandu|Katmandu|Khandyga|Kolkata|Krasnoyarsk|Kuala_Lumpur|Kuching|Kuwait|Macao|Macau|Magadan|Makassar|Manila|Muscat|Nicosia|Novokuznetsk|Novosibirsk|Omsk|Oral|Phnom_Penh|Pontianak|Pyongyang|Qatar|Qostanay|Qyzylorda|Rangoon|Riyadh|Saigon|Sakhalin|Samarkand|Seoul|Shanghai|Singapore|Srednekolymsk|Taipei|Tashkent|Tbilisi|Tehran|Tel_Aviv|Thimbu|Thimphu|Tokyo|Tomsk|Ujung_Pandang|Ulaanbaatar|Ulan_Bator|Urumqi|Ust\-Nera|Vientiane|Vladivostok|Yakutsk|Yangon|Yekaterinburg|Yerevan)|Atlantic/(?:Azores|Bermuda|Canary|Cape_Verde|Faeroe|Faroe|Jan_Mayen|Madeira|Reykjavik|South_Georgia|St_Helena|Stanley)|Australia/(?:ACT|Adelaide|Brisbane|Broken_Hill|Canberra|Currie|Darwin|Eucla|Hobart|LHI|Lindeman|Lord_Howe|Melbourne|NSW|North|Perth|Queensland|South|Sydney|Tasmania|Victoria|West|Yancowinna)|Brazil/(?:Acre|DeNoronha|East|West)|CET|CST6CDT|Canada/(?:Atlantic|Central|Eastern|Mountain|Newfoundland|Pacific|Saskatchewan|Yukon)|Chile/(?:Continental|EasterIsland)|Cuba|EET|EST|EST5EDT|Egypt|Eire|Etc/(?:GMT|GMT\+0|GMT\+1|GMT\+10|GMT\+11|GMT\+12|GMT\+2|GMT\+3|GMT\+4|GMT\+5|GMT\+6|GMT\+7|GMT\+8|GMT\+9|GMT\-0|GMT\-1|GMT\-10|GMT\-11|GMT\-12|GMT\-13|GMT\-14|GMT\-2|GMT\-3|GMT\-4|GMT\-5|GMT\-6|GMT\-7|GMT\-8|GMT\-9|GMT0|Greenwich|UCT|UTC|Universal|Zulu)|Europe/(?:Amsterdam|Andorra|Astrakhan|Athens|Belfast|Belgrade|Berlin|Bratislava|Brussels|Bucharest|Budapest|Busingen|Chisinau|Copenhagen|Dublin|Gibraltar|Guernsey|Helsinki|Isle_of_Man|Istanbul|Jersey|Kaliningrad|Kiev|Kirov|Kyiv|Lisbon|Ljubljana|London|Luxembourg|Madrid|Malta|Mariehamn|Minsk|Monaco|Moscow|Nicosia|Oslo|Paris|Podgorica|Prague|Riga|Rome|Samara|San_Marino|Sarajevo|Saratov|Simferopol|Skopje|Sofia|Stockholm|Tallinn|Tirane|Tiraspol|Ulyanovsk|Uzhgorod|Vaduz|Vatican|Vienna|Vilnius|Volgograd|Warsaw|Zagreb|Zaporozhye|Zurich)|Factory|GB|GB\-Eire|GMT|GMT\+0|GMT\-0|GMT0|Greenwich|HST|Hongkong|Iceland|Indian/(?:Antananarivo|Chagos|Christmas|Cocos|Comoro|Kerguelen|Mahe|Maldives|Mauritius|Mayotte|Reunion)|Iran|Israel|Jamaica|Japan|Kwajalein|Libya|MET|MST|MST7MDT|Mexico/(?:BajaNorte|BajaSur|General)|NZ|NZ\-CHAT|Navajo|PRC|PST8PDT|Pacific/(?:Apia|Auckland|Bougainville|Chatham|Chuuk|Easter|Efate|Enderbury|Fakaofo|Fiji|Funafuti|Galapagos|Gambier|Guadalcanal|Guam|Honolulu|Johnston|Kanton|Kiritimati|Kosrae|Kwajalein|Majuro|Marquesas|Midway|Nauru|Niue|Norfolk|Noumea|Pago_Pago|Palau|Pitcairn|Pohnpei|Ponape|Port_Moresby|Rarotonga|Saipan|Samoa|Tahiti|Tarawa|Tongatapu|Truk|Wake|Wallis|Yap)|Poland|Portugal|ROC|ROK|Singapore|Turkey|UCT|US/(?:Alaska|Aleutian|Arizona|Central|East\-Indiana|Eastern|Hawaii|Indiana\-Starke|Michigan|Mountain|Pacific|Samoa)|UTC|Universal|W\-SU|WET|Zulu))$
-    mistake: is not the name of a time zone; write for example UTC or Europe/Berlin
+    mistake: is not a known time zone; use a name such as UTC or Europe/Berlin
   positive_duration:
     pattern: ^\s*(?:[0-9 ]+(?:\.[0-9 ]+)?(?:m|(?i:ms|s|sec|min|h|hour|d|day|w|week)) *)*(?:[0-9 ]*[1-9][0-9 ]*(?:\.[0-9 ]+)?|[0-9 ]+\.[0-9 ]*[1-9][0-9 ]*)(?:m|(?i:ms|s|sec|min|h|hour|d|day|w|week)) *(?:[0-9 ]+(?:\.[0-9 ]+)?(?:m|(?i:ms|s|sec|min|h|hour|d|day|w|week)) *)*\s*$
-    mistake: is not a duration; write for example 30s, 5m, 1h30m or 7d, longer than 0s
+    mistake: is not a valid duration longer than 0s; use a value such as 30s, 5m, 1h30m or 7d
   long_duration:
     pattern: ^\s*(?:[0-9 ]+(?:\.[0-9 ]+)?(?:m|(?i:ms|s|sec|min|h|hour|d|day|w|week)) *)+\s*$
-    mistake: is not a duration; write for example 180d or 36h
+    mistake: is not a valid duration; use a value such as 180d or 36h
     but:
-      ^\s*0*(?:[1-9][0-9]?|1[01][0-9]|120)\s*m\s*(?:[0-9. ]+(?:d|h|w)[a-z]*\s*)*$: is months to restic and minutes here; write days, such as 180d, or min for minutes
+      ^\s*0*(?:[1-9][0-9]?|1[01][0-9]|120)\s*m\s*(?:[0-9. ]+(?:d|h|w)[a-z]*\s*)*$: is ambiguous, because m means months in restic and minutes in etcd-dr; use days, such as 180d, or min for minutes
   whole_days:
     pattern: ^\s*(?:[0-9 ]+(?:\.[0-9 ]+)?(?:m|(?i:ms|s|sec|min|h|hour|d|day|w|week)) *)*(?:[0-9 ]*[1-9][0-9 ]*(?:\.[0-9 ]+)?|[0-9 ]+\.[0-9 ]*[1-9][0-9 ]*)(?:m|(?i:ms|s|sec|min|h|hour|d|day|w|week)) *(?:[0-9 ]+(?:\.[0-9 ]+)?(?:m|(?i:ms|s|sec|min|h|hour|d|day|w|week)) *)*\s*$
-    mistake: is not a number of whole days; write for example 30d
+    mistake: must be a whole number of days; use a value such as 30d
     multiple_of: 86400
   duration:
     pattern: ^\s*(?:[0-9 ]+(?:\.[0-9 ]+)?(?:m|(?i:ms|s|sec|min|h|hour|d|day|w|week)) *)+\s*$
-    mistake: is not a duration; write for example 30s, 5m, 1h30m or 7d
+    mistake: is not a valid duration; use a value such as 30s, 5m, 1h30m or 7d
   endpoint:
     pattern: (?i)^\s*https?://(?:\[[0-9a-f.]*:[0-9a-f:.]*(?:%[^\]]*)?\]|[^/@?#\s:\[\]]+):0*(?:[0-9]{1,4}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])/?(?:[?#].*)?[\t\r\n]*$
-    mistake: is not an endpoint of etcd; write it as https://host:port, such as https://10.0.0.1:2379
+    mistake: is not a valid etcd endpoint; use the form https://host:port, such as https://10.0.0.1:2379
     but:
-      '(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:': 'is not clear: an IPv6 address needs brackets; write it as https://[fd00::5]:2379'
+      '(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:': contains an IPv6 address without brackets; use the form https://[fd00::5]:2379
     separator: ',()'
   server:
     pattern: (?s)^https?://[^@]*$
-    mistake: is not the URL of a server; write it as https://host or https://host:port, without credentials
+    mistake: is not a valid server URL; use https://host or https://host:port, without credentials
     but:
-      '(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:': 'is not clear: an IPv6 address needs brackets; write it as https://[fd00::5]:2379'
+      '(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:': contains an IPv6 address without brackets; use the form https://[fd00::5]:2379
   url:
     pattern: ^(?:https?://\S*)?$
-    mistake: is not a URL that can be called; write it as https://host/path
+    mistake: is not a valid URL; use the form https://host/path
   secret_url:
     pattern: ^(?:https?://\S*)?$
-    mistake: is not a URL that can be called; write it as https://host/path
+    mistake: is not a valid URL; use the form https://host/path
     is_secret: true
   prefix:
     pattern: ^/*(?:(?:[^/.]|[.][^/.]|[.][.][^/])[^/]*(?:/|$))*/*$
-    mistake: is not a prefix in a store; write for example etcd/prod, without empty, '.' and '..' parts
+    mistake: is not a valid store prefix; use a prefix such as etcd/prod, without empty, '.' or '..' segments
   base_path:
     pattern: ^(?:/[A-Za-z0-9._~-]+)*/*$
-    mistake: is not the path of a page; write for example /etcd-dr
+    mistake: is not a valid base path; use a path such as /etcd-dr
     but:
-      /[.]{1,2}(?:/|$): has . or .. in it; write the path without them, such as /etcd-dr
+      /[.]{1,2}(?:/|$): must not contain '.' or '..' segments; use a path such as /etcd-dr
   path:
     pattern: (?s)^/.*$
-    mistake: is not an absolute path; write for example /etc/kubernetes/pki
+    mistake: is not an absolute path; use a path such as /etc/kubernetes/pki
     but:
-      /[.]{2}(?:/|$): has .. in it; write the path that is meant
+      /[.]{2}(?:/|$): must not contain '..' segments; use the resolved path
   network:
     pattern: ^(?:(?:25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])(?:[.](?:25[0-5]|2[0-4][0-9]|1[0-9]{2}|[1-9]?[0-9])){3}(?:/0*(?:[1-9]|[12][0-9]|3[0-2]|[0-9]+[.][0-9.]+))?|[0-9A-Fa-f.]*:[^/]*(?:/0*[1-9][0-9]{0,2})?)$
-    mistake: is not an address or a network; write for example 10.0.0.7 or 10.0.0.0/24, and not every address
+    mistake: is not a valid address or network, or matches every address; use a value such as 10.0.0.7 or 10.0.0.0/24
     but:
-      ^(?:[0-9]+[.][0-9.]*[1-9][0-9.]*/8|[0-9]+[.][0-9]+[.][0-9.]*[1-9][0-9.]*/16|(?:[0-9]+[.]){3}[0-9.]*[1-9][0-9.]*/24)$: is an address within a network; write the address alone, or the network with zeros at its end, such as 10.0.0.0/8
+      ^(?:[0-9]+[.][0-9.]*[1-9][0-9.]*/8|[0-9]+[.][0-9]+[.][0-9.]*[1-9][0-9.]*/16|(?:[0-9]+[.]){3}[0-9.]*[1-9][0-9.]*/24)$: has host bits set; use either the address without a prefix length, or the network address, such as 10.0.0.0/8
   header:
     pattern: ^[A-Za-z0-9-]{1,64}$
-    mistake: is not the name of a header; write for example X-Forwarded-User
+    mistake: is not a valid HTTP header name; use a name such as X-Forwarded-User
   host:
     pattern: ^[^-\s]\S*$
-    mistake: is not a host; write an address, a name, or a Host of the ssh configuration
+    mistake: is not a valid host; use an IP address, a host name or a Host from the ssh configuration
   file_name:
     pattern: ^[^/.-][^/]*$
-    mistake: is not the name of a file alone; write for example etcd.yaml, and its directory as manifests_dir
+    mistake: must be a file name without a directory; use a name such as etcd.yaml, and set the directory in manifests_dir
   cluster_name:
     pattern: ^[a-z0-9](?:[a-z0-9._-]{0,61}[a-z0-9])?$
-    mistake: cannot name a cluster; write 1 to 63 of a-z, 0-9, '.', '_' and '-', such as prod-1, beginning and ending with a letter or digit
+    mistake: is not a valid cluster name; use 1 to 63 lowercase letters, digits, '.', '_' or '-', starting and ending with a letter or digit, such as prod-1
   recipient:
     pattern: ^\s*(?:(?i:age1(?:[ac-hj-np-z02-9]{58}|[a-z0-9+._-]+1[ac-hj-np-z02-9]{6,}))|(?:ssh-ed25519\s+AAAAC3NzaC1lZDI1NTE5AAAAI[A-Za-z0-9+/]{43}|ssh-rsa\s+AAAAB3NzaC1yc2E[A-Za-z0-9+/]{100,}=*)(?:\s.*)?)\s*$
-    mistake: is not a recipient; write the whole public key that age-keygen printed (age1 and 58 more characters), or an ssh-ed25519 or ssh-rsa public key, and never the secret one
+    mistake: is not a valid recipient; use the complete public key from age-keygen (age1 followed by 58 characters), or an ssh-ed25519 or ssh-rsa public key. Do not use the private key
     separator: ',\s*(age1|ssh-)'
     is_secret: true
 config:
@@ -371,22 +371,22 @@ config:
           platform: ^(?:static-pod|systemd)$
         then:
           nodes: .
-        mistake: 'has no nodes; write for example nodes: [{name: cp1, address: "10.0.0.1"}]'
+        mistake: 'has no nodes; specify them, such as nodes: [{name: cp1, address: "10.0.0.1"}]'
       - when:
           platform: ^local$
         then:
           local: .
-        mistake: 'has platform: local; name its directory as local: {root: …}'
+        mistake: 'has platform: local; specify its directory with local: {root: …}'
       - when:
           platform: ^pods$
         then:
           pods.statefulset: ^([a-z0-9][a-z0-9-]*/)?[a-z0-9][a-z0-9.-]*$
-        mistake: 'has platform: pods; name its StatefulSet as pods: {statefulset: NAMESPACE/NAME}'
+        mistake: 'has platform: pods; specify its StatefulSet with pods: {statefulset: NAMESPACE/NAME}'
       - when:
           platform: ^pods$
         then:
           nodes: ^$
-        mistake: 'has platform: pods, whose nodes are the set''s pods; leave out nodes'
+        mistake: 'has platform: pods, which uses the pods of the StatefulSet as nodes; remove nodes'
     objectives:
       rpo: positive_duration
       rto: positive_duration
@@ -404,7 +404,7 @@ config:
           within: 3600.0
           interval: 60.0
         may_be_zero: true
-        mistake: 'would compare nothing: within is shorter than two intervals; write for example within: 1h and interval: 1m'
+        mistake: 'requires within to be at least twice the interval, so that two key counts can be compared; use values such as within: 1h and interval: 1m'
     drill:
       cron: cron
       time_zone: time_zone
@@ -422,23 +422,23 @@ config:
         companions.kubeadm: .
       then:
         control_plane: .
-      mistake: has companions.kubeadm; describe the nodes under control_plane
+      mistake: has companions.kubeadm; configure the nodes in control_plane
     - when:
         companions.node_files: .
       then:
         control_plane: .
-      mistake: has companions.node_files; describe the nodes under control_plane
+      mistake: has companions.node_files; configure the nodes in control_plane
     - when:
         changes.enabled: ^true$
       then:
         watch: ^$
-      mistake: 'has changes.enabled, which records between snapshots of our own, and watch: another tool takes this cluster''s; give only one of them'
+      mistake: has both changes.enabled and watch, but the change log cannot be used with external backups; specify only one of them
     - when:
         changes.enabled: ^true$
         watch: ^$
       then:
         etcd: .
-      mistake: 'has changes.enabled, and changes come from etcd itself: Talos'' machine API does not have them; write etcd with its endpoints and a client certificate, or leave out changes'
+      mistake: has changes.enabled, but the change log cannot be recorded through the Talos machine API; specify etcd with endpoints and a client certificate, or remove changes
   stores:
     prefix: prefix
     s3:
@@ -468,22 +468,22 @@ config:
           sse_kms_key_id: .
         then:
           sse: ^aws:kms$
-        mistake: 'has sse_kms_key_id; write sse: aws:kms beside it'
+        mistake: 'has sse_kms_key_id; also set sse: aws:kms'
       - when:
           sse: ^customer$
         then:
           sse_customer_key_file: .
-        mistake: 'has sse: customer; name sse_customer_key_file too'
+        mistake: 'has sse: customer; also set sse_customer_key_file'
       - when:
           sse_customer_key_file: .
         then:
           sse: ^customer$
-        mistake: 'has sse_customer_key_file; write sse: customer too'
+        mistake: 'has sse_customer_key_file; also set sse: customer'
       - when:
           credentials_file: .
         then:
           access_key_file: ^$
-        mistake: has credentials_file and access_key_file; give only one of them
+        mistake: has both credentials_file and access_key_file; specify only one of them
     directory:
       path: file
     ties:
@@ -520,7 +520,7 @@ config:
         proxy: ^$
       then:
         token_file: .
-      mistake: would be open to everybody; name a Secret with a token as page.secretName, and leave listen out
+      mistake: would be exposed without authentication; set page.secretName to a Secret with a token, and remove listen
   notifications:
     url: secret_url
     url_file: file
@@ -537,23 +537,23 @@ config:
         url: .
       then:
         url_file: ^$
-      mistake: has url and url_file; give only one of them
+      mistake: has both url and url_file; specify only one of them
     - when:
         url: ^$
         url_file: ^$
       then:
         format: ^pagerduty$
-      mistake: has neither url nor url_file; give one of them
+      mistake: has neither url nor url_file; specify one of them
     - when:
         format: ^pagerduty$
       then:
         routing_key_file: .
-      mistake: 'has format: pagerduty; name the file with its integration key as routing_key_file'
+      mistake: 'has format: pagerduty; set routing_key_file to the file that contains the integration key'
     - when:
         routing_key_file: .
       then:
         format: ^pagerduty$
-      mistake: 'has routing_key_file; write format: pagerduty beside it'
+      mistake: 'has routing_key_file; also set format: pagerduty'
   kubernetes:
     kubeconfig: file
     ttl: positive_duration
@@ -574,7 +574,7 @@ config:
           renew_deadline: 20.0
           request_timeout: 4.0
         may_be_zero: false
-        mistake: 'could have two leaders at once: duration must be longer than renew_deadline and twice request_timeout together; write for example duration: 30s, renew_deadline: 20s and request_timeout: 4s'
+        mistake: 'could have two leaders at the same time, because duration must be longer than renew_deadline plus twice request_timeout; use values such as duration: 30s, renew_deadline: 20s and request_timeout: 4s'
       - times:
           renew_deadline: 1
           retry_period: -2
@@ -582,7 +582,7 @@ config:
           renew_deadline: 20.0
           retry_period: 5.0
         may_be_zero: true
-        mistake: 'would lose a lease by one renewal that fails: renew_deadline must be at least twice retry_period; write for example renew_deadline: 20s and retry_period: 5s'
+        mistake: 'would lose the lease after one failed renewal, because renew_deadline must be at least twice retry_period; use values such as renew_deadline: 20s and retry_period: 5s'
 gaps:
   '@hourly': 3600
   '@daily': 86400

@@ -30,19 +30,19 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- $values := .Values }}
 {{- range $name, $ours := (.Files.Get "files/checks.yaml" | fromYaml).other_names }}
 {{- if get $values $name }}
-- {{ $name }} has another name here; write {{ $ours }}
+- {{ $name }} is not supported by this chart; use {{ $ours }}
 {{ end }}
 {{- end }}
 {{- if and $values.signing.create (not (include "etcd-dr.secret" $values.signing)) (not (include "etcd-dr.seesCluster" .)) }}
 {{- $name := include "etcd-dr.signingSecret" . }}
-- signing.create needs helm to see the cluster, or each rendering makes another key; make the Secret once, and name it as signing.secretName: {{ $name }}
+- signing.create requires Helm to have access to the cluster, or every render would generate a new key; create the Secret with these commands, and set signing.secretName: {{ $name }}
 {{- range default (list "signing.key") $values.signing.nodes }}
     etcd-dr keygen --signing --to {{ . }}
 {{- end }}
     kubectl -n {{ .Release.Namespace }} create secret generic {{ $name }}{{ range default (list "signing.key") $values.signing.nodes }} --from-file={{ . }}{{ end }}
 {{ end }}
 {{- if and $values.signing.nodes (not (include "etcd-dr.signingSecret" .)) }}
-- signing.nodes names nodes, and there is no Secret with their keys; say signing.create: true, or name it as signing.secretName
+- signing.nodes requires a Secret with the nodes' keys; set signing.create: true or signing.secretName
 {{ end }}
 {{- $sets := include "etcd-dr.statefulSets" . | fromYamlArray }}
 {{- $namespaces := list }}
@@ -50,25 +50,25 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- range $kind := list "secrets" "configMaps" }}
 {{- range get $values.statefulSets $kind }}
 {{- if not (ternary (has (dir .) $namespaces) (not (empty $sets)) (contains "/" .)) }}
-- statefulSets.{{ $kind }} names {{ . }}, which is in the namespace of no etcd in pods; write NAMESPACE/NAME, with the namespace of a cluster's control_plane.pods.statefulset
+- statefulSets.{{ $kind }} lists {{ . }}, which is not in the namespace of any configured StatefulSet; use NAMESPACE/NAME with the namespace from a cluster's control_plane.pods.statefulset
 {{ end }}
 {{- end }}
 {{- end }}
 {{- if $values.recovery.enabled }}
 {{- if not (include "etcd-dr.api" .) }}
-- recovery.enabled needs the Kubernetes API for its requests; say config.kubernetes: {}
+- recovery.enabled requires the Kubernetes API; set config.kubernetes: {}
 {{ end }}
 {{- if not (contains "\"platform\":\"pods\"" (toJson $values.config)) }}
-- recovery.enabled is for an etcd in pods, and no cluster has control_plane: {platform: pods}; others are recovered from outside, with: etcd-dr recover run
+- recovery.enabled requires a cluster with control_plane: {platform: pods}; to recover other clusters, run `etcd-dr recover run` outside the cluster
 {{ end }}
 {{- else if or $values.recovery.bind $values.recovery.identitySecretName (include "etcd-dr.said" (list $values.config "kubernetes.recoveries")) }}
-- recovery.bind, recovery.identitySecretName and config.kubernetes.recoveries mean nothing alone; say recovery.enabled: true
+- recovery.bind, recovery.identitySecretName and config.kubernetes.recoveries have no effect on their own; set recovery.enabled: true
 {{ end }}
 {{- if regexMatch ":[^/]*$|@" $values.image.repository }}
-- image.repository {{ quote $values.image.repository }} has a tag or a digest; write that as image.tag or image.digest
+- image.repository {{ quote $values.image.repository }} must not include a tag or a digest; use image.tag or image.digest
 {{ end }}
 {{- if and (not (kindIs "string" $values.image.tag)) (contains "." (toJson $values.image.tag)) }}
-- image.tag {{ toJson $values.image.tag }} is a number to YAML, which reads 1.10 as 1.1; write it in quotes
+- image.tag {{ toJson $values.image.tag }} must be a string; quote it, because YAML reads 1.10 as the number 1.1
 {{ end }}
 {{- /* A pod whose volume is full is evicted, with all changes that wait there. */}}
 {{- $waiting := 0 }}
@@ -79,14 +79,14 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- end }}
 {{- $room := include "etcd-dr.bytes" $values.scratch.sizeLimit | int64 }}
 {{- if and $room (gt $waiting $room) }}
-- scratch.sizeLimit {{ $values.scratch.sizeLimit }} is less than what may wait there while the store is away; write {{ ceil (divf $waiting 1073741824) }}Gi and room for the largest database, or less for config.clusters[].changes.max_waiting_bytes
+- scratch.sizeLimit {{ $values.scratch.sizeLimit }} is too small to buffer changes while the store is unreachable; use at least {{ ceil (divf $waiting 1073741824) }}Gi plus the size of the largest database, or reduce config.clusters[].changes.max_waiting_bytes
 {{ end }}
 {{- $memory := include "etcd-dr.bytes" (dig "limits" "memory" "" (default dict $values.resources)) | int64 }}
 {{- if and $memory (eq $values.scratch.medium "Memory") (gt $waiting $memory) }}
-- scratch.medium "Memory" counts against resources.limits.memory {{ $values.resources.limits.memory }}, which changes that wait for the store would fill; leave it out, or write a limit above {{ ceil (divf $waiting 1073741824) }}Gi
+- scratch.medium "Memory" counts toward resources.limits.memory ({{ $values.resources.limits.memory }}), which is too small to buffer changes while the store is unreachable; remove scratch.medium, or set a limit above {{ ceil (divf $waiting 1073741824) }}Gi
 {{ end }}
 {{- if not (regexMatch "^[a-z]([-a-z0-9]*[a-z0-9])?$" (include "etcd-dr.fullname" .)) }}
-- {{ ternary "fullnameOverride" "nameOverride" (not (empty $values.fullnameOverride)) }} makes the name {{ include "etcd-dr.fullname" . | quote }}, which Kubernetes refuses; write a-z, 0-9 and '-', beginning with a letter
+- {{ ternary "fullnameOverride" "nameOverride" (not (empty $values.fullnameOverride)) }} results in the invalid Kubernetes name {{ include "etcd-dr.fullname" . | quote }}; use only a-z, 0-9 and '-', and start with a letter
 {{ end }}
 {{- end }}
 
@@ -110,7 +110,7 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- range $i, $each := .value }}
 {{- if kindIs "map" $each }}
 {{- if and $each.name (has $each.name $names) }}
-- {{ $at.place }}[{{ $i }}].name {{ quote $each.name }} is that of another one too; give each its own
+- {{ $at.place }}[{{ $i }}].name {{ quote $each.name }} is a duplicate; use a unique name for each entry
 {{ end }}
 {{- $names = append $names $each.name }}
 {{- end }}
@@ -183,7 +183,7 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- $each := get .value .tie.distinct }}
 {{- if kindIs "string" $each }}{{ $each = $each | nospace | splitList "," | compact }}{{ end }}
 {{- if ne (len (default list $each)) (default list $each | uniq | len) }}
-- {{ .place }}.{{ .tie.distinct }} has one of them twice; leave it out
+- {{ .place }}.{{ .tie.distinct }} contains a duplicate entry; remove it
 {{ end }}
 {{- else }}
 {{- include "etcd-dr.mistakeOfGiven" . }}
@@ -200,10 +200,10 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- end }}
 {{- if .tie.one }}
 {{- if ne (len $given) 1 }}
-- {{ .place }} has {{ join " and " $given | default (printf "neither %s" (join " nor " .tie.one)) }}; give exactly one of {{ join " and " .tie.one }}
+- {{ .place }} has {{ join " and " $given | default (printf "neither %s" (join " nor " .tie.one)) }}; specify exactly one of {{ join " and " .tie.one }}
 {{ end }}
 {{- else if and $given $missing (or .tie.together (has (first .tie.needs) $given)) }}
-- {{ .place }} has {{ first $given }} without {{ first $missing }}; give {{ ternary "both or neither" (printf "%s too" (first $missing)) (hasKey .tie "together") }}
+- {{ .place }} has {{ first $given }} without {{ first $missing }}; specify {{ ternary "both or neither" (printf "%s as well" (first $missing)) (hasKey .tie "together") }}
 {{ end }}
 {{- end }}
 
@@ -229,7 +229,7 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- $isSecret := or $kind.is_secret (regexMatch ".@" $text) }}
 - {{ $at.place }}{{ if not $isSecret }} {{ $text | trunc 80 | quote }}{{ end }} {{ $mistake }}
 {{ else if and (eq $at.rules "recipient") (regexMatch "(?i)^\\s*age1[^1]+$" $text) (not (include "etcd-dr.isWhole" (list $text $at.known.checksum))) }}
-- {{ $at.place }} is mistyped: its checksum is wrong; copy it again from what age-keygen printed
+- {{ $at.place }} has an invalid checksum; copy the public key again from the output of age-keygen
 {{ else if and (eq $at.rules "cron") (regexMatch "(?i)^\\s*(@?every\\s+)?[0-9.]+\\s*[a-z]" $text) }}
 {{- include "etcd-dr.mistakeOfInterval" (dict "text" $text "place" $at.place "known" $at.known) }}
 {{- else if eq $at.rules "cron" }}
@@ -240,7 +240,7 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- range regexFindAll "[0-9]+-[0-9]+" $numbers -1 }}
 {{- $ends := splitList "-" . }}
 {{- if gt (first $ends | atoi) (last $ends | atoi) }}
-- {{ $at.place }} {{ quote $text }} has a range that ends before it begins ({{ . }}); write it as two, such as 22-23,0-6, and Sunday as 7
+- {{ $at.place }} {{ quote $text }} contains a descending range ({{ . }}); split it into two ranges, such as 22-23,0-6, or use 7 for Sunday
 {{ end }}
 {{- end }}
 {{- end }}
@@ -254,7 +254,7 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- $nearest := first .known.intervals }}
 {{- range .known.intervals }}{{ if ge $seconds (float64 .seconds) }}{{ $nearest = . }}{{ end }}{{ end }}
 {{- if ne $seconds (float64 $nearest.seconds) }}
-- {{ .place }} {{ quote .text }} is no interval that cron has, because it divides neither an hour nor a day; write {{ quote $nearest.fields }}
+- {{ .place }} {{ quote .text }} does not divide an hour or a day evenly, so cron cannot express it; use {{ quote $nearest.fields }}
 {{ end }}
 {{- end }}
 
@@ -285,12 +285,12 @@ What the program would refuse in `config`, told before anything is installed: a 
 {{- $gap := get .known.gaps $fields | float64 }}
 {{- $jitter := include "etcd-dr.seconds" (list $schedule.jitter .known.seconds) | float64 }}
 {{- if and (gt $jitter 0.0) (ge $jitter $gap) }}
-- {{ .place }}.schedule.jitter {{ quote $schedule.jitter }} is not shorter than the time between two runs of {{ quote $schedule.cron }}, so one could come after the next; write a shorter one, such as 1m
+- {{ .place }}.schedule.jitter {{ quote $schedule.jitter }} must be shorter than the time between two runs of {{ quote $schedule.cron }}, or runs could start out of order; use a shorter jitter, such as 1m
 {{ end }}
 {{- $within := (default dict .cluster.retention).keep_within }}
 {{- $kept := include "etcd-dr.seconds" (list $within .known.seconds) | float64 }}
 {{- if and (gt $kept 0.0) (lt $kept $gap) }}
-- {{ .place }}.retention.keep_within {{ quote $within }} is shorter than the time between two runs of {{ quote $schedule.cron }}, so only the newest snapshot would stay; write a longer one, such as 7d
+- {{ .place }}.retention.keep_within {{ quote $within }} is shorter than the time between two runs of {{ quote $schedule.cron }}, so only the newest snapshot would be kept; use a longer duration, such as 7d
 {{ end }}
 {{- end }}
 {{- end }}
@@ -306,40 +306,40 @@ some below /run/secrets; what only a recovery reads may lie on the machine of wh
 {{- $isElsewhere = and $isElsewhere (not (hasSuffix ".directory.path" .place)) }}
 {{- $isOfRecovery := regexMatch "[.](control_plane|identity_files|tools|scratch_dir|state_dir)\\b" .place }}
 {{- if not $path }}
-- {{ .place }} is empty; name a file, or leave it out
+- {{ .place }} is empty; specify a file path, or remove the key
 {{ else if regexMatch "-----BEGIN|\\n." $path }}
-- {{ .place }} is the text of a file; put it into a Secret, and write the file's name here
+- {{ .place }} must be a file path, not the contents of a file; store the contents in a Secret, and specify the mounted path
 {{ else if or (regexMatch "^/(etc/etcd-dr|etc/kubernetes|var/run/secrets/talos.dev)/" $path) (not (or $isElsewhere $isOfRecovery)) }}
 {{- $values := .known.values }}
 {{- $isThere := hasPrefix "/etc/etcd-dr/config/" $path }}
-{{- $missing := "extraVolumes and extraVolumeMounts can mount it" }}
+{{- $missing := "mount it with extraVolumes and extraVolumeMounts" }}
 {{- if hasPrefix "/etc/etcd-dr/pki/" $path }}
 {{- $isThere = or (include "etcd-dr.secret" $values.etcdCertificates) $values.etcdCertificates.hostPath }}
-{{- $missing = "name the Secret with it as etcdCertificates.secretName" }}
+{{- $missing = "set etcdCertificates.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/store/" $path }}
 {{- $isThere = include "etcd-dr.secret" $values.storeCredentials }}
-{{- $missing = "name the Secret with it as storeCredentials.secretName" }}
+{{- $missing = "set storeCredentials.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/signing/" $path }}
 {{- $isThere = or $values.signing.create (include "etcd-dr.secret" $values.signing) }}
-{{- $missing = "say signing.create: true, or name the Secret with it as signing.secretName" }}
+{{- $missing = "set signing.create: true, or set signing.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/identity/" $path }}
 {{- $isThere = $values.recovery.identitySecretName }}
-{{- $missing = "name the Secret with it as recovery.identitySecretName" }}
+{{- $missing = "set recovery.identitySecretName to the Secret that contains it" }}
 {{- else if hasPrefix "/etc/etcd-dr/page/" $path }}
 {{- $isThere = include "etcd-dr.secret" $values.page }}
-{{- $missing = "name the Secret with it as page.secretName" }}
+{{- $missing = "set page.secretName to the Secret that contains it" }}
 {{- else if hasPrefix "/var/run/secrets/talos.dev/" $path }}
 {{- $isThere = $values.talos.serviceAccount }}
-{{- $missing = "say talos.serviceAccount: true" }}
+{{- $missing = "set talos.serviceAccount: true" }}
 {{- else if hasPrefix "/etc/kubernetes/pki/etcd/" $path }}
-{{- $missing = printf "say etcdCertificates.hostPath: /etc/kubernetes/pki/etcd, and write /etc/etcd-dr/pki/%s here" (base $path) }}
+{{- $missing = printf "set etcdCertificates.hostPath: /etc/kubernetes/pki/etcd, and change the path to /etc/etcd-dr/pki/%s" (base $path) }}
 {{- end }}
 {{- range $values.extraVolumeMounts }}
 {{- $isThere = or $isThere (hasPrefix (printf "%s/" (trimSuffix "/" .mountPath)) (printf "%s/" $path)) }}
 {{- end }}
 {{- /* An injector is told by annotations where to write. */}}
 {{- if not (or $isThere (contains (dir $path) (toJson $values.podAnnotations))) }}
-- {{ .place }} {{ quote $path }} is not in the pod, because nothing is mounted there; {{ $missing }}
+- {{ .place }} {{ quote $path }} is not mounted in the pod; {{ $missing }}
 {{ end }}
 {{- end }}
 {{- end }}
@@ -353,34 +353,34 @@ some below /run/secrets; what only a recovery reads may lie on the machine of wh
 {{- range $i, $receiver := .notifications }}
 {{- range ternary (list .clusters) .clusters (kindIs "string" .clusters) }}
 {{- if not (has . $names) }}
-- config.notifications[{{ $i }}].clusters names {{ quote . }}, which is not under config.clusters; write {{ join " or " $names }}
+- config.notifications[{{ $i }}].clusters lists {{ quote . }}, which is not defined in config.clusters; use {{ join " or " $names }}
 {{ end }}
 {{- end }}
 {{- end }}
 {{- range $i, $cluster := .clusters }}
 {{- $place := printf "config.clusters[%d]" $i }}
 {{- if and (hasKey $config "stores") (kindIs "string" .store) (not (has .store $stores)) }}
-- {{ $place }}.store {{ quote .store }} is not under config.stores; describe it there{{ with $stores }}, or write {{ join " or " . }}{{ end }}
+- {{ $place }}.store {{ quote .store }} is not defined in config.stores; add it there{{ with $stores }}, or use {{ join " or " . }}{{ end }}
 {{ end }}
 {{- $watched := "" }}{{ with .watch }}{{ $watched = .store }}{{ end }}
 {{- if and $watched (hasKey $config "stores") (not (has $watched $stores)) }}
-- {{ $place }}.watch.store {{ quote $watched }} is not under config.stores; describe it there{{ with $stores }}, or write {{ join " or " . }}{{ end }}
+- {{ $place }}.watch.store {{ quote $watched }} is not defined in config.stores; add it there{{ with $stores }}, or use {{ join " or " . }}{{ end }}
 {{ end }}
 {{- if and $watched (eq $watched (toString .store)) }}
-- {{ $place }}.store is the one that is watched, where nothing is written; name another one for the proofs
+- {{ $place }}.store must differ from watch.store, which is read-only; specify another store for the verification results
 {{ end }}
 {{- if and $watched (not .store) (ne (len (without $stores $watched)) 1) }}
-- {{ $place }}.store is missing, and says where the proofs of watched backups are kept; write the name of a store beside {{ quote $watched }}
+- {{ $place }}.store is required for the verification results of external backups; specify a store other than {{ quote $watched }}
 {{ end }}
 {{- if not (or .store $watched) }}
-- {{ $place }}.store is missing; write the name of one of config.stores, where its snapshots are kept
+- {{ $place }}.store is required; specify the name of an entry in config.stores
 {{ end }}
 {{- $isInPods := eq (include "etcd-dr.said" (list . "control_plane.platform")) "pods" }}
 {{- if and (kindIs "map" .etcd) (not $isInPods) (not (include "etcd-dr.said" (list . "etcd.endpoints"))) }}
-- {{ $place }}.etcd.endpoints is missing; write the client URLs of the members, such as ["https://10.0.0.1:2379"]
+- {{ $place }}.etcd.endpoints is required; specify the client URLs of the members, such as ["https://10.0.0.1:2379"]
 {{ end }}
 {{- if not (or .etcd $watched (kindIs "map" .talos) $isInPods) }}
-- {{ $place }} does not say how the cluster is reached; write etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux
+- {{ $place }} has no connection to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux
 {{ end }}
 {{- end }}
 {{- end }}
@@ -390,6 +390,6 @@ some below /run/secrets; what only a recovery reads may lie on the machine of wh
 {{- $takes := false }}
 {{- range .clusters }}{{ if not .watch }}{{ $takes = true }}{{ end }}{{ end }}
 {{- if and $takes (dig "enabled" true $encryption) (not (or $encryption.recipients $encryption.recipients_files)) }}
-- config.encryption.recipients is missing, and encryption is on; make a key with `age-keygen -o etcd-dr.key`, keep that file outside the cluster, and write its public key: recipients: [age1…]. To store snapshots that whoever reads the store can read: config.encryption.enabled: false
+- config.encryption.recipients is required because encryption is enabled; create a key with `age-keygen -o etcd-dr.key`, keep that file outside the cluster, and add its public key as recipients: [age1…]. To store snapshots unencrypted, readable by anyone with access to the store, set config.encryption.enabled: false
 {{ end }}
 {{- end }}

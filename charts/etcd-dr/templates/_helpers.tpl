@@ -256,10 +256,10 @@ release {{ $name }} in {{ $namespace }}
 {{- else -}}
 {{- $asked := int .Values.replicas -}}
 {{- if and (gt $asked 1) (not (include "etcd-dr.leases" .)) -}}
-{{- fail (printf "replicas: %d need leases, or each of them takes every snapshot: say `config.kubernetes: {}`, whose leases share the clusters out, or `replicas: 1`" $asked) -}}
+{{- fail (printf "replicas: %d requires leases, or every replica would take every snapshot; set `config.kubernetes: {}` to enable leases, or set `replicas: 1`" $asked) -}}
 {{- end -}}
 {{- if and (gt $asked 1) (include "etcd-dr.recoversAlone" .) -}}
-{{- fail (printf "replicas: %d share the volume of recoveries: say `recovery.volume.accessMode: ReadWriteMany` with a class that has it, or `replicas: 1`" $asked) -}}
+{{- fail (printf "replicas: %d requires a shared recovery volume; set `recovery.volume.accessMode: ReadWriteMany` with a storage class that supports it, or set `replicas: 1`" $asked) -}}
 {{- end -}}
 {{- $asked -}}
 {{- end -}}
@@ -268,9 +268,9 @@ release {{ $name }} in {{ $namespace }}
 {{- /* What a pod has that a second one on its node, or in the cluster, cannot have at the same time; else empty. */}}
 {{- define "etcd-dr.heldByOnePod" -}}
 {{- if .Values.hostNetwork -}}
-the ports of its node
+the node's ports
 {{- else if include "etcd-dr.recoversAlone" . -}}
-the volume of recoveries
+the recovery volume
 {{- else -}}
 {{- $claims := list -}}
 {{- range .Values.extraVolumes }}{{ if .persistentVolumeClaim }}{{ $claims = append $claims .name }}{{ end }}{{ end -}}

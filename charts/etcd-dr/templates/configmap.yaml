@@ -1,12 +1,12 @@
 {{- include "etcd-dr.complete" . }}
 {{- if not .Values.config.clusters }}
-{{- fail "config.clusters is empty: describe at least one cluster to protect (examples: deploy/examples)" }}
+{{- fail "config.clusters is empty; configure at least one cluster to protect (see deploy/examples)" }}
 {{- end }}
 {{- with include "etcd-dr.mistakesOfValues" . | trim }}
-{{- fail (printf "\nthese values would not do what they say, so nothing was changed:\n\n%s\n\nAll values: charts/etcd-dr/README.md" (regexReplaceAll "\n+" . "\n")) }}
+{{- fail (printf "\nthe values are invalid, so nothing was changed:\n\n%s\n\nFor all values, see charts/etcd-dr/README.md" (regexReplaceAll "\n+" . "\n")) }}
 {{- end }}
 {{- with include "etcd-dr.mistakes" . | trim }}
-{{- fail (printf "\netcd-dr would refuse this configuration and take no snapshot, so nothing was changed:\n\n%s\n\nEvery key of config: docs/reference/configuration.md" (regexReplaceAll "\n+" . "\n")) }}
+{{- fail (printf "\nthe etcd-dr configuration is invalid, so nothing was changed:\n\n%s\n\nFor all keys of config, see docs/reference/configuration.md" (regexReplaceAll "\n+" . "\n")) }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap

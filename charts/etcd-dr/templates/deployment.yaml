@@ -1,7 +1,7 @@
 {{- include "etcd-dr.complete" . }}
 {{- $certificates := include "etcd-dr.secret" .Values.etcdCertificates }}
 {{- if and $certificates .Values.etcdCertificates.hostPath }}
-{{- fail "etcdCertificates: give secretName or hostPath, not both" }}
+{{- fail "etcdCertificates: specify either secretName or hostPath, not both" }}
 {{- end }}
 {{- $replicas := include "etcd-dr.replicas" . | int }}
 {{- $signing := include "etcd-dr.signingSecret" . }}
@@ -18,16 +18,16 @@ spec:
   {{- if .Values.strategy }}
   strategy: {{- toYaml .Values.strategy | nindent 4 }}
   {{- else if and (eq $replicas 1) (include "etcd-dr.heldByOnePod" .) }}
-  # The new pod cannot start beside the old one, which has {{ include "etcd-dr.heldByOnePod" . }}.
+  # The old and new pods cannot run at the same time, because they cannot share {{ include "etcd-dr.heldByOnePod" . }}.
   strategy: {type: Recreate}
   {{- else if and (gt $replicas 1) (or (include "etcd-dr.heldByOnePod" .) $needsOwnNode) }}
-  # There may be no place for one more; while one is replaced, another one goes on.
+  # There may be no node for an extra pod. While one replica is replaced, another keeps running.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
   {{- else }}
-  # The old pods run until a new pod is ready, so a pod with an invalid configuration or a misconfigured store replaces none.
-  # Where they meet at a slot of the schedule without leases, it has two snapshots, each whole.
+  # The old pods run until a new pod is ready, so an invalid configuration or store does not interrupt backups. Without
+  # leases, an old and a new pod may both take a scheduled snapshot. Both snapshots are complete.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
@@ -38,7 +38,7 @@ spec:
     metadata:
       labels: {{- include "etcd-dr.labelsWith" (list . (merge (dict "app.kubernetes.io/component" "operator") .Values.podLabels)) | nindent 8 }}
       annotations:
-        # The configuration is read at start, so a change of it begins a new pod.
+        # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: {{ include "etcd-dr.config" . | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
@@ -46,10 +46,10 @@ spec:
     spec:
       serviceAccountName: {{ include "etcd-dr.serviceAccountName" . }}
       {{- if include "etcd-dr.api" . }}
-      # For requests, records, events and leases of one namespace; rbac.yaml says which rights that are.
+      # Required for requests, records, events and leases in one namespace. See the permissions in rbac.yaml.
       automountServiceAccountToken: true
       {{- else if include "etcd-dr.statefulSets" . }}
-      # To read the StatefulSets of etcd; statefulsets.yaml says which rights that are.
+      # Required to read the etcd StatefulSets. See the permissions in statefulsets.yaml.
       automountServiceAccountToken: true
       {{- else }}
       automountServiceAccountToken: false
@@ -67,7 +67,7 @@ spec:
       {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       {{- if .Values.etcdCertificates.hostPath }}
-      # kubeadm's keys belong to root with mode 0600: read by their owner, without any capability.
+      # Only root can read kubeadm's keys (mode 0600), so the pod runs as root with all capabilities dropped.
       securityContext: {{- include "etcd-dr.over" (list .Values.podSecurityContext "runAsUser: 0\nseccompProfile: {type: RuntimeDefault}") | nindent 8 }}
       {{- else }}
       securityContext: {{- include "etcd-dr.podSecurity" . | nindent 8 }}
@@ -78,10 +78,10 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args: [operator]
           env:
-            # In the environment, so that `kubectl exec … etcd-dr health` finds it too.
+            # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
               value: /etc/etcd-dr/config/etcd-dr.yaml
-            # IPv4 and IPv6.
+            # Listen on both IPv4 and IPv6.
             - name: ETCD_DR_OPERATOR__LISTEN
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
@@ -101,7 +101,7 @@ spec:
             {{- end }}
             {{- $leases := include "etcd-dr.fullname" . | trunc 53 | trimSuffix "-" }}
             {{- if and (include "etcd-dr.leases" .) (ne $leases "etcd-dr") (not (dig "leases" "name" "" .Values.config.kubernetes)) }}
-            # Another release in this namespace would leave a cluster of the same name to whoever has its lease.
+            # Separate leases keep releases in one namespace from competing for clusters that have the same name.
             - name: ETCD_DR_KUBERNETES__LEASES__NAME
               value: {{ $leases }}
             {{- end }}
@@ -120,7 +120,8 @@ spec:
             {{- if include "etcd-dr.page" . }}
             - {name: page, containerPort: 9380}
             {{- end }}
-          # All three ask this process about itself. None depends on etcd, which a restart would not mend.
+          # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
+          # etcd.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2
@@ -213,7 +214,7 @@ spec:
           secret: {secretName: {{ . }}, defaultMode: 0440}
         {{- end }}
         {{- if .Values.talos.serviceAccount }}
-        # Made by Talos from the ServiceAccount of talos.dev; the pod waits until it is there.
+        # Talos creates this Secret from the talos.dev ServiceAccount. The pod waits until it exists.
         - name: talos
           secret: {secretName: {{ include "etcd-dr.talosName" . }}, defaultMode: 0440}
         {{- end }}

@@ -1,7 +1,7 @@
 {{- include "etcd-dr.complete" . }}
 {{- if .Values.page.ingress.enabled }}
 {{- if not (include "etcd-dr.page" .) }}
-{{- fail "page.ingress: the status page is not served to anybody: say config.page.enabled, and config.page.token_file or config.page.proxy" }}
+{{- fail "page.ingress requires a status page with authentication; set config.page.enabled, and either config.page.token_file or config.page.proxy" }}
 {{- end }}
 {{- with .Values.page.ingress }}
 apiVersion: networking.k8s.io/v1
@@ -18,7 +18,7 @@ spec:
   ingressClassName: {{ . }}
   {{- end }}
   rules:
-    - host: {{ required "page.ingress.host: say the name under which the page is seen" .host }}
+    - host: {{ required "page.ingress.host is required; specify the host name of the status page" .host }}
       http:
         paths:
           - path: {{ default "/" (include "etcd-dr.config" $ | fromYaml).page.base_path }}

@@ -20,7 +20,7 @@ spec:
       {{- with .Values.networkPolicy.metricsFrom }}
       from:
         {{- toYaml . | nindent 8 }}
-        # The pod of `helm test`.
+        # Allow the `helm test` pod.
         - podSelector:
             matchLabels:
               {{- include "etcd-dr.release" $ | nindent 14 }}

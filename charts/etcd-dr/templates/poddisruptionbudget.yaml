@@ -1,6 +1,6 @@
 {{- include "etcd-dr.complete" . }}
 {{- if and .Values.podDisruptionBudget.enabled (gt (include "etcd-dr.replicas" . | int) 1) }}
-# One of them goes on while a node is drained. A single replica has no budget: it would only hold the drain up.
+# Keeps a replica running while a node is drained. A single replica gets no budget, which would only block the drain.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

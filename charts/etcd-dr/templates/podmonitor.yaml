@@ -1,7 +1,7 @@
 {{- include "etcd-dr.complete" . }}
 {{- if and .Values.metrics.podMonitor.enabled (include "etcd-dr.rendersMonitoring" .) }}
 {{- if .Values.metrics.serviceMonitor.enabled }}
-{{- fail "metrics: enable serviceMonitor or podMonitor, not both: every sample would be stored twice" }}
+{{- fail "metrics: enable serviceMonitor or podMonitor, not both, because every sample would be stored twice" }}
 {{- end }}
 {{- with .Values.metrics.podMonitor }}
 apiVersion: monitoring.coreos.com/v1

@@ -3,7 +3,7 @@
 {{- $kubernetes := .Values.config.kubernetes | default dict }}
 {{- $namespace := $kubernetes.namespace | default .Release.Namespace }}
 {{- if .Values.rbac.create }}
-# Requests, records, events and leases of one namespace, and nothing else.
+# Grants access only to requests, records, events and leases in one namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -11,7 +11,7 @@ metadata:
   namespace: {{ $namespace }}
   labels: {{- include "etcd-dr.labels" . | nindent 4 }}
 rules:
-  # Records are made, corrected and removed; finished requests are removed after their time.
+  # The operator creates, updates and deletes records, and deletes finished requests when they expire.
   - apiGroups: [etcd-dr.io]
     resources: [etcdsnapshots]
     verbs: [get, list, watch, create, patch, delete]
@@ -22,7 +22,7 @@ rules:
     resources: [etcdsnapshots/status, etcddrills/status]
     verbs: [patch]
   {{- if .Values.recovery.enabled }}
-  # It cannot write their spec, and so approves nothing itself.
+  # The operator cannot modify the spec, so it cannot approve a recovery.
   - apiGroups: [etcd-dr.io]
     resources: [etcdrecoveries]
     verbs: [get, list, watch]
@@ -33,7 +33,7 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-  # One for each protected cluster.
+  # The operator uses one lease for each protected cluster.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, create, update]
@@ -56,7 +56,7 @@ subjects:
 {{- if .Values.rbac.aggregate }}
 {{- range $role, $verbs := dict "view" (list "get" "list" "watch") "edit" (list "create" "delete") }}
 ---
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

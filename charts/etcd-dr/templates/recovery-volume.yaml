@@ -8,7 +8,7 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels: {{- include "etcd-dr.labels" $ | nindent 4 }}
   annotations:
-    # It may have the last copy of a member's data.
+    # The volume may contain the last copy of a member's data.
     helm.sh/resource-policy: keep
 spec:
   accessModes: [{{ .accessMode }}]

@@ -13,7 +13,7 @@ spec:
   ipFamilyPolicy: {{ . }}
   {{- end }}
   selector: {{- include "etcd-dr.selector" . | nindent 4 }}
-  # What is not ready is what somebody wants to see.
+  # Metrics and the status page must remain available when a pod is not ready.
   publishNotReadyAddresses: true
   ports:
     - name: metrics

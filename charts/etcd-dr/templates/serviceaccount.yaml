@@ -9,6 +9,6 @@ metadata:
   {{- with .Values.serviceAccount.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
-# A pod that needs a token asks for it itself.
+# Pods that need the token request it in their own spec.
 automountServiceAccountToken: false
 {{- end }}

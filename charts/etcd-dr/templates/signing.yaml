@@ -14,7 +14,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: {{- include "etcd-dr.labels" . | nindent 4 }}
   annotations:
-    # Removed with the release, it could not sign for the next one.
+    # Keep the key, so that a reinstalled release can sign with it.
     helm.sh/resource-policy: keep
 type: Opaque
 data: {{- toYaml $keys | nindent 2 }}

@@ -46,18 +46,18 @@ subjects:
 
 {{- define "etcd-dr.recoveryRules" -}}
 {{ include "etcd-dr.readingRules" . }}
-# The scheduling gate, in the template and in single pods.
+# Add and remove the scheduling gate in the pod template and in individual pods.
 - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ last . | base | quote }}], verbs: [patch]}
-# Members are stopped and started; keepers mount their claims.
+# Stop and start members, and run utility pods that mount their PVCs.
 - {apiGroups: [""], resources: [pods], verbs: [create, patch, delete]}
 - {apiGroups: [""], resources: [pods/exec], verbs: [get, create]}
 - {apiGroups: [""], resources: [pods/log], verbs: [get]}
-# A new claim makes way for a volume that was released.
+# Recreate a PVC to reattach a released volume.
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
-# A Job fetches a large snapshot, with a Secret of its own.
+# Run a Job, with its own Secret, to download a large snapshot.
 - {apiGroups: [batch], resources: [jobs], verbs: [get, create, delete]}
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-# Whether the set's owner is paused; Helm keeps its releases in Secrets.
+# Check whether the StatefulSet's owner is paused. Helm stores its releases in Secrets.
 - {apiGroups: [""], resources: [secrets], verbs: [list]}
 - {apiGroups: [helm.toolkit.fluxcd.io], resources: [helmreleases], verbs: [get]}
 - {apiGroups: [hypershift.openshift.io], resources: [hostedcontrolplanes], verbs: [get]}

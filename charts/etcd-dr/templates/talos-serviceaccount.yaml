@@ -1,7 +1,8 @@
 {{- include "etcd-dr.complete" . }}
 {{- if .Values.talos.serviceAccount }}
-# Talos answers with a Secret of the same name: a talosconfig with these roles, for six hours, renewed. Nothing else may
-# make that Secret, or Talos refuses ("Secret already exists and is not managed by controller").
+# Talos creates a Secret with the same name. It contains a talosconfig with these roles, which is valid for six hours
+# and renewed automatically. Do not create that Secret yourself, or Talos fails with "Secret already exists and is not
+# managed by controller".
 apiVersion: talos.dev/v1alpha1
 kind: ServiceAccount
 metadata:

@@ -147,25 +147,28 @@ def shortest_gap(fields: str) -> timedelta:
 
 
 class CompanionsSection(Section):
-    """Files that a recovery needs beside the database; they are encrypted like it, in an object of their own."""
+    """Companion files: control-plane files that a recovery needs in addition to the database. They are encrypted like
+    the snapshot and stored as a separate object."""
 
     files: tuple[str, ...] = ()
-    """On the machine where the command runs: absolute paths of files and directories; `*`, `?`, `[…]`, `**` match."""
+    """Absolute paths of files and directories on the machine that runs the command. Supports the patterns `*`, `?`,
+    `[…]` and `**`."""
     node_files: tuple[str, ...] = ()
-    """On each node of `control_plane`: absolute paths of files, such as the EncryptionConfiguration."""
+    """Absolute paths of files to collect from each node in `control_plane`, such as the EncryptionConfiguration."""
     kubeadm: bool = False
-    """On each node of `control_plane`: what kubeadm put there (PKI, static pod manifests, kubeconfigs)."""
+    """Collect kubeadm's files (PKI, static pod manifests and kubeconfigs) from each node in `control_plane`."""
     required: bool = False
-    """Take no snapshot where one of the files cannot be read; otherwise it is noted as missing."""
+    """Fail the snapshot if a file cannot be read. If false, the file is recorded as missing."""
     max_total_bytes: int = Field(default=16 << 20, ge=1, le=256 << 20)
-    """The most that is kept with one snapshot; what does not fit is noted as missing."""
+    """Maximum total size of the files for one snapshot. Files that exceed the limit are recorded as missing."""
     max_files: int = Field(default=1000, ge=1, le=2000)
-    """The most files that are kept with one snapshot."""
+    """Maximum number of files for one snapshot."""
     allow_unencrypted: bool = False
-    """Keep private keys in the store in clear, where snapshots are stored in clear."""
+    """Allow companion files, which contain private keys, to be stored unencrypted if encryption is disabled."""
 
     encryption_config: FilePath | None = None
-    """The API server's EncryptionConfiguration, if it is kept elsewhere: tried on the Secrets of snapshots, and not stored."""
+    """Path of the API server's EncryptionConfiguration, if you keep it elsewhere. It is tested against the Secrets in
+    snapshots, but is not stored."""
 
     @field_validator("files", "node_files")
     @classmethod
@@ -192,18 +195,20 @@ class CompanionsSection(Section):
 
 
 class DrillSection(Section):
-    """Restores the newest proven snapshot into a throw-away etcd and compares it (docs/drills.md)."""
+    """Drills restore the newest verified snapshot into a temporary etcd and compare the data (see docs/drills.md)."""
 
     cron: Cron | None = None
-    """When the operator drills; written as in `schedule`. Unset: only by hand, with `etcd-dr drill run`."""
+    """Schedule for the operator's drills, in the same format as `schedule.cron`. If unset, drills run only with
+    `etcd-dr drill run`."""
     time_zone: TimeZoneName = "UTC"
-    """The zone in which the fields are read."""
+    """Time zone of the schedule."""
     max_age: PositiveDuration | None = None
-    """Health warns when the last good drill is older than this; unset: two intervals of `cron`, and without one it does not ask."""
+    """Maximum age of the last successful drill before the health check warns. Defaults to two intervals of `cron`. If
+    neither is set, the age is not checked."""
     sample_keys: int = Field(default=200, ge=0, le=100_000)
-    """How many keys, chosen by chance, are compared byte for byte."""
+    """Number of randomly selected keys to compare byte for byte."""
     start_timeout: PositiveDuration = timedelta(minutes=10)
-    """Longest wait for etcd to serve the restored data."""
+    """Maximum time to wait for etcd to serve the restored data."""
 
     @model_validator(mode="before")
     @classmethod
@@ -214,44 +219,49 @@ class DrillSection(Section):
 
 
 class ObjectivesSection(Section):
-    """What a recovery may lose and how long it may take (docs/objectives.md)."""
+    """Recovery point and recovery time objectives (see docs/objectives.md)."""
 
     rpo: PositiveDuration | None = None
-    """The most that may be lost: the time since the newest proven snapshot was taken. Unset: not judged."""
+    """Maximum acceptable data loss, measured as the time since the newest verified snapshot was taken. If unset, the
+    RPO is not evaluated."""
     rto: PositiveDuration | None = None
-    """The longest that a restore may take, as drills measure it; a slower drill says so. Unset: not judged."""
+    """Maximum acceptable restore time, as measured by drills. A slower drill reports the violation. If unset, the RTO
+    is not evaluated."""
     rpo_share: float = Field(default=0.99, gt=0, le=1)
-    """Share of the time in which the RPO is meant to be kept; the rest is the budget that may be missed."""
+    """Fraction of the time during which the RPO must be met. The remainder is the error budget."""
     window: PositiveDuration = timedelta(days=30)
-    """The time over which that share is counted."""
+    """Period over which `rpo_share` is measured."""
 
 
 class UpkeepSection(Section):
-    """What the operator does to keep the members' databases small (docs/upkeep.md)."""
+    """Maintenance that keeps the members' databases small (see docs/upkeep.md)."""
 
     defragment: Literal["never", "when-needed"] = "never"
-    """`when-needed`: members with enough reclaimable space, one after the other, while one can be spared."""
+    """With `when-needed`, the operator defragments members that have enough reclaimable space, one at a time, and only
+    while the cluster can tolerate an unavailable member."""
 
 
 class TripwireSection(Section):
-    """Pins the last good snapshot and takes another one when keys vanish (docs/objectives.md)."""
+    """Mass-deletion detection. If many keys are deleted, the operator pins the last good snapshot and takes a new one
+    (see docs/objectives.md)."""
 
     enabled: bool = True
-    """Whether the number of live keys is watched."""
+    """Monitor the number of live keys."""
     fall_percent: float = Field(default=30.0, gt=0, le=100)
-    """It trips when so much of all keys is gone …"""
+    """Percentage of all keys that must be deleted to trigger the detection."""
     min_keys: int = Field(default=500, ge=1)
-    """… and at least so many."""
+    """Minimum number of keys that must be deleted to trigger the detection."""
     within: PositiveDuration = timedelta(hours=1)
-    """Only what goes within this time counts: what dwindles over weeks is no accident."""
+    """Period in which the deletions must occur. A slower decline is ignored."""
     interval: PositiveDuration = timedelta(minutes=1)
-    """Time between two counts; after a slow one at least two hundred times as long as it took."""
+    """Time between key counts. After a slow count, the operator waits at least 200 times as long as the count took."""
     timeout: PositiveDuration = timedelta(seconds=10)
-    """Deadline of one count."""
+    """Timeout for one key count."""
     ignore_prefixes: tuple[Annotated[str, Field(min_length=1)], ...] = ("/registry/events/",)
-    """Keys that come and go in numbers and are not counted. Kubernetes' events never are, whatever its prefix is."""
+    """Prefixes of short-lived keys to exclude from the count. Kubernetes events are always excluded, regardless of
+    their prefix."""
     hold: PositiveDuration = timedelta(days=7)
-    """How long a trip is told, unless the pin is taken away before; the pin itself stays."""
+    """How long a mass deletion is reported, unless the snapshot is unpinned earlier. The pin does not expire."""
 
     @model_validator(mode="after")
     def _two_counts_within(self) -> Self:
@@ -265,14 +275,14 @@ class TripwireSection(Section):
 
 
 class ScheduleSection(Section):
-    """When snapshots are taken by the operator."""
+    """Schedule for the operator's snapshots."""
 
     cron: Cron
-    """Five cron fields, or @hourly, @daily, @weekly, @monthly, @yearly; as Debian's cron reads them."""
+    """A five-field cron expression as in Debian's cron, or @hourly, @daily, @weekly, @monthly or @yearly."""
     time_zone: TimeZoneName = "UTC"
-    """The zone in which the fields are read, such as Europe/Berlin."""
+    """Time zone of the schedule, such as Europe/Berlin."""
     jitter: Duration = timedelta(0)
-    """Each run starts up to this much later, so that many clusters do not start together."""
+    """Maximum delay added to each run, so that many clusters do not start at the same time."""
 
     @model_validator(mode="after")
     def _not_later_than_the_next(self) -> Self:
@@ -292,45 +302,48 @@ class ScheduleSection(Section):
 
 
 class SnapshotSection(Section):
-    """How a snapshot is taken and proven."""
+    """Settings for taking and verifying snapshots."""
 
     stall_timeout: PositiveDuration = timedelta(seconds=30)
-    """Longest silence within the stream before it is given up."""
+    """Maximum time without data before the snapshot stream is aborted."""
     total_timeout: PositiveDuration | None = None
-    """Longest time for the whole stream; unset: 5 minutes and 5 minutes more for each GiB of the database."""
+    """Timeout for the entire snapshot stream. Defaults to 5 minutes plus 5 minutes per GiB of database size."""
     endpoint: str | None = None
-    """Take it from this endpoint instead of the best member."""
+    """Endpoint to take snapshots from. By default, the most suitable member is selected."""
     attempts: int = Field(default=3, ge=1, le=10)
-    """How many members are tried in one run."""
+    """Maximum number of members to try in one run."""
     hash_live_members: bool = True
-    """Ask members for HashKV for the `consistent` proof; it holds up a member for 1-4 s per GB."""
+    """Query the members' HashKV for the `consistent` verification level. The query stalls a member for 1-4 s per GB."""
     hash_max_bytes: int = Field(default=4 << 30, ge=0)
-    """Above this database size only one follower is asked, and never the leader: a single member's snapshots do not become `consistent`."""
+    """Database size above which HashKV is queried on only one follower and never on the leader. Snapshots of a larger
+    single-member cluster therefore do not reach `consistent`."""
     names_in_clear: bool = False
-    """Name the largest namespaces and key prefixes in the manifests of encrypted and watched snapshots, too; manifests are never encrypted."""
+    """Also list the largest namespaces and key prefixes in the manifests of encrypted snapshots and external backups.
+    Manifests are never encrypted."""
 
 
 class RetentionSection(Section):
-    """What is kept. A snapshot stays when any rule keeps it; nothing set: everything stays."""
+    """Retention policy. A snapshot is kept if any rule matches it. If no rule is set, all snapshots are kept."""
 
     keep_last: Count = 0
-    """The newest ones."""
+    """Number of most recent snapshots to keep."""
     keep_hourly: Count = 0
-    """The newest one of each of so many hours; hours without a snapshot do not count."""
+    """Number of hours for which to keep the newest snapshot. Hours without a snapshot are not counted."""
     keep_daily: Count = 0
-    """Likewise for days."""
+    """Number of days for which to keep the newest snapshot."""
     keep_weekly: Count = 0
-    """Likewise for weeks (ISO: from Monday)."""
+    """Number of ISO weeks (starting on Monday) for which to keep the newest snapshot."""
     keep_monthly: Count = 0
-    """Likewise for months."""
+    """Number of months for which to keep the newest snapshot."""
     keep_yearly: Count = 0
-    """Likewise for years."""
+    """Number of years for which to keep the newest snapshot."""
     keep_within: LongDuration | None = None
-    """Everything taken within this time before the newest proven one, such as 180d; at least the schedule's interval."""
+    """Keep all snapshots taken within this duration before the newest verified snapshot, such as 180d. Must be at least
+    the schedule interval."""
     min_restore_points: int = Field(default=1, ge=1)
-    """So many of the newest proven snapshots stay in any case."""
+    """Number of most recent verified snapshots that are always kept."""
     time_zone: TimeZoneName = "UTC"
-    """The zone in which hours, days, weeks and months are counted."""
+    """Time zone that defines the boundaries of hours, days, weeks and months."""
 
     @field_validator("keep_within")
     @classmethod
@@ -359,16 +372,16 @@ class RetentionSection(Section):
 
 
 class HealthSection(Section):
-    """Health rounds of the operator and of `etcd-dr health`."""
+    """Health checks of the operator and of `etcd-dr health`."""
 
     interval: PositiveDuration = timedelta(seconds=30)
-    """Time between two rounds of the operator and of `health --watch`."""
+    """Time between health checks in the operator and in `health --watch`."""
     timeout: PositiveDuration = timedelta(seconds=3)
-    """Deadline for each member; a round never takes much longer."""
+    """Timeout for each member. A complete health check takes only slightly longer."""
     http_urls: dict[str, Text] = Field(default_factory=dict)
-    """Where an endpoint's /metrics and /health are served elsewhere (--listen-metrics-urls): endpoint to URL."""
+    """Maps an endpoint to the URL that serves its /metrics and /health, if etcd uses --listen-metrics-urls."""
     thresholds: dict[str, Number] = Field(default_factory=dict)
-    """Limits of single rules by name (docs/health.md)."""
+    """Thresholds of individual health rules, by name (see docs/health.md)."""
 
     @field_validator("http_urls")
     @classmethod
@@ -393,43 +406,46 @@ class HealthSection(Section):
 
 
 class VerifySection(Section):
-    """Re-verification of stored snapshots by the operator."""
+    """Periodic verification of stored snapshots by the operator."""
 
     cron: Cron = "17 3 * * *"
-    """When it runs; written as in `schedule`."""
+    """Schedule for the verification, in the same format as `schedule.cron`."""
     time_zone: TimeZoneName = "UTC"
-    """The zone in which the fields are read."""
+    """Time zone of the schedule."""
     fraction: float = Field(default=0.1, gt=0, le=1)
-    """Share of all snapshots that one run verifies, oldest proof first."""
+    """Fraction of all snapshots to verify in one run, starting with the least recently verified."""
 
 
 class WatchSection(Section):
-    """Backups that another tool writes: found, proven and watched where they lie, read-only (docs/watching.md)."""
+    """External backups that another tool writes. etcd-dr finds, verifies and monitors them in place, with read-only
+    access (see docs/watching.md)."""
 
     store: str
-    """Name of the store under `stores` that they lie in. Rights to list and to get are enough; nothing is written there."""
+    """Name of the entry in `stores` that contains the backups. Only list and get permissions are required."""
     drill: Cron | None = None
-    """When the operator rehearses a recovery from the newest one, such as weekly; short for `drill.cron` of the cluster."""
+    """Schedule for drills of the newest backup, such as weekly. Shorthand for the cluster's `drill.cron`."""
     interval: PositiveDuration = timedelta(minutes=5)
-    """Time between two looks for new files."""
+    """Time between checks for new files."""
     newest: int = Field(default=100, ge=1, le=10_000)
-    """How many of the newest files are read, each once; older ones are counted only."""
+    """Number of most recent files to read. Each file is read once. Older files are only counted."""
     token_file: FilePath | None = None
-    """The server token of k3s or RKE2, without which their snapshots restore nothing: says whether it is the right one."""
+    """File with the k3s or RKE2 server token, which is required to restore their snapshots. etcd-dr checks that the
+    token matches."""
 
 
 class ChangesSection(Section):
-    """Records every change between snapshots, so that any moment can be recovered (docs/changes.md)."""
+    """Change log for point-in-time recovery. Records every change between snapshots (see docs/changes.md)."""
 
     enabled: bool = False
-    """Whether the operator records."""
+    """Enable continuous recording in the operator."""
     interval: PositiveDuration = timedelta(seconds=10)
-    """How often changes are put into the store: the most that the loss of all members can cost."""
+    """Time between uploads to the store. This is the maximum data loss if all members are lost."""
     keep: LongDuration = timedelta(days=7)
-    """How long any moment can be recovered."""
+    """Length of the point-in-time recovery window."""
     max_waiting_bytes: int = Field(default=1 << 30, ge=16 << 20)
-    """The most that waits in `scratch_dir` while the store is away, and 64 MiB at most with `scratch: false`. Then nothing is recorded
-    until the store answers: a new snapshot begins the log anew, and the gap is named."""
+    """Maximum size of the changes buffered in `scratch_dir` while the store is unreachable (at most 64 MiB with
+    `scratch: false`). When the buffer is full, recording stops until the store is reachable again. The change log then
+    restarts from a new snapshot, and the gap is reported."""
 
     @field_validator("interval")
     @classmethod
@@ -457,28 +473,30 @@ class ChangesSection(Section):
 
 
 class ClusterSection(Section):
-    """One protected cluster."""
+    """An etcd cluster to protect."""
 
     name: ClusterName
-    """Names the cluster's folder in the store: 1 to 63 of a-z, 0-9, '.', '_', '-'."""
+    """Name of the cluster and of its folder in the store. 1 to 63 characters from a-z, 0-9, '.', '_' and '-'."""
     etcd: EtcdSection | None = None
-    """Required, except where `talos` or `watch` is given; beside them, members are asked for HashKV this way. On the
-    platform `pods`, what is left out comes from the StatefulSet and its Secrets."""
+    """Required unless `talos` or `watch` is set, in which case it is used to query the members' HashKV. On the `pods`
+    platform, omitted settings are read from the StatefulSet and its Secrets."""
     talos: TalosSection | None = None
-    """Take snapshots through Talos' machine API."""
+    """Take snapshots through the Talos machine API."""
     store: str = ""
-    """Name of the store under `stores`. Required, except beside `watch`, where the only other store is meant."""
+    """Name of an entry in `stores`. Required unless `watch` is set, in which case it defaults to the only other
+    store."""
     watch: WatchSection | None = None
-    """Another tool takes the snapshots: etcd-dr proves them where they lie, and takes none itself."""
+    """Verify the snapshots of another tool in place. etcd-dr then takes no snapshots of this cluster."""
     schedule: ScheduleSection | None = None
-    """Unset: snapshots on demand only. Beside `watch`: when the other tool writes; unset, its files tell."""
+    """If unset, snapshots are taken only on demand. With `watch`, this is the other tool's schedule, which is otherwise
+    inferred from its files."""
     snapshot: SnapshotSection = SnapshotSection.model_construct()
     retention: RetentionSection = RetentionSection.model_construct()
     health: HealthSection = HealthSection.model_construct()
     verify: VerifySection | None = VerifySection.model_construct()
-    """`null` turns re-verification off."""
+    """Set to `null` to disable periodic verification."""
     control_plane: ControlPlaneSection | None = None
-    """The nodes that run etcd, for recovery."""
+    """The nodes that run etcd. Used for recovery."""
     objectives: ObjectivesSection = ObjectivesSection.model_construct()
     tripwire: TripwireSection = TripwireSection.model_construct()
     drill: DrillSection = DrillSection.model_construct()
@@ -486,7 +504,7 @@ class ClusterSection(Section):
     changes: ChangesSection = ChangesSection.model_construct()
     upkeep: UpkeepSection = UpkeepSection.model_construct()
     labels: dict[str, Text] = Field(default_factory=dict)
-    """Copied into every manifest."""
+    """Labels to add to every snapshot manifest."""
 
     @property
     def pods(self) -> PodsSection | None:

@@ -21,30 +21,31 @@ def _words(value: object) -> object:
 
 
 class EtcdSection(Section):
-    """How to reach the members of one cluster; names are etcdctl's."""
+    """Connection to the members of a cluster. The keys are named after etcdctl's options."""
 
     endpoints: tuple[str, ...] = Field(default=(), min_length=1)
-    """Client URLs of every member, such as https://10.0.0.1:2379; a list, or one text with commas. One address for all of
-    them (a load balancer, a Service) works, but shows one member at a time. Required, except on the platform `pods`."""
+    """Client URLs of all members, such as https://10.0.0.1:2379, as a list or a comma-separated string. A shared
+    address (a load balancer or a Service) works, but reaches only one member at a time. Required except on the `pods`
+    platform."""
     cacert: FilePath | None = None
-    """CA bundle that signed the members' serving certificates; unset: the system's."""
+    """CA bundle for the members' server certificates. Defaults to the system's CA bundle."""
     cert: FilePath | None = None
-    """Client certificate; read again for every connection, so it may rotate."""
+    """Client certificate. It is reloaded for every connection, so it can be rotated."""
     key: FilePath | None = None
-    """Key of the client certificate."""
+    """Private key of the client certificate."""
     server_name: str | None = None
-    """Name to expect in the members' certificates where it differs from the endpoint's host."""
+    """Name to expect in the members' certificates, if it differs from the endpoint's host."""
     insecure_skip_tls_verify: bool = False
-    """Do not check the members' certificates: whoever answers is believed, and is sent the password. No recovery is
-    carried out so."""
+    """Skip verification of the members' certificates. Any server can then impersonate a member and receive the
+    password. Recoveries cannot run with this setting."""
     username: str | None = None
-    """etcd user, where authentication is on (a snapshot needs the role root)."""
+    """etcd user name, if authentication is enabled. Taking a snapshot requires the root role."""
     password_file: FilePath | None = None
-    """File with the password of that user."""
+    """File with the user's password."""
     dial_timeout: PositiveDuration = timedelta(seconds=3)
-    """Longest time that one attempt to connect to a member may take."""
+    """Timeout for one attempt to connect to a member."""
     request_timeout: PositiveDuration = timedelta(seconds=5)
-    """Deadline of a single small call."""
+    """Timeout for a single short request."""
 
     _split = field_validator("endpoints", mode="before")(_words)
 
@@ -114,36 +115,39 @@ def in_brackets(url: str) -> str:
 
 
 class TalosSection(Section):
-    """How to reach the nodes of one cluster by Talos' machine API; names are talosctl's."""
+    """Connection to the nodes of a cluster through the Talos machine API. The keys are named after talosctl's
+    options."""
 
     config_file: FilePath | None = None
-    """talosconfig; unset: TALOSCONFIG, ~/.talos/config, then where a pod has it mounted. Read again for each run."""
+    """Path of the talosconfig, which is reloaded for each run. Defaults to TALOSCONFIG, then ~/.talos/config, then the
+    standard mount path in a pod."""
     context: str | None = None
-    """Context of that file; unset: the one that it names itself."""
+    """Context in the talosconfig. Defaults to the current context."""
     nodes: tuple[str, ...] = ()
-    """Control plane nodes by their own addresses; unset: the context's nodes, else those of the member list."""
+    """Addresses of the control plane nodes. Defaults to the context's nodes, then to the nodes in the member list."""
     forward: bool = False
-    """Reach the nodes through the context's endpoint, where they cannot be dialled from here."""
+    """Connect through the context's endpoint. Use this if the nodes are not directly reachable."""
     request_timeout: PositiveDuration = timedelta(seconds=5)
-    """Deadline of a single small call; a recovery is never less patient than 10s for a question and 30s for a change."""
+    """Timeout for a single short request. A recovery waits at least 10s for a query and 30s for a change."""
     reboot_timeout: PositiveDuration = timedelta(minutes=20)
-    """Longest wait of a recovery for a node to come back from a reset or a reboot; a passed one can be resumed."""
+    """Maximum time that a recovery waits for a node after a reset or a reboot. After a timeout, the recovery can be
+    resumed."""
     compare_copies: bool = False
-    """Take a second snapshot from another node for the `consistent` proof, where `etcd` is not configured too."""
+    """Take a second snapshot from another node for the `consistent` verification level, if `etcd` is not configured."""
     machine_configs: bool | None = None
-    """Keep each node's machine configuration as a companion; needs os:admin. Unset: `snapshot save` does so where it
-    has that role and encrypts, the operator does not."""
+    """Store each node's machine configuration as a companion file. Requires os:admin. By default, `snapshot save` does
+    so if it has that role and encryption is enabled, and the operator does not."""
 
     _split = field_validator("nodes", mode="before")(_words)
 
 
 class NodeSection(Section):
-    """One control-plane node."""
+    """A control-plane node."""
 
     name: str = Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")
-    """What it is called here; where etcd runs as a local process, its directory's name."""
+    """Name of the node. On the `local` platform, this is the name of its directory."""
     address: str | None = None
-    """Host or address, or a `Host` of the ssh configuration; unset: the name."""
+    """Host name, IP address or `Host` from the ssh configuration. Defaults to the name."""
 
     @field_validator("address")
     @classmethod
@@ -165,38 +169,38 @@ class LocalNodeSection(NodeSection):
 
 
 class SshSection(Section):
-    """How nodes are logged in to. What is unset is for your own ssh configuration to say."""
+    """ssh settings for the nodes. Unset values are taken from your ssh configuration."""
 
     user: str | None = Field(default=None, pattern=r"^[A-Za-z0-9_][A-Za-z0-9_.@\\-]*$")
-    """Log in as."""
+    """User to log in as."""
     port: int | None = Field(default=None, ge=1, le=65535)
     """Port of the ssh server."""
     identity_file: FilePath | None = None
-    """Private key; unset: your agent's and your usual ones."""
+    """Private key file. Defaults to the keys in your ssh agent and your default keys."""
     config_file: FilePath | None = None
-    """ssh configuration to read instead of ~/.ssh/config, such as one on the break-glass stick."""
+    """ssh configuration file to use instead of ~/.ssh/config, such as a file stored with the break-glass kit."""
     options: tuple[str, ...] = ()
-    """More options as `ssh -o` takes them, such as ProxyJump=bastion."""
+    """Additional options for `ssh -o`, such as ProxyJump=bastion."""
     program: str = Field(default="ssh", min_length=1)
-    """The ssh client."""
+    """The ssh client to run."""
     sudo: Literal["auto", "always", "never"] = "auto"
-    """Whether commands go through `sudo -n`; auto: where the login is not root's."""
+    """Whether to run commands with `sudo -n`. With `auto`, sudo is used unless the login user is root."""
     connect_timeout: PositiveDuration = timedelta(seconds=10)
-    """Longest wait for a connection."""
+    """Timeout for establishing a connection."""
 
 
 class StaticPodSection(Section):
-    """etcd as the kubelet's static pod, as kubeadm sets it up."""
+    """Settings for etcd in a static pod, as installed by kubeadm."""
 
     manifests_dir: str = Field(default="/etc/kubernetes/manifests", pattern="^/.+")
     """The kubelet's staticPodPath on the nodes."""
     manifest: str = "etcd.yaml"
-    """etcd's manifest in it."""
+    """File name of etcd's manifest in `manifests_dir`."""
     writers: tuple[str, ...] = ("kube-apiserver.yaml",)
-    """Manifests of what writes to etcd, in the order in which they are stopped. kube-scheduler and
-    kube-controller-manager, which work through them, need not be named."""
+    """Manifests of the components that write to etcd, in the order in which to stop them. You do not need to list
+    kube-scheduler or kube-controller-manager, which write through the API server."""
     kubeconfig: str = Field(default="/etc/kubernetes/admin.conf", pattern="^/.+")
-    """An administrator's kubeconfig on the nodes, with which their API servers are asked after a recovery."""
+    """Path of an administrator's kubeconfig on the nodes. Used to check the API servers after a recovery."""
 
     @field_validator("manifest", "writers")
     @classmethod
@@ -208,42 +212,43 @@ class StaticPodSection(Section):
 
 
 class SystemdSection(Section):
-    """etcd as a systemd unit."""
+    """Settings for etcd as a systemd unit."""
 
     unit: str = Field(default="etcd.service", pattern=r"^[A-Za-z0-9:_.@\\][A-Za-z0-9:_.@\\-]*$")
-    """etcd's unit."""
+    """Name of the etcd unit."""
     writers: tuple[str, ...] = ("kube-apiserver.service",)
-    """Units of what writes to etcd, in the order in which they are stopped; one that a node does not have is skipped."""
+    """Units that write to etcd, in the order in which to stop them. Units that do not exist on a node are skipped."""
     drop_ins: str = Field(default="/etc/systemd/system", pattern="^/.+")
-    """Where drop-ins are written on the nodes."""
+    """Directory on the nodes for drop-in files."""
     state_dir: str = Field(default="/var/lib/etcd-dr", pattern="^/.+")
-    """Where it is noted on the nodes what ran before."""
+    """Directory on the nodes that records which units were running before a recovery."""
 
 
 class LocalSection(Section):
-    """etcd as processes of this machine, for trying things out."""
+    """Settings for etcd as local processes, for testing."""
 
     root: FilePath
-    """Directory with one directory for each node, each with a `node.json` (docs/control-planes.md)."""
+    """Directory with a subdirectory for each node that contains a `node.json` (see docs/control-planes.md)."""
 
 
 class PodsSection(Section):
-    """etcd in the pods of a StatefulSet."""
+    """Settings for etcd in a StatefulSet."""
 
     statefulset: str
-    """NAMESPACE/NAME; without a namespace, that of the kubeconfig's context or of the pod."""
+    """The StatefulSet, as NAMESPACE/NAME. The namespace defaults to that of the kubeconfig context or the pod."""
     container: str | None = None
-    """etcd's container; unset: the one that is called etcd, or runs it."""
+    """Name of the etcd container. Defaults to the container that is named etcd or runs etcd."""
     kubeconfig: FilePath | None = None
-    """Whose rights count; unset: KUBECONFIG, ~/.kube/config, then the pod's service account."""
+    """Path of the kubeconfig. Defaults to KUBECONFIG, then ~/.kube/config, then the pod's service account."""
     context: str | None = None
-    """Context of that file; unset: its current one."""
+    """Context in the kubeconfig. Defaults to the current context."""
     image: str | None = None
-    """etcd-dr's own image, as the cluster pulls it. With it a Job fetches a large snapshot from the store itself."""
+    """The etcd-dr image, as the cluster pulls it. If set, a Job downloads large snapshots directly from the store."""
     job_from_bytes: int = Field(default=64 << 20, ge=0)
-    """Size of a database from which a Job fetches it; a smaller one goes through `exec`."""
+    """Minimum database size for which a Job downloads the snapshot. Smaller snapshots are streamed through `exec`."""
     keeper_image: str | None = None
-    """Image of the pods that mount the claims, with sh, coreutils and tar; unset: `image`, else debian:12-slim."""
+    """Image for the utility pods that mount the PVCs. Must include sh, coreutils and tar. Defaults to `image`, then
+    debian:12-slim."""
 
     @field_validator("statefulset")
     @classmethod
@@ -263,19 +268,20 @@ class EtcdInPods(EtcdSection):
 
 
 class ControlPlaneSection(Section):
-    """The nodes that run this cluster's etcd, for recovery."""
+    """The nodes that run this cluster's etcd. Used for recovery."""
 
     platform: DrivenPlatform
     """How the nodes run etcd."""
     nodes: tuple[NodeSection, ...] = ()
-    """The nodes, in the order in which they are dealt with; may be left out for `local`. Those of `pods` are the set's."""
+    """The nodes, in the order in which to process them. Optional for `local`. The `pods` platform uses the pods of the
+    StatefulSet instead."""
     ssh: SshSection = SshSection.model_construct()
     static_pod: StaticPodSection = StaticPodSection.model_construct()
     systemd: SystemdSection = SystemdSection.model_construct()
     local: LocalSection | None = None
-    """Needed where the platform is `local`."""
+    """Required for the `local` platform."""
     pods: PodsSection | None = None
-    """Needed where the platform is `pods`."""
+    """Required for the `pods` platform."""
 
     @field_validator("platform", mode="before")
     @classmethod

@@ -42,22 +42,25 @@ _BETWEEN_SIGNERS = re.compile(r"\n|[,;\s]\s*(?=(?:sk-)?(?:ssh|ecdsa)-\S+ AAAA)")
 
 
 class LeaseSection(Section):
-    """One Lease for each cluster: the replica that holds it takes its snapshots (docs/high-availability.md)."""
+    """Leader election with one Lease per cluster. The replica that holds a Lease takes that cluster's snapshots (see
+    docs/high-availability.md)."""
 
     enabled: bool = True
-    """false: this process leads every cluster, always; say so only where it is the only replica."""
+    """If false, this process is always the leader for every cluster. Disable leases only if there is a single
+    replica."""
     name: str = Field(default="etcd-dr", pattern=r"^[a-z0-9]([a-z0-9-]{0,51}[a-z0-9])?$")
-    """Begins the names of the Leases and groups replicas: those of one group share the clusters."""
+    """Prefix of the Lease names. Replicas with the same prefix share the clusters."""
     duration: PositiveDuration = timedelta(seconds=30)
-    """How long a leader that fell silent is waited for before another one follows."""
+    """Time to wait for an unresponsive leader before another replica takes over."""
     renew_deadline: PositiveDuration = timedelta(seconds=20)
-    """How long a leader that cannot renew its lease goes on leading."""
+    """How long a leader continues to lead while it cannot renew its Lease."""
     retry_period: PositiveDuration = timedelta(seconds=5)
-    """Time between two rounds; each lists the leases and renews those that are held."""
+    """Time between attempts to list the Leases and renew those that this replica holds."""
     request_timeout: PositiveDuration = timedelta(seconds=4)
-    """Longest silence of one call to the API."""
+    """Maximum time without a response during one API request."""
     claim_life: PositiveDuration = timedelta(minutes=15)
-    """How long a slot is left to the replica that claimed it where no lease decides; above the time a snapshot takes."""
+    """How long a scheduled run stays reserved for the replica that claimed it if no Lease applies. Must be longer than
+    a snapshot takes."""
 
     @model_validator(mode="after")
     def _never_two_leaders(self) -> Self:
@@ -77,61 +80,64 @@ class LeaseSection(Section):
 
 
 class KubernetesSection(Section):
-    """Lets the operator speak with the Kubernetes API (docs/kubernetes.md). Nothing that protects etcd waits for it."""
+    """Enables the operator's use of the Kubernetes API (see docs/kubernetes.md). Backups and monitoring do not depend
+    on the API."""
 
     kubeconfig: FilePath | None = None
-    """A kubeconfig file; unset: the service account of the pod."""
+    """Path of a kubeconfig. Defaults to the pod's service account."""
     context: str | None = None
-    """A context of that file; unset: its current one."""
+    """Context in the kubeconfig. Defaults to the current context."""
     namespace: str | None = Field(default=None, pattern=NAMESPACE_PATTERN)
-    """The namespace of requests, records and leases; unset: the pod's own, or the context's."""
+    """Namespace for requests, records and Leases. Defaults to the namespace of the pod or the context."""
     requests: bool = True
-    """Carry out EtcdSnapshot and EtcdDrill resources of that namespace, for the clusters of this file."""
+    """Process EtcdSnapshot and EtcdDrill resources in the namespace for the configured clusters."""
     recoveries: bool = False
-    """Assess and plan for its EtcdRecovery resources, and carry out what a person approves; for etcd in pods, and needs `state_dir`."""
+    """Process EtcdRecovery resources, and run the plans that a user approves. Applies only to etcd in a StatefulSet.
+    Requires `state_dir`."""
     records: int = Field(default=25, ge=0, le=500)
-    """How many of the newest snapshots of a cluster are shown as EtcdSnapshot resources; 0: none."""
+    """Number of most recent snapshots per cluster to publish as EtcdSnapshot resources. 0 disables publishing."""
     ttl: PositiveDuration = timedelta(days=1)
-    """How long a finished request is kept, unless it says so itself; the snapshot stays in the store."""
+    """How long to keep a finished request that does not set its own TTL. The snapshot remains in the store."""
     resync: PositiveDuration = timedelta(minutes=10)
-    """Time between two full readings of the resources, beside the watch."""
+    """Time between full listings of the resources, in addition to the watch."""
     leases: LeaseSection = LeaseSection.model_construct()
 
 
 class NotificationSection(Section):
-    """One receiver of messages, by webhook: what it wants to hear, and how it is reached."""
+    """A webhook receiver for notifications."""
 
     name: str = Field(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")
-    """What logs and metrics call it; the address itself is in neither."""
+    """Name of the receiver in logs and metrics, which never include its URL."""
     format: Literal["slack", "teams", "pagerduty", "generic"] = "slack"
-    """`slack`: a text, for Slack, Mattermost, Rocket.Chat; `teams`: a card, for a workflow of Microsoft Teams; `pagerduty`:
-    events, for PagerDuty; `generic`: JSON, for a program of your own."""
+    """Payload format: `slack` (text for Slack, Mattermost or Rocket.Chat), `teams` (a card for a Microsoft Teams
+    workflow), `pagerduty` (PagerDuty events) or `generic` (JSON for your own program)."""
     url: str | None = Field(default=None, repr=False)
-    """Its address, where that is no secret; a chat's webhook address is one. PagerDuty needs none outside of the EU."""
+    """Webhook URL. If the URL is a secret, as chat webhook URLs are, use `url_file` instead. PagerDuty requires a URL
+    only in the EU."""
     url_file: FilePath | None = None
-    """File with the address alone, as a mounted Secret has it; read again for each message."""
+    """File that contains only the URL, such as a mounted Secret. Reloaded for each notification."""
     routing_key_file: FilePath | None = None
-    """File with the integration key of PagerDuty (Events API v2) alone; read again for each message."""
+    """File that contains only the PagerDuty integration key (Events API v2). Reloaded for each notification."""
     headers_file: FilePath | None = None
-    """File with lines such as `Authorization: Bearer TOKEN`."""
+    """File with HTTP headers, one per line, such as `Authorization: Bearer TOKEN`."""
     ca_file: FilePath | None = None
-    """CA bundle for its certificate; unset: this machine's authorities."""
+    """CA bundle for the receiver's certificate. Defaults to the system's CA bundle."""
     min_severity: Literal["warning", "critical"] = "warning"
-    """The least severity that it is sent. That the state is not known is sent to every receiver."""
+    """Minimum severity to send. Notifications about an unknown state are sent to every receiver."""
     clusters: tuple[ClusterName, ...] = ()
-    """The clusters that it wants to hear of; empty: all."""
+    """Clusters to send notifications for. Defaults to all clusters."""
     send_resolved: bool = True
-    """Also say when something is over."""
+    """Also send a notification when a problem is resolved."""
     settle: Duration = timedelta(minutes=1)
-    """How long something must hold before it is told, and be gone before it is over."""
+    """How long a problem must persist before it is reported, and be absent before it is resolved."""
     repeat: Duration = timedelta(hours=4)
-    """What lasts is told again after this time; 0s: never."""
+    """Time after which an ongoing problem is reported again. 0s disables repeats."""
     timeout: PositiveDuration = timedelta(seconds=10)
-    """Longest wait for its answer."""
+    """Timeout for the receiver's response."""
     attempts: int = Field(default=5, ge=1, le=10)
-    """Tries of one message, with growing pauses, the first one included."""
+    """Maximum number of delivery attempts, including the first. The delay between attempts increases."""
     runbook_url: str = RUNBOOKS
-    """Runbooks are <runbook_url>/<page>.md; empty: messages carry no link."""
+    """Base URL for runbook links (<runbook_url>/<page>.md). If empty, notifications have no link."""
 
     @field_validator("url", "runbook_url")
     @classmethod
@@ -171,12 +177,12 @@ Network = Annotated[str, AfterValidator(_network), PlainSerializer(str, return_t
 
 
 class ProxySection(Section):
-    """A proxy in front of the page that signs people in and says who they are."""
+    """An authenticating reverse proxy in front of the status page."""
 
     trusted_addresses: tuple[Network, ...] = Field(min_length=1)
-    """Addresses or networks of the proxy; the header counts from these only."""
+    """Addresses or networks of the proxy. The user header is accepted only from these addresses."""
     user_header: str = "X-Forwarded-User"
-    """Where the proxy says who it is; it must take away what the browser sends under that name."""
+    """Header in which the proxy sends the user name. The proxy must remove this header from client requests."""
 
     @field_validator("user_header")
     @classmethod
@@ -187,17 +193,17 @@ class ProxySection(Section):
 
 
 class PageSection(Section):
-    """The read-only status page, on a port of its own: metrics are read by machines all over a cluster, this is not."""
+    """The read-only status page. It has its own port, so that access can be restricted separately from metrics."""
 
     enabled: bool = False
-    """Serve it."""
+    """Serve the status page."""
     listen: ListenAddress = "127.0.0.1:9380"
-    """Address; beyond loopback it needs `token_file` or `proxy`."""
+    """Listen address. An address other than loopback requires `token_file` or `proxy`."""
     token_file: FilePath | None = None
-    """File with the token that opens the page, 16 characters at least; read again when it changes."""
+    """File with the access token, which must have at least 16 characters. Reloaded when it changes."""
     proxy: ProxySection | None = None
     base_path: str = ""
-    """Where a proxy has put the page, such as /etcd-dr."""
+    """URL path under which a proxy serves the page, such as /etcd-dr."""
 
     @field_validator("base_path")
     @classmethod
@@ -229,10 +235,12 @@ class PageSection(Section):
 
 
 class ToolsSection(Section):
-    """etcd, etcdutl and etcdctl of each minor version that is run somewhere; age and its plug-ins for the keys that need them."""
+    """Locations of external programs: etcd, etcdutl and etcdctl for each minor version in use, and age and its plugins
+    for keys that require them."""
 
     directories: tuple[FilePath, ...] = ()
-    """Searched before PATH: directories that hold the programs, or hold etcd's unpacked releases (`etcd-v3.5.30-…`)."""
+    """Directories to search before PATH. Each contains either the programs or unpacked etcd releases
+    (`etcd-v3.5.30-…`)."""
 
 
 def _divided_by(between: re.Pattern[str]) -> Callable[[object], object]:
@@ -245,32 +253,36 @@ def _divided_by(between: re.Pattern[str]) -> Callable[[object], object]:
 
 
 class EncryptionSection(Section):
-    """age recipients (public) and, only where something is opened, identities (secret, by file)."""
+    """Encryption with age. Recipients (public keys) encrypt snapshots. Identities (private keys) are required only to
+    decrypt them."""
 
     enabled: bool = True
-    """Encryption is on; to store snapshots readable by anyone with the bucket, this must be said: false."""
+    """Encrypt snapshots. If false, anyone with access to the store can read them."""
     recipients: tuple[str, ...] = ()
-    """Public keys, such as age1…, ssh-ed25519 … or ssh-rsa …; each of them alone can open a snapshot. Those of age plug-ins
-    and post-quantum ones need the stock age (docs/security.md)."""
+    """Public keys, such as age1…, ssh-ed25519 … or ssh-rsa …. The private key of any one recipient can decrypt a
+    snapshot. Plugin and post-quantum recipients require the age program (see docs/security.md)."""
     recipients_files: tuple[FilePath, ...] = ()
-    """Files with one recipient a line."""
+    """Files with one recipient per line."""
     identity_files: tuple[FilePath, ...] = ()
-    """Private keys. Needed by verify, fetch, recover and drill; the operator normally has none."""
+    """Files with age identities (private keys). Required by verify, fetch, recover and drill. The operator normally has
+    none."""
 
     _split = field_validator("recipients", mode="before")(_divided_by(_BETWEEN_RECIPIENTS))
 
 
 class TrustSection(Section):
-    """Who vouches for what lies in the store (docs/security.md)."""
+    """Signing keys and trusted signers for the store (see docs/security.md)."""
 
     signers: tuple[Text, ...] = ()
-    """Public keys whose snapshots are used, as a `.pub` file has them: ssh-ed25519 AAAA… operator@prod. Two while a key changes. None,
-    nor in `signers_files`: everything in the store is used, whoever wrote it."""
+    """Public keys of the trusted signers, in `.pub` file format: ssh-ed25519 AAAA… operator@prod. List both keys during
+    a key rotation. If this and `signers_files` are empty, everything in the store is trusted, regardless of who wrote
+    it."""
     signers_files: tuple[FilePath, ...] = ()
-    """Files with such lines, one key a line."""
+    """Files with one public key per line."""
     signing_key: FilePath | None = None
-    """What this machine signs with: a private key of `etcd-dr keygen --signing` or ssh-keygen, or the public half of one that an ssh
-    agent or a hardware key has. A passphrase is asked for, so the operator needs a key without one."""
+    """Key that this machine signs with. Specify a private key from `etcd-dr keygen --signing` or ssh-keygen, or the
+    public key of a key in an ssh agent or a hardware token. A passphrase is requested interactively, so the operator
+    needs a key without one."""
 
     @property
     def is_asked_for(self) -> bool:
@@ -290,66 +302,69 @@ class TrustSection(Section):
 
 
 class CompressionSection(Section):
-    """zstd, before encryption."""
+    """zstd compression, applied before encryption."""
 
     algorithm: Literal["zstd", "none"] = "zstd"
-    """`none` stores snapshots as large as the database."""
+    """With `none`, each snapshot is as large as the database."""
     level: int = Field(default=1, ge=1, le=19)
-    """Higher is smaller and slower; 3 with 2 threads is a fair trade where the network is slow."""
+    """Higher levels produce smaller snapshots but are slower. On a slow network, level 3 with 2 threads is a good
+    compromise."""
     threads: int = Field(default=0, ge=0, le=16)
-    """Extra threads for compression; 0 compresses in the calling thread."""
+    """Number of additional compression threads. 0 compresses in the calling thread."""
 
 
 class OperatorSection(Section):
-    """The long-running process."""
+    """Settings for the operator process."""
 
     listen: ListenAddress = "127.0.0.1:9379"
-    """Address for /metrics, /healthz, /readyz and /storez; in a pod: "[::]:9379", which is IPv4 and IPv6."""
+    """Listen address for /metrics, /healthz, /readyz and /storez. In a pod, use "[::]:9379", which listens on IPv4 and
+    IPv6."""
     shutdown_grace: PositiveDuration = timedelta(seconds=25)
-    """How long a stop waits for work to end cleanly; below the pod's grace period."""
+    """Time to wait for running work during shutdown. Must be shorter than the pod's termination grace period."""
     upload_grace: PositiveDuration = timedelta(hours=24)
-    """Interrupted uploads older than this are swept."""
+    """Age after which interrupted uploads are deleted."""
     snapshot_workers: int = Field(default=2, ge=1, le=32)
-    """How many clusters are saved at the same time; each takes some 100 MB of memory and a scratch copy."""
+    """Maximum number of concurrent snapshots. Each uses about 100 MB of memory and a scratch copy of the database."""
     catalogue_interval: PositiveDuration = timedelta(minutes=5)
-    """Time between two readings of a cluster's catalogue in the store."""
+    """Time between listings of a cluster's snapshots in the store."""
 
 
 class LogSection(Section):
-    """Log lines on standard error."""
+    """Logging to standard error."""
 
     level: Literal["debug", "info", "warning", "error"] = "info"
-    """Commands other than `operator` begin at warning unless this is set."""
+    """Log level. If unset, commands other than `operator` use warning."""
     format: Literal["json", "text"] = "json"
-    """One JSON object a line, or text for people; commands, and `operator` on a terminal, write text unless it is set."""
+    """`json` writes one JSON object per line, and `text` is human-readable. If unset, commands use text, as does
+    `operator` on a terminal."""
 
 
 class Config(Section):
-    """The whole file."""
+    """The etcd-dr configuration (etcd-dr.yaml)."""
 
     clusters: tuple[ClusterSection, ...] = ()
-    """The clusters that are protected."""
+    """The clusters to protect."""
     stores: tuple[StoreSection, ...] = ()
     encryption: EncryptionSection = EncryptionSection.model_construct()
     trust: TrustSection | None = None
-    """Unset: everything in the store is used, whoever wrote it, and nothing is signed."""
+    """If unset, snapshots are not signed, and everything in the store is trusted, regardless of who wrote it."""
     compression: CompressionSection = CompressionSection.model_construct()
     scratch_dir: FilePath | None = None
-    """Directory for scratch copies of the database; unset: the system's temporary directory."""
+    """Directory for scratch copies of the database. Defaults to the system's temporary directory."""
     state_dir: FilePath | None = None
-    """Directory for the journals and copies of recoveries; unset: ~/.local/state/etcd-dr ($XDG_STATE_HOME)."""
+    """Directory for recovery journals and data copies. Defaults to ~/.local/state/etcd-dr ($XDG_STATE_HOME)."""
     scratch: bool = True
-    """Keep the scratch copy, from which a snapshot is proven, in a directory; false keeps it in memory."""
+    """Write the scratch copy that is used to verify a snapshot to disk. If false, the copy is kept in memory."""
     scratch_memory_bytes: int = Field(default=1 << 30, gt=0)
-    """The largest database that is taken with `scratch: false`."""
+    """Maximum database size with `scratch: false`."""
     tools: ToolsSection = ToolsSection.model_construct()
     operator: OperatorSection = OperatorSection.model_construct()
     page: PageSection = PageSection.model_construct()
     notifications: tuple[NotificationSection, ...] = ()
-    """Who gets messages, for those without Alertmanager."""
+    """Webhook receivers, as an alternative to Alertmanager."""
     log: LogSection = LogSection.model_construct()
     kubernetes: KubernetesSection | None = None
-    """Unset: the operator asks nothing of the Kubernetes API. In the chart, `{}` is enough."""
+    """If unset, the operator does not use the Kubernetes API. In the chart, `{}` is enough to enable it."""
 
     _chart_secrets: ChartSecrets | None = PrivateAttr(default=None)
 

@@ -1,4 +1,4 @@
-# Made from tests/real/chart/everything.yaml by `python -m tools.chart_renderings`; change it there, or render your own:
+# Generated from tests/real/chart/everything.yaml by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
 #   helm template etcd-dr charts/etcd-dr --no-hooks -n etcd-dr -f VALUES
 ---
@@ -30,7 +30,7 @@ spec:
         - namespaceSelector:
             matchLabels:
               kubernetes.io/metadata.name: monitoring
-        # The pod of `helm test`.
+        # Allow the `helm test` pod.
         - podSelector:
             matchLabels:
               app.kubernetes.io/name: etcd-dr
@@ -78,7 +78,7 @@ spec:
         - {port: 80, protocol: TCP}
 ---
 # Source: etcd-dr/templates/poddisruptionbudget.yaml
-# One of them goes on while a node is drained. A single replica has no budget: it would only hold the drain up.
+# Keeps a replica running while a node is drained. A single replica gets no budget, which would only block the drain.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -110,12 +110,13 @@ metadata:
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
-# A pod that needs a token asks for it itself.
+# Pods that need the token request it in their own spec.
 automountServiceAccountToken: false
 ---
 # Source: etcd-dr/templates/talos-serviceaccount.yaml
-# Talos answers with a Secret of the same name: a talosconfig with these roles, for six hours, renewed. Nothing else may
-# make that Secret, or Talos refuses ("Secret already exists and is not managed by controller").
+# Talos creates a Secret with the same name. It contains a talosconfig with these roles, which is valid for six hours
+# and renewed automatically. Do not create that Secret yourself, or Talos fails with "Secret already exists and is not
+# managed by controller".
 apiVersion: talos.dev/v1alpha1
 kind: ServiceAccount
 metadata:
@@ -177,7 +178,7 @@ data:
       signing_key: /etc/etcd-dr/signing/signing.key
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -196,7 +197,7 @@ rules:
     verbs: ["create","delete"]
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Part of the roles that people already have in their namespaces.
+# Aggregated to the built-in user-facing roles.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -214,7 +215,7 @@ rules:
     verbs: ["get","list","watch"]
 ---
 # Source: etcd-dr/templates/rbac.yaml
-# Requests, records, events and leases of one namespace, and nothing else.
+# Grants access only to requests, records, events and leases in one namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -227,7 +228,7 @@ metadata:
     app.kubernetes.io/version: "0.1.0"
     app.kubernetes.io/managed-by: Helm
 rules:
-  # Records are made, corrected and removed; finished requests are removed after their time.
+  # The operator creates, updates and deletes records, and deletes finished requests when they expire.
   - apiGroups: [etcd-dr.io]
     resources: [etcdsnapshots]
     verbs: [get, list, watch, create, patch, delete]
@@ -240,7 +241,7 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-  # One for each protected cluster.
+  # The operator uses one lease for each protected cluster.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, create, update]
@@ -285,7 +286,7 @@ spec:
     app.kubernetes.io/name: etcd-dr
     app.kubernetes.io/instance: etcd-dr
     app.kubernetes.io/component: operator
-  # What is not ready is what somebody wants to see.
+  # Metrics and the status page must remain available when a pod is not ready.
   publishNotReadyAddresses: true
   ports:
     - name: metrics
@@ -309,7 +310,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
 spec:
   replicas: 3
-  # There may be no place for one more; while one is replaced, another one goes on.
+  # There may be no node for an extra pod. While one replica is replaced, another keeps running.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
@@ -329,12 +330,12 @@ spec:
         example.com/tier: control-plane
         helm.sh/chart: etcd-dr-0.1.0
       annotations:
-        # The configuration is read at start, so a change of it begins a new pod.
+        # The configuration is read only at startup. This checksum replaces the pods when it changes.
         etcd-dr/config: 036693883b500c9b8ebf578f81bbf9f4efd5b04dfbd50b2fb0185a1fd047e711
         example.com/team: platform
     spec:
       serviceAccountName: etcd-dr
-      # For requests, records, events and leases of one namespace; rbac.yaml says which rights that are.
+      # Required for requests, records, events and leases in one namespace. See the permissions in rbac.yaml.
       automountServiceAccountToken: true
       enableServiceLinks: false
       imagePullSecrets:
@@ -353,10 +354,10 @@ spec:
           imagePullPolicy: IfNotPresent
           args: [operator]
           env:
-            # In the environment, so that `kubectl exec … etcd-dr health` finds it too.
+            # Set as a variable so that commands run with `kubectl exec` also find the configuration.
             - name: ETCD_DR_CONFIG
               value: /etc/etcd-dr/config/etcd-dr.yaml
-            # IPv4 and IPv6.
+            # Listen on both IPv4 and IPv6.
             - name: ETCD_DR_OPERATOR__LISTEN
               value: "[::]:9379"
             - name: ETCD_DR_SCRATCH_DIR
@@ -371,7 +372,8 @@ spec:
           ports:
             - {name: metrics, containerPort: 9379}
             - {name: page, containerPort: 9380}
-          # All three ask this process about itself. None depends on etcd, which a restart would not mend.
+          # The probes check only the operator. They do not depend on etcd, because restarting the operator cannot fix
+          # etcd.
           startupProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 2
@@ -429,7 +431,7 @@ spec:
             defaultMode: 0440
         - name: page
           secret: {secretName: etcd-dr-page, defaultMode: 0440}
-        # Made by Talos from the ServiceAccount of talos.dev; the pod waits until it is there.
+        # Talos creates this Secret from the talos.dev ServiceAccount. The pod waits until it exists.
         - name: talos
           secret: {secretName: etcd-dr-talos, defaultMode: 0440}
         - configMap:

@@ -29,7 +29,8 @@ spec:
       schema:
         openAPIV3Schema:
           type: object
-          description: A wish to rehearse the recovery of a snapshot in a throw-away etcd, and what became of it.
+          description: >-
+            EtcdDrill requests a drill, which restores a snapshot into a temporary etcd and checks the result.
           required: [spec]
           properties:
             apiVersion: {type: string}
@@ -37,11 +38,11 @@ spec:
             metadata: {type: object}
             spec:
               type: object
-              description: What is asked for. It cannot be changed afterwards.
+              description: The requested drill. Immutable.
               required: [cluster]
               x-kubernetes-validations:
                 - rule: self == oldSelf
-                  message: "spec cannot be changed: create another EtcdDrill"
+                  message: "spec is immutable; create a new EtcdDrill instead"
               properties:
                 cluster:
                   type: string
@@ -52,20 +53,21 @@ spec:
                 snapshot:
                   type: string
                   description: >-
-                    An id or the beginning of one, `latest-verified`, or `fresh` for one that is taken for it. Unset:
-                    the newest proven one where the operator can open it, else a fresh one.
+                    The snapshot to restore. Specify a snapshot ID or ID prefix, `latest-verified`, or `fresh` to take a
+                    new snapshot. Defaults to the newest verified snapshot if the operator can decrypt it, and to a new
+                    snapshot otherwise.
                   minLength: 4
                   maxLength: 40
                   pattern: '^[0-9a-zA-Z-]+$'
                 ttlSecondsAfterFinished:
                   type: integer
                   format: int64
-                  description: How long this object is kept once it is finished. The proof stays in the store.
+                  description: Seconds to keep this object after the drill finishes. The result remains in the store.
                   minimum: 0
                   maximum: 31536000
             status:
               type: object
-              description: Written by the operator only.
+              description: The status of the drill. Set by the operator.
               default:
                 phase: Pending
                 conditions:
@@ -82,13 +84,13 @@ spec:
                   type: string
                   enum: [Pending, Running, Completed, Failed, Refused]
                 observedGeneration: {type: integer, format: int64}
-                claimedBy: {type: string, description: The operator process that carries it out.}
+                claimedBy: {type: string, description: The operator process that handles this request.}
                 startedAt: {type: string, format: date-time}
                 finishedAt: {type: string, format: date-time}
-                snapshotID: {type: string, description: 'What was drilled: etcd-dr snapshot show ID'}
+                snapshotID: {type: string, description: 'The ID of the restored snapshot. For details, run `etcd-dr snapshot show ID`.'}
                 result: {type: string, enum: [passed, failed, inconclusive]}
-                rtoSeconds: {type: number, description: Absent where the drill did not run every phase of a recovery.}
-                rto: {type: string, description: rtoSeconds for people.}
+                rtoSeconds: {type: number, description: The measured recovery time. Omitted if the drill did not run every recovery phase.}
+                rto: {type: string, description: The measured recovery time in human-readable form.}
                 objectiveSeconds: {type: number}
                 checks:
                   type: array
@@ -103,7 +105,7 @@ spec:
                 error:
                   type: object
                   properties:
-                    code: {type: string, description: As in docs/reference/exit-statuses.md.}
+                    code: {type: string, description: The error code. See docs/reference/exit-statuses.md.}
                     message: {type: string}
                     nextStep: {type: string}
                 conditions:

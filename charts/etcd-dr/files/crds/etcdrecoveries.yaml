@@ -21,17 +21,19 @@ spec:
       additionalPrinterColumns:
         - {name: Cluster, type: string, jsonPath: .spec.cluster}
         - {name: Phase, type: string, jsonPath: .status.phase}
-        - {name: Quorum, type: string, jsonPath: .status.assessment.quorum, description: When the plan was made.}
-        - {name: Way, type: string, jsonPath: .status.plan.way}
+        - {name: Quorum, type: string, jsonPath: .status.assessment.quorum, description: The quorum status when the plan was created.}
+        - {name: Method, type: string, jsonPath: .status.plan.way}
         - {name: Steps, type: string, jsonPath: .status.progress}
         - {name: Reason, type: string, jsonPath: .status.error.code}
-        - {name: Loses, type: string, jsonPath: .status.plan.loses, priority: 1}
+        - {name: Data Loss, type: string, jsonPath: .status.plan.loses, priority: 1}
         - {name: Digest, type: string, jsonPath: .status.plan.digest, priority: 1}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
       schema:
         openAPIV3Schema:
           type: object
-          description: The recovery of an etcd in pods. The operator assesses and plans, and carries out what a person approves.
+          description: >-
+            EtcdRecovery requests the recovery of an etcd cluster that runs in a StatefulSet. The operator assesses the
+            cluster, creates a plan, and runs the plan after a user approves it.
           required: [spec]
           properties:
             apiVersion: {type: string}
@@ -39,11 +41,13 @@ spec:
             metadata: {type: object}
             spec:
               type: object
-              description: What a person says. Until the approval, a change of anything but `approved` makes a new plan.
+              description: >-
+                The requested recovery. Until the plan is approved, changing any field except `approved` creates a new
+                plan.
               required: [cluster]
               x-kubernetes-validations:
                 - rule: self.cluster == oldSelf.cluster
-                  message: "spec.cluster cannot be changed: create another EtcdRecovery"
+                  message: "spec.cluster is immutable; create a new EtcdRecovery instead"
               properties:
                 cluster:
                   type: string
@@ -54,70 +58,78 @@ spec:
                 hold:
                   type: boolean
                   description: >-
-                    Before the look, keep new and failing pods of the StatefulSet behind a scheduling gate, so that none
-                    begins an empty cluster. Taken back, it releases the set, unless a pod waits there.
+                    Before the assessment, block the scheduling of new and failing pods of the StatefulSet with a
+                    scheduling gate, so that no pod bootstraps an empty cluster. Setting this back to false removes the
+                    gate, unless a pod is waiting at the gate.
                 approved:
                   type: string
-                  description: status.plan.digest, whole, and set after that plan was made.
+                  description: >-
+                    To approve the plan, set this field to the full value of status.plan.digest after the plan is
+                    created.
                   maxLength: 100
                 retry:
                   type: integer
                   format: int64
-                  description: Raise it to look and plan again, or to resume a recovery that has failed.
+                  description: >-
+                    Increase this number to repeat the assessment and create a new plan, or to resume a failed recovery.
                   minimum: 0
                 abort:
                   type: boolean
-                  description: Stop, and undo what was done. What was written since is moved aside with the new data.
+                  description: >-
+                    Stop the recovery and undo its steps. The recovered data is moved aside, including any writes made
+                    since the recovery.
                 way:
                   type: string
-                  description: One of status.options; unset, the recommended one.
+                  description: The recovery method, from status.options. Defaults to the recommended method.
                   maxLength: 32
                 member:
                   type: string
-                  description: The member to replace, or the survivor to rebuild from.
+                  description: The member to replace, or the surviving member to rebuild the cluster from.
                   maxLength: 253
                 volume:
                   type: array
-                  description: Released PersistentVolumes to give back to their members.
+                  description: Released PersistentVolumes to reattach to their members.
                   maxItems: 16
                   items: {type: string, minLength: 1, maxLength: 253}
                 snapshot:
                   type: string
-                  description: Restore this one instead of the newest proven one.
+                  description: The snapshot to restore. Defaults to the newest verified snapshot.
                   maxLength: 40
                 at:
                   type: string
-                  description: Restore the cluster as it was then, such as 2026-08-20T03:00:00Z.
+                  description: The point in time to restore the cluster to, such as 2026-08-20T03:00:00Z.
                   maxLength: 64
                 revision:
                   type: integer
                   format: int64
-                  description: Restore the cluster as it was at this revision of etcd.
+                  description: The etcd revision to restore the cluster to.
                   minimum: 0
                 lost:
                   type: array
-                  description: Members that cannot be seen, and whose data you know will not come back.
+                  description: Members that cannot be inspected and whose data you know is permanently lost.
                   maxItems: 16
                   items: {type: string, minLength: 1, maxLength: 253}
                 intact:
                   type: array
-                  description: Members that cannot be seen, and whose data you know is there.
+                  description: Members that cannot be inspected and whose data you know is intact.
                   maxItems: 16
                   items: {type: string, minLength: 1, maxLength: 253}
                 rollBack:
                   type: boolean
-                  description: Restore although the quorum is held, or would return with less, and give up what was written since.
-                foreignSnapshot: {type: boolean, description: The snapshot may come from another etcd cluster.}
-                otherMinor: {type: boolean, description: The snapshot may come from another minor version of etcd.}
-                noBump: {type: boolean, description: Keep the old revisions. Watchers will then miss events.}
+                  description: >-
+                    Restore even if the cluster has quorum, or would regain it with less data than it had. Discards all
+                    writes after the restore point.
+                foreignSnapshot: {type: boolean, description: Allow a snapshot from a different etcd cluster.}
+                otherMinor: {type: boolean, description: Allow a snapshot from a different minor version of etcd.}
+                noBump: {type: boolean, description: Skip the revision bump. Watch clients will miss events.}
                 trustUnsigned:
                   type: array
-                  description: Ids of snapshots that may be used although no trusted signer vouches for them.
+                  description: IDs of snapshots that can be used even though they have no trusted signature.
                   maxItems: 16
                   items: {type: string, minLength: 1, maxLength: 253}
             status:
               type: object
-              description: Written by the operator only.
+              description: The status of the recovery. Set by the operator.
               default:
                 phase: Pending
                 conditions:
@@ -133,22 +145,23 @@ spec:
                 phase:
                   type: string
                   enum: [Pending, Assessing, Blocked, AwaitingApproval, Running, Completed, Failed, Aborted, Refused]
-                nextStep: {type: string, description: 'What a person can do now, with its command.'}
+                nextStep: {type: string, description: 'The next action to take, including the command to run.'}
                 observedGeneration: {type: integer, format: int64}
                 observedSpec:
                   type: object
-                  description: What the spec said when this was answered; only what differs from it is acted on.
+                  description: >-
+                    The spec that the operator last processed. The operator acts only on fields that have changed since.
                   x-kubernetes-preserve-unknown-fields: true
-                claimedBy: {type: string, description: The operator process that carries it out.}
+                claimedBy: {type: string, description: The operator process that handles this request.}
                 startedAt: {type: string, format: date-time}
                 finishedAt: {type: string, format: date-time}
-                held: {type: boolean, description: The StatefulSet was held for spec.hold.}
+                held: {type: boolean, description: Whether pod scheduling was blocked because of spec.hold.}
                 assessment:
                   type: object
-                  description: What was seen before the plan was made.
+                  description: The state of the cluster before the plan was created.
                   properties:
                     at: {type: string, format: date-time}
-                    quorum: {type: string, description: 'held, may-return, lost-for-good or cannot-tell.'}
+                    quorum: {type: string, description: 'The quorum status: held, may-return, lost-for-good or cannot-tell.'}
                     reason: {type: string}
                     warnings: {type: array, items: {type: string}}
                     notes: {type: array, items: {type: string}}
@@ -163,7 +176,9 @@ spec:
                           evidence: {type: array, items: {type: string}}
                 options:
                   type: array
-                  description: The ways to recover, the recommended one first, and last those that are not possible.
+                  description: >-
+                    The recovery methods. The recommended method is listed first, and unavailable methods are listed
+                    last.
                   items:
                     type: object
                     properties:
@@ -172,14 +187,14 @@ spec:
                       recommended: {type: boolean}
                       loses: {type: string}
                       notPossible: {type: string}
-                      confirms: {type: array, items: {type: string}, description: What a person confirms by choosing it.}
+                      confirms: {type: array, items: {type: string}, description: The conditions that you confirm by choosing this method.}
                       byHand: {type: array, items: {type: string}}
-                      choose: {type: string, description: The command that makes its plan.}
+                      choose: {type: string, description: The command that creates a plan for this method.}
                 plan:
                   type: object
                   properties:
-                    digest: {type: string, description: What spec.approved is set to.}
-                    recoveryID: {type: string, description: 'Once it runs: etcd-dr recover status ID'}
+                    digest: {type: string, description: 'The digest of the plan. To approve the plan, copy it to spec.approved.'}
+                    recoveryID: {type: string, description: 'The ID of the recovery. After the recovery starts, run `etcd-dr recover status ID` for details.'}
                     madeAt: {type: string, format: date-time}
                     way: {type: string}
                     summary: {type: string}
@@ -187,7 +202,7 @@ spec:
                     effects: {type: array, items: {type: string}}
                     notes: {type: array, items: {type: string}}
                     byHand: {type: array, items: {type: string}}
-                progress: {type: string, description: 'Steps that are done, of all.'}
+                progress: {type: string, description: The number of completed steps out of the total.}
                 steps:
                   type: array
                   items:
@@ -195,22 +210,22 @@ spec:
                     properties:
                       title: {type: string}
                       node: {type: string}
-                      state: {type: string, description: 'to-do, open, done, failed or undone.'}
+                      state: {type: string, description: 'The state of the step: to-do, open, done, failed or undone.'}
                       seconds: {type: number}
                 report:
                   type: object
                   properties:
-                    seconds: {type: number, description: From the first step until etcd was verified.}
+                    seconds: {type: number, description: The time from the first step until etcd was verified.}
                     lost: {type: string}
                     verified: {type: string}
-                    stillOut: {type: array, items: {type: string}, description: Members that this recovery did not bring back.}
-                    setAside: {type: array, items: {type: string}, description: Where the old data lies.}
-                    afterwards: {type: array, items: {type: string}, description: What is left to do by hand.}
+                    stillOut: {type: array, items: {type: string}, description: Members that this recovery did not return to the cluster.}
+                    setAside: {type: array, items: {type: string}, description: The locations of the old data.}
+                    afterwards: {type: array, items: {type: string}, description: The remaining manual steps.}
                     warnings: {type: array, items: {type: string}}
                 error:
                   type: object
                   properties:
-                    code: {type: string, description: As in docs/reference/exit-statuses.md.}
+                    code: {type: string, description: The error code. See docs/reference/exit-statuses.md.}
                     message: {type: string}
                     nextStep: {type: string}
                 conditions:

@@ -23,7 +23,7 @@ spec:
         - {name: Phase, type: string, jsonPath: .status.phase}
         - {name: Revision, type: integer, jsonPath: .status.revision}
         - {name: Size, type: string, jsonPath: .status.size}
-        - {name: Proven, type: string, jsonPath: .status.proven}
+        - {name: Verified, type: string, jsonPath: .status.proven}
         - {name: Store, type: string, jsonPath: .status.store}
         - {name: Taken, type: date, jsonPath: .status.takenAt}
         - {name: Caution, type: string, jsonPath: .status.caution}
@@ -34,8 +34,9 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            A wish for a snapshot now, and what became of it; or, with the label etcd-dr.io/record, one snapshot of the
-            store as it was last read. Deleting either deletes nothing in the store.
+            EtcdSnapshot requests an on-demand snapshot and reports the result. With the label etcd-dr.io/record, it
+            instead represents a snapshot in the store, as of the last time the store was read. Deleting an EtcdSnapshot
+            does not delete anything from the store.
           required: [spec]
           properties:
             apiVersion: {type: string}
@@ -43,11 +44,11 @@ spec:
             metadata: {type: object}
             spec:
               type: object
-              description: What is asked for. It cannot be changed afterwards.
+              description: The requested snapshot. Immutable.
               required: [cluster]
               x-kubernetes-validations:
                 - rule: self == oldSelf
-                  message: "spec cannot be changed: create another EtcdSnapshot"
+                  message: "spec is immutable; create a new EtcdSnapshot instead"
               properties:
                 cluster:
                   type: string
@@ -57,21 +58,23 @@ spec:
                   pattern: '^[a-z0-9]([a-z0-9._-]*[a-z0-9])?$'
                 note:
                   type: string
-                  description: Why it is taken; kept in the snapshot's manifest as the label `note`.
+                  description: The reason for the snapshot. Stored in the snapshot's manifest as the label `note`.
                   maxLength: 200
                 pin:
                   type: boolean
-                  description: Keep it from retention until it is unpinned with `etcd-dr snapshot unpin`.
+                  description: >-
+                    Protect the snapshot from deletion by retention until you unpin it with `etcd-dr snapshot unpin`.
                   default: false
                 ttlSecondsAfterFinished:
                   type: integer
                   format: int64
-                  description: How long this object is kept once it is finished. The snapshot stays in the store.
+                  description: >-
+                    Seconds to keep this object after the request finishes. The snapshot remains in the store.
                   minimum: 0
                   maximum: 31536000
             status:
               type: object
-              description: Written by the operator only.
+              description: The status of the snapshot. Set by the operator.
               default:
                 phase: Pending
                 conditions:
@@ -88,20 +91,21 @@ spec:
                   type: string
                   enum: [Pending, Running, Completed, Failed, Refused]
                 observedGeneration: {type: integer, format: int64}
-                claimedBy: {type: string, description: The operator process that carries it out.}
+                claimedBy: {type: string, description: The operator process that handles this request.}
                 startedAt: {type: string, format: date-time}
                 finishedAt: {type: string, format: date-time}
-                snapshotID: {type: string, description: 'Its id in the store: etcd-dr snapshot show ID'}
+                snapshotID: {type: string, description: 'The ID of the snapshot in the store. For details, run `etcd-dr snapshot show ID`.'}
                 takenAt: {type: string, format: date-time}
-                revision: {type: integer, format: int64, description: 'etcd revision, read from the file.'}
-                sizeBytes: {type: integer, format: int64, description: The plain database.}
-                storedBytes: {type: integer, format: int64, description: What it takes in the store.}
-                size: {type: string, description: sizeBytes for people.}
+                revision: {type: integer, format: int64, description: The etcd revision of the snapshot file.}
+                sizeBytes: {type: integer, format: int64, description: The size of the uncompressed database.}
+                storedBytes: {type: integer, format: int64, description: The size of the snapshot in the store.}
+                size: {type: string, description: The size of the uncompressed database in human-readable form.}
                 store: {type: string}
                 pinned: {type: boolean}
                 proven:
                   type: string
-                  description: The highest level that is proven, or `no`, `damaged`, or `unsigned`.
+                  description: >-
+                    The highest verification level that the snapshot has passed, or `no`, `damaged` or `unsigned`.
                 caution:
                   type: string
                   description: >-
@@ -122,7 +126,7 @@ spec:
                 error:
                   type: object
                   properties:
-                    code: {type: string, description: As in docs/reference/exit-statuses.md.}
+                    code: {type: string, description: The error code. See docs/reference/exit-statuses.md.}
                     message: {type: string}
                     nextStep: {type: string}
                 conditions:

@@ -49,12 +49,12 @@ _VARIABLE = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})")
 
 
 class StoreSection(Section):
-    """Where snapshots are kept: exactly one of `s3` and `directory`."""
+    """A store for snapshots. Specify exactly one of `s3` and `directory`."""
 
     name: str = Field(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$")
-    """What clusters call it."""
+    """Name by which clusters refer to the store."""
     prefix: Prefix = ""
-    """Everything of etcd-dr lies below this prefix."""
+    """Prefix for all objects that etcd-dr writes."""
     s3: S3Section | None = None
     directory: DirectorySection | None = None
 

@@ -16,12 +16,13 @@ from etcd_dr.config.fields import FilePath, KindSection
 
 
 class DirectorySection(KindSection):
-    """A directory, for one machine or a mounted share. It must exist: a mount that is missing is no empty store."""
+    """A local directory or a mounted share. The directory must exist, so that a missing mount is not mistaken for an
+    empty store."""
 
     url_example: ClassVar[str] = "file:///dir"
 
     path: FilePath
-    """The directory itself; owner-only permissions are enough."""
+    """Path of the directory. Only its owner needs access."""
 
     @classmethod
     def parse_url(cls, text: str) -> dict[str, object]:

@@ -32,61 +32,61 @@ _BUCKET = re.compile(r"(?:[\w-]*:)?[A-Za-z0-9._-]+|arn:(?![\w-]+:s3:::)[\w.:/-]+
 
 
 class S3Section(KindSection):
-    """An S3-compatible bucket. Without any of the credential fields boto3's usual chain is asked: environment, shared
-    files, web identity, instance role."""
+    """An S3-compatible bucket. If no credentials are configured, the default boto3 credential chain is used
+    (environment, shared files, web identity, instance role)."""
 
     url_example: ClassVar[str] = "s3://bucket/prefix"
 
     bucket: str = Field(min_length=3, max_length=255)
-    """Name of the bucket; it must exist. Of another tenant of Ceph: TENANT:BUCKET."""
+    """Name of an existing bucket. For a bucket of another Ceph tenant, use TENANT:BUCKET."""
     region: str | None = None
-    """Unset: AWS_REGION, then AWS_DEFAULT_REGION, then the profile's."""
+    """Region of the bucket. Defaults to AWS_REGION, then AWS_DEFAULT_REGION, then the profile's region."""
     endpoint: str | None = None
-    """URL of the server; unset: AWS."""
+    """URL of the S3 server. Defaults to AWS."""
     path_style: bool | None = None
-    """Put the bucket into the path instead of the host; unset: on for an explicit endpoint."""
+    """Use path-style addressing. Enabled by default if `endpoint` is set."""
     ca_file: FilePath | None = None
     """CA bundle for the endpoint's certificate."""
     profile: str | None = None
-    """Profile of the shared AWS files, or of `credentials_file`."""
+    """Profile in the shared AWS files or in `credentials_file`."""
     credentials_file: FilePath | None = None
-    """File in the AWS shared-credentials format, or with KEY=value lines; read again when it changes."""
+    """File in the AWS shared credentials format, or with KEY=value lines. Reloaded when it changes."""
     access_key_file: FilePath | None = None
-    """File with the access key id alone, as a mounted Secret has it; read again when it changes."""
+    """File that contains only the access key ID, such as a mounted Secret. Reloaded when it changes."""
     secret_key_file: FilePath | None = None
-    """File with the secret key alone."""
+    """File that contains only the secret access key."""
     session_token_file: FilePath | None = None
-    """File with the session token alone, for temporary credentials."""
+    """File that contains only the session token, for temporary credentials."""
     storage_class: str | None = None
-    """Such as STANDARD_IA; unset: the bucket's own."""
+    """Storage class, such as STANDARD_IA. Defaults to the bucket's storage class."""
     sse: Literal["AES256", "aws:kms", "customer"] | None = None
-    """Encryption at rest by the store, beside our own."""
+    """Server-side encryption, in addition to etcd-dr's own encryption."""
     sse_kms_key_id: str | None = None
-    """Key for `aws:kms`; unset: the bucket's own."""
+    """KMS key for `aws:kms`. Defaults to the bucket's key."""
     sse_customer_key_file: FilePath | None = None
-    """File with the 32 raw bytes, or their base64, for `customer`. Without it nothing can be read back."""
+    """File with the 32-byte key for `customer`, raw or base64-encoded. Objects cannot be read without this key."""
     object_lock_mode: Literal["GOVERNANCE", "COMPLIANCE"] | None = None
-    """Lock every object that is written, so that it cannot be deleted before its time."""
+    """Object Lock mode for every object, which prevents deletion until the retention period ends."""
     object_lock_for: Duration | None = None
-    """How long; whole days."""
+    """Object Lock retention period, in whole days."""
     object_lock_legal_hold: bool = False
-    """Put a legal hold on every object: it stays until the hold is lifted."""
+    """Place a legal hold on every object, which prevents deletion until the hold is removed."""
     tags: dict[str, Text] = Field(default_factory=dict, max_length=10)
-    """Object tags, for lifecycle and cost rules of the bucket."""
+    """Object tags, for the bucket's lifecycle rules and cost allocation."""
     checksums: Literal["crc32c", "md5", "none"] = "crc32c"
-    """Checksum sent with every object and part; the others are for servers that do not know CRC32C."""
+    """Checksum to send with every object and part. Use `md5` or `none` if the server does not support CRC32C."""
     part_size_bytes: int = Field(default=8 * _MIB, ge=5 * _MIB, le=1 << 30)
-    """Size of an upload's parts; a bucket takes 10 000 of them, so this also bounds the size of an object."""
+    """Part size for multipart uploads. An upload has at most 10,000 parts, so this also limits the object size."""
     upload_threads: int = Field(default=3, ge=1, le=16)
-    """Parts under way at once; an upload holds one more than this in memory."""
+    """Number of parts to upload concurrently. An upload keeps one additional part in memory."""
     connect_timeout: PositiveDuration = timedelta(seconds=5)
-    """Longest wait for a connection."""
+    """Timeout for establishing a connection."""
     read_timeout: PositiveDuration = timedelta(seconds=30)
-    """Longest silence of the server while the bytes of a snapshot travel."""
+    """Maximum time without a response from the server during a snapshot transfer."""
     call_timeout: PositiveDuration = timedelta(seconds=30)
-    """Longest time of any other request (listing, small objects, deleting), all its tries together."""
+    """Timeout for any other request (listings, small objects and deletions), including retries."""
     attempts: int = Field(default=5, ge=1, le=20)
-    """Tries of one request, the first one included."""
+    """Maximum number of attempts for a request, including the first."""
 
     @field_validator("bucket", "endpoint", "region", mode="before")
     @classmethod
