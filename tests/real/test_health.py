@@ -18,6 +18,7 @@ from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.health.quorum import QuorumVerdict
 from etcd_dr.domain.health.report import HealthReport, MemberRole, Severity
+from etcd_dr.hints import hint_commands
 from etcd_dr.paste import Paste
 from etcd_dr.workflows.health.check_health import HealthWatch
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
@@ -117,7 +118,7 @@ def test_full_database_raises_its_alarm_and_the_pasted_commands_make_room_that_l
             pass
         full = until(watch(cluster).round, lambda r: serious(r) >= {"alarm.nospace", "db.near_quota"})
         alarm, options = full.by_code("alarm.nospace")[0], f"--cacert={tls.ca} --cert={tls.certificate} --key={tls.key}"
-        pasted = Paste(etcdctl=options).completed(alarm.next_step).partition("In this order: ")[2].split("; ")
+        pasted = hint_commands(Paste(etcdctl=options).completed(alarm.next_step))
 
         environment = {"PATH": f"{stock_tools.binaries.etcdctl.parent}:/usr/bin:/bin", "ETCDCTL_API": "3"}
         for command in pasted[1:]:

@@ -55,7 +55,7 @@ def test_reservations_are_told_with_commands_that_lead_here(cli: CommandLine) ->
     done, document = (cli(*words, *more, environment={"ETCD_DR_STORE": cli.store}) for more in ((), ("-o", "json")))
 
     assert done.status == 1
-    assert "recoverable now: yes, but" in done.out
+    assert "recoverable now: yes, with warnings" in done.out
     assert "etcd-dr drill run --cluster prod" in done.out
     assert list(differences(examples()["readiness"], document.document)) == []
 
@@ -93,8 +93,8 @@ def test_exit_status_of_objectives_is_that_of_the_worse_one(cli: CommandLine) ->
 def test_objectives_are_told_with_the_figures_behind_them(cli: CommandLine) -> None:
     out, document = cli("objectives").out, cli("objectives", "-o", "json").document
 
-    assert "RPO met" in out or "RPO at-risk" in out
-    assert all(said in out for said in ("RTO unknown", "2 h", "which is more than the objective", "etcd-dr drill run"))
+    assert out.startswith(("RPO met", "RPO at risk"))
+    assert all(said in out for said in ("RTO unknown", "2 h", "which exceeds the objective", "etcd-dr drill run"))
     assert list(differences(examples()["objectives"], document)) == []
 
 

@@ -125,7 +125,7 @@ def test_survivor_tells_why_each_other_is_silent_and_of_an_alarm_whose_list_hang
 
     [lost], [alarm] = report.by_code("quorum.lost"), report.by_code("alarm.nospace")
     assert lost.evidence["silent_voters"] == "m1, m2"
-    assert lost.next_step.startswith("Bring back")
+    assert lost.next_step.startswith("Bring the voting members back online")
     why = {f.member: f.evidence["error_code"] for f in report.by_code("member.unreachable")}
     assert why == {"m1": "etcd.unreachable", "m2": "etcd.timeout"}
     assert (alarm.member, alarm.evidence["told_by"]) == ("m3", "https://m3.example:2379")

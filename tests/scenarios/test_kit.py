@@ -27,6 +27,7 @@ from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, needed_keys
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, TopologyMember
 from etcd_dr.errors import EtcdDrError, NodeUnreachable, StoreMisconfigured, StoreUnreachable, ToolFailed, UsageError
+from etcd_dr.hints import hint_commands
 from etcd_dr.ports.machine import StartedProgram
 from etcd_dr.workflows.nodes.access import check_node_access
 from etcd_dr.workflows.readiness.kit import KitPorts, check_files, check_kit, make_kit
@@ -208,7 +209,7 @@ def test_check_names_keys_and_commands(world: KitWorld) -> None:
     upcoming = bend(world, "take; hold age1alice upcoming=age1bob").check()
     found = bend(world, "rotate age1bob; leave_lock; edit_facts archive=None").check()
 
-    assert "age1bob, which is not at hand" in upcoming["all snapshots"].detail
+    assert "age1bob, which is not available" in upcoming["all snapshots"].detail
     assert "age1alice" in found["all snapshots"].detail
     assert "etcd-dr recover status r1" in found["other recoveries"].next_step
     assert "--archive FILE" in found["archive"].next_step
@@ -259,7 +260,7 @@ PAGES = {
     "for k3s too": ({"platform": "k3s"}, ["--mark-compacted", "k3s server --cluster-reset"], ["--initial-cluster"]),
     "programs that a key needs": (
         {"recipients": PLUGINS},
-        ["- `age` 1.3 or newer and `age-plugin-yubikey`, on PATH"],
+        ["- `age` 1.3 or later and `age-plugin-yubikey` on PATH"],
         [],
     ),
     "the key of the next snapshots": ({"next_recipients": ("age1carol",)}, ["`age1carol`"], []),
@@ -285,9 +286,35 @@ def test_page_begins_with_the_archive_and_leads_to_older_keys_and_to_a_moment(wo
     page, later_page = ((kit / "RECOVER.md").read_text() for kit in (world.kit, later))
     assert page.index("tar -xf etcd-dr-0.1.0-linux-amd64.tar.gz -C /opt") < page.index("etcd-dr kit check . --identity")
     assert "github.com/etcd-io/etcd/releases" not in page
-    for said in ("For 1 of 1 snapshots", "the key of `age1alice` instead", "recover run --at", "python3 moment.py"):
+    for said in (
+        "The private key for `age1alice`, to decrypt 1 of 1 snapshot ",
+        "recover run --at",
+        "python3 moment.py",
+    ):
         assert said in later_page
     assert "moment.py" in (later / "SHA256SUMS").read_text()
+
+
+def test_page_puts_the_commands_of_each_k3s_step_in_a_code_block(world: KitWorld) -> None:
+    server = Server(K3S)
+
+    page = recovery_page(replace(world.facts, server=server))
+
+    blocks = "".join(page.split("```")[1::2])
+    commands = [command for step in server.restore_steps() for command in hint_commands(step)]
+    assert commands
+    assert [command for command in commands if f"\n   {command}\n" not in blocks] == []
+
+
+def test_kit_whose_page_has_the_wording_of_an_earlier_release_passes(world: KitWorld) -> None:
+    page, sums = world.kit / "RECOVER.md", world.kit / "SHA256SUMS"
+    old_page = b"# Recovering etcd of prod\n\n## 1. What you need\n"
+    digests = (hashlib.sha256(body).hexdigest() for body in (page.read_bytes(), old_page))
+    sums.write_text(sums.read_text().replace(*digests))
+    page.write_bytes(old_page)
+
+    assert worst([*check_files(world.kit, ())]) is PASSED
+    assert world.check()["members"].result is PASSED
 
 
 def test_worst_answer_decides_and_what_was_left_out_decides_nothing() -> None:

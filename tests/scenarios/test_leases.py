@@ -90,7 +90,7 @@ def test_failure_of_a_round_is_told_once(orders: str, led: list[str], error: typ
     alone = world_after(f"{orders}; pass_seconds 30")["a"]
 
     assert (alone.led, alone.said("leases.unanswered", "error_code")) == (led, [error.code])
-    lapsed = {"its lease could not be renewed in time"} if error is ApiUnreachable else set()
+    lapsed = {"the lease could not be renewed in time"} if error is ApiUnreachable else set()
     assert set(alone.said("leadership.ended", "reason")) == lapsed
 
 
@@ -108,7 +108,7 @@ def test_lease_that_was_deleted_begins_anew_in_the_same_round() -> None:
 
     [ended] = alone.events.of("leadership.ended")
     assert alone.led == TEN
-    assert (ended.fields["cluster"], ended.fields["reason"]) == ("c3", "its lease was taken away")
+    assert (ended.fields["cluster"], ended.fields["reason"]) == ("c3", "the lease was lost")
 
 
 def test_wish_that_comes_between_costs_the_hand_over_nothing() -> None:
@@ -156,7 +156,10 @@ def test_thread_leads_soon_after_its_start_and_ends(is_clean: bool, holder: str)
     leadership.look = lambda _: looked.set()
     leadership.start()
     assert looked.wait(timeout=60)
-    assert leadership_lines(leadership) == ("leases: 1 of 1 clusters are led here", "prod: led here, term 1")
+    assert leadership_lines(leadership) == (
+        "leases: this replica leads 1 of 1 cluster",
+        "prod: this replica is the leader (term 1)",
+    )
 
     leadership.stop(is_clean=is_clean)
 

@@ -45,7 +45,7 @@ NAMED = {
     ),
     "what is no kind keeps its prefix": (
         "/registry/pods/shop/a /registry/masterleases/a /registry/health compact_rev_key",
-        {("pods", "shop"), ("/registry/masterleases/", ""), ("/registry/ (the rest)", ""), ("(the rest)", "")},
+        {("pods", "shop"), ("/registry/masterleases/", ""), ("/registry/ (other)", ""), ("(other)", "")},
     ),
     "clusters that share an etcd are told apart": (
         "/registry/pods/shop/a /k/a/pods/shop/a /k/a/namespaces/shop /k/a/ranges/ips",

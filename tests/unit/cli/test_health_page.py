@@ -7,11 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.cli.health import change_line, clipped, report_page
+from etcd_dr.cli.health import change_line, clipped, finding_block, report_page
 from etcd_dr.cli.output import Screen, rendered
 from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.health.quorum import Quorum, QuorumVerdict
 from etcd_dr.domain.health.report import Finding, HealthReport, MemberHealth, MemberRole, Severity, for_people
+from etcd_dr.hints import ShellCommand, hint
+from fakes.health_round import judged
 from scenarios.command_line import CommandLine, Stream
 
 ESCAPES = "m2\x1b[2J"
@@ -42,11 +44,42 @@ def test_verdict_comes_first_then_members_then_what_to_do() -> None:
     """Whoever reads one line reads the verdict; evidence comes before advice."""
     text = "\n".join(page())
 
-    assert page()[0].startswith("CRITICAL prod: quorum cannot-tell")
-    order = ["MEMBER", "what would tell: Look at the nodes.", "member.unreachable: endpoint", "next: Look at it"]
+    assert page()[0].startswith("CRITICAL prod: quorum status is unknown")
+    order = ["MEMBER", "code: member.unreachable (endpoint=", "next: Look at it"]
     assert [text.index(words) for words in order] == sorted(text.index(words) for words in order)
-    assert "unknown" not in text.replace("unknown to", "")
+    assert "unknown=" not in text
     assert "silent_voters" not in text
+
+
+def test_hint_for_an_unknown_quorum_is_printed_once() -> None:
+    text = rendered(Screen(Stream(), columns=80), report_page(judged("silence all")))
+
+    assert text.count("etcdctl endpoint status --cluster -w table") == 1
+
+
+def test_data_loss_is_the_headline_and_the_first_finding() -> None:
+    report = judged("status all revision=1; alarm NOSPACE m1; snapshot 0.04 revision=900")
+
+    text = rendered(Screen(Stream(), columns=80), report_page(report))
+
+    assert text.startswith("CRITICAL prod: data loss: ")
+    assert text.index("code: data.older_than_snapshot") < text.index("code: alarm.nospace")
+
+
+def test_finding_aligns_its_hint_after_the_label_and_does_not_wrap_commands() -> None:
+    command = ShellCommand("journalctl --unit etcd --since -15min --no-pager")
+    next_step = hint("Check whether etcd is running and why it stopped:", command)
+    finding = Finding(
+        "member.unreachable", Severity.WARNING, "etcd is down", next_step, "m2", {"http": "no", "port": 2}
+    )
+
+    assert rendered(Screen(Stream(), columns=46), finding_block(finding)).splitlines() == [
+        "WARNING  m2: etcd is down",
+        "  code: member.unreachable (http=no; port=2)",
+        "  next: Check whether etcd is running and why",
+        "        it stopped:",
+        "          journalctl --unit etcd --since -15min --no-pager",
+    ]
 
 
 def test_what_is_the_same_of_several_members_is_said_once() -> None:
@@ -55,19 +88,22 @@ def test_what_is_the_same_of_several_members_is_said_once() -> None:
         return Finding("member.unreachable", Severity.WARNING, "refused", next_step, member=member, evidence=evidence)
 
     hosts = {"m1": "10.0.0.1", "m2": "10.0.0.2"}
-    alike = [silent(name, host, f"On {host}: see its log. From here: etcd-dr doctor") for name, host in hosts.items()]
+    alike = [silent(name, host, f"Check the log on {host}.") for name, host in hosts.items()]
 
     [told] = for_people(alike)
 
-    assert (told.member, told.next_step) == ("m1, m2", "On 10.0.0.1, 10.0.0.2: see its log. From here: etcd-dr doctor")
+    assert (told.member, told.next_step) == (
+        "m1, m2",
+        "Check the log on HOST.\nReplace HOST with each of these hosts: 10.0.0.1, 10.0.0.2.",
+    )
     assert told.evidence["endpoint"] == "https://10.0.0.1:2379, https://10.0.0.2:2379"
 
 
 def test_connection_error_that_differs_only_in_the_host_is_reported_once():
     def finding(member, host, cause):
         evidence = {"endpoint": f"https://{host}:2379", "error_code": "etcd.tls"}
-        hint = f"Run: openssl s_client -connect {host}:2379"
-        return Finding("member.tls", Severity.WARNING, f"{host}: {cause}", hint, member=member, evidence=evidence)
+        step = f"Run: openssl s_client -connect {host}:2379"
+        return Finding("member.tls", Severity.WARNING, f"{host}: {cause}", step, member=member, evidence=evidence)
 
     expired = finding("m3", "10.0.0.3", "expired")
 
@@ -76,7 +112,10 @@ def test_connection_error_that_differs_only_in_the_host_is_reported_once():
     )
 
     assert shared.member == "m1, m2"
-    assert shared.next_step == "Run: openssl s_client -connect HOST:2379\nReplace HOST with each of: 10.0.0.1, 10.0.0.2"
+    assert (
+        shared.next_step
+        == "Run: openssl s_client -connect HOST:2379\nReplace HOST with each of these hosts: 10.0.0.1, 10.0.0.2."
+    )
     assert other == expired
 
 

@@ -279,7 +279,7 @@ def _needed(facts: KitFacts) -> Iterator[str]:
         newest = f"{each.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
         keys = " or ".join(f"`{_code(recipient)}`" for recipient in each.recipients)
         yield (
-            f"- The private key for {keys}, to decrypt {each.snapshot_count} of the {count(each.total, 'snapshot')} "
+            f"- The private key for {keys}, to decrypt {each.snapshot_count} of {count(each.total, 'snapshot')} "
             f"(most recent: {newest})."
         )
     if facts.next_recipients:

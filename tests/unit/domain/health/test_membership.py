@@ -80,9 +80,9 @@ def test_database_alone_tells_the_members_as_raft_counts_them() -> None:
 @pytest.mark.parametrize(
     ("version", "in_order"),
     [
-        ("3.5.16", ("3.5.26", "while all run 3.5", "member remove")),
-        ("3.6.8", ("Do not remove them yet", "--snapshot-count=1", "Only when all", "etcdctl member remove")),
-        ("3.7.4", ("While the quorum is held", "member remove", "upgrade back --to 3.6")),
+        ("3.5.16", ("3.5.26", "while all members run 3.5", "member remove")),
+        ("3.6.8", ("Do not remove these members yet", "--snapshot-count=1", "Only after all", "etcdctl member remove")),
+        ("3.7.4", ("If the cluster has quorum", "member remove", "upgrade back --to 3.6")),
     ],
 )
 def test_advice_on_removed_members_never_costs_a_member(version: str, in_order: tuple[str, ...]) -> None:

@@ -93,8 +93,12 @@ CALLED_VOTER = "of 4; metrics m4 is_learner=True"
 """m4 is a learner whose address was changed: the member list calls it a voter."""
 
 SITUATIONS = {
-    "nobody answers: it may be our network": ("silence all code=etcd.timeout", OPEN, {"reason": "no member answers"}),
-    "who refuses us is not silent": ("silence all code=etcd.denied", OPEN, {"reason": "3 members run and refuse us"}),
+    "nobody answers: it may be our network": ("silence all code=etcd.timeout", OPEN, {"reason": "no member responded"}),
+    "who refuses us is not silent": (
+        "silence all code=etcd.denied",
+        OPEN,
+        {"reason": "3 members are running but reject the connection"},
+    ),
     "a survivor that hears from quorum is believed": ("silence m2 m3", HELD, PARTIAL),
     "all answer us, but not one another": ("lose_quorum", LOST, {}),
     "just enough name a dead leader": (f"silence m1; {LATE}", LOST, {"answering": 2, "needed": 2}),
@@ -138,13 +142,17 @@ def test_verdict(orders: str, verdict: QuorumVerdict, fields: dict[str, object])
 
 
 REASONS = {
-    "a voter that does not trust us takes part": ("silence m3 code=etcd.tls", HELD, "refuses us"),
-    "so does one that lets us not in": ("silence m3 code=etcd.denied", HELD, "refuses us"),
+    "a voter that does not trust us takes part": (
+        "silence m3 code=etcd.tls",
+        HELD,
+        "1 is running but rejects the connection",
+    ),
+    "so does one that lets us not in": ("silence m3 code=etcd.denied", HELD, "1 is running but rejects the connection"),
     "one that hangs does not": ("silence m3 code=etcd.timeout", JUST_HELD, "2 of 3"),
     "two that refuse us may serve everybody else": (
         "lose_quorum; silence m2 m3 code=etcd.denied",
         OPEN,
-        "2 run and refuse us",
+        "2 are running but reject the connection",
     ),
     "nobody answers": ("silence all", OPEN, "crictl"),
 }
@@ -174,7 +182,7 @@ def test_learner_that_is_called_a_voter_brings_no_quorum_back() -> None:
     quorum = verdict_on(f"{CALLED_VOTER}; lose_quorum m2 m3")
 
     assert (quorum.verdict, quorum.voters, quorum.needed, quorum.answering) == (LOST, 3, 2, 1)
-    assert "m4 never votes" in quorum.reason
+    assert "m4 is listed as a voting member but never votes" in quorum.reason
 
 
 def test_worse_of_two_readings_counts_for_the_tolerance() -> None:
@@ -193,4 +201,4 @@ def test_promoted_member_that_is_listed_as_a_learner_votes() -> None:
     quorum = verdict_on("of 3 learners=1; silence m4", MisrecordedMember(member_id("m4"), "m4", Misrecorded.VOTER))
 
     assert (quorum.voters, quorum.needed, quorum.tolerance) == (4, 3, 0)
-    assert "m4 votes" in quorum.reason
+    assert "m4 is listed as a learner but votes" in quorum.reason

@@ -42,15 +42,40 @@ def test_findings_come_worst_first_and_what_is_broken_before_what_is_unknown() -
 def test_summary_is_one_line_with_verdict_and_worst_findings() -> None:
     summary = judged("of 9; silence m2 m3 m4 m5").summary
 
-    assert summary.startswith("WARNING prod: quorum held-without-tolerance (5 of 9 voters take part, 5 are needed); m2")
-    assert summary.endswith("; m2, m3, m4, m5: does not answer: no answer")
+    assert summary.startswith(
+        "WARNING prod: has quorum but no fault tolerance (5 of 9 voting members are active, 5 required); m2"
+    )
+    assert summary.endswith("; m2, m3, m4, m5: etcd is not responding: no answer")
     assert "\n" not in summary
 
 
 def test_summary_counts_the_findings_that_it_omits():
     findings = tuple(Finding(f"test.{number}", Severity.WARNING, f"problem {number}", "") for number in range(4))
 
-    assert replace(judged(""), findings=findings).summary.endswith("problem 2; and 1 more")
+    assert replace(judged(""), findings=findings).summary.endswith("problem 2; 1 more finding")
+
+
+def test_summary_of_a_wiped_cluster_states_the_data_loss_instead_of_the_quorum() -> None:
+    report = judged("status all revision=1; snapshot 0.04 revision=900")
+    [finding] = report.findings
+
+    assert report.quorum.verdict == "held"
+    assert report.summary == (
+        "CRITICAL prod: data loss: the cluster (revision 1) is missing data that is in snapshot "
+        f"{finding.evidence['snapshot_id']} (revision 900)"
+    )
+
+
+def test_summary_puts_data_loss_before_a_quorum_problem_and_other_critical_findings() -> None:
+    report = judged("status all revision=1; alarm NOSPACE m1; silence m3; snapshot 0.04 revision=900")
+
+    places = [report.summary.index(text) for text in ("data loss", "no fault tolerance", "NOSPACE", "m3: ")]
+    assert report.findings[0].code == "alarm.nospace"
+    assert places == sorted(places)
+
+
+def test_summary_starts_with_a_mass_deletion() -> None:
+    assert judged("lose_keys 1000 100").summary.startswith("CRITICAL prod: mass deletion: 90% of all keys were deleted")
 
 
 def test_log_fields_are_plain_and_name_the_findings() -> None:

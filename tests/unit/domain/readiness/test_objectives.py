@@ -144,7 +144,7 @@ def test_loss_and_objective_are_told_as_different_numbers() -> None:
     standing = judge_rpo(catalogue_of(snapshot(at("03:00"))), timedelta(seconds=50), now=at("03:01"))
     told = {9.96: "10.0 s", 59.7: "1 min", 72: "1 min 12 s", 599.6: "10 min", 3700: "1 h 2 min"}
 
-    assert standing.reason.startswith("1 min of writes would be lost; the objective is 50 s")
-    assert exceeding_duration(timedelta(minutes=60, seconds=9), HOUR) == "a little more than 1 h"
+    assert standing.reason.startswith("1 min of writes would be lost (RPO: 50 s)")
+    assert exceeding_duration(timedelta(minutes=60, seconds=9), HOUR) == "slightly more than 1 h"
     assert exceeding_duration(HOUR, HOUR) == "1 h"
     assert {seconds: long_duration(timedelta(seconds=seconds)) for seconds in told} == told

@@ -78,23 +78,34 @@ DRILL = drilled(DAILY[9], seconds=60).proofs[-1].but(at=moment("2026-11-20"))
 UNSIGNED_ONES = report(catalogue=Catalogue("prod", (), unsigned=tuple(replace(s, vouching=UNSIGNED) for s in DAILY)))
 VANISHED = replace(catalogue_of(*REST), vanished=(VanishedSnapshot(str(LOST.id), "newest.json"),))
 IMPORTED = [Snapshot(each.manifest.but(finished_at=moment("2026-12-03")), each.proofs) for each in DAILY[1:]]
-UNDRILLED = "Backups were taken and proven, and none was restored in a drill"
+UNDRILLED = "Backups were taken and verified, but none was restored in a drill"
 DOUBTED = {"gaps": 0, "taken": 25, "unsigned": 5, "unknown": 1}
 REPORTS = {
     "a plain yes needs backups, proofs, a drill and no gap": (
         report(*DAILY, drills=((str(DAILY[9].id), DRILL),)),
         {"answer": Answer.YES}
-        | {"summary": "Backups were taken, proven and restored: 30 taken, 30 proven, 1 of 1 drill passed; no gap."},
+        | {
+            "summary": (
+                "Backups were taken, verified and restored: 30 taken, 30 verified, 1 of 1 drill passed. No gaps in "
+                "coverage were found."
+            )
+        },
     ),
-    "no drill stands in the sentence": (report(*DAILY), {"summary": f"{UNDRILLED}: 30 taken, 30 proven; no gap."}),
-    "so does a gap": (report(*HOLED), {"summary": f"{UNDRILLED}: 25 taken, 25 proven; one gap, 4 d 23 h long."}),
+    "no drill stands in the sentence": (
+        report(*DAILY),
+        {"summary": f"{UNDRILLED}: 30 taken, 30 verified. No gaps in coverage were found."},
+    ),
+    "so does a gap": (
+        report(*HOLED),
+        {"summary": f"{UNDRILLED}: 25 taken, 25 verified. There was one gap in coverage, lasting 4 d 23 h."},
+    ),
     "a month without a backup": (report(DAILY[0]), {"answer": Answer.NO}),
     "whatever retention removes": (report(DAILY[0], keep_last=1), {"answer": Answer.NO}),
     "a cluster that is younger than the month": (report(since="2026-12-01"), {"answer": Answer.UNKNOWN}),
     "what nobody vouches for is no evidence and makes no gap": (
         UNSIGNED_ONES,
         {"answer": Answer.UNKNOWN, "taken": 0, "unsigned": 30, "gaps": 0}
-        | {"summary": "There is no evidence of backups: no trusted signer signed the 30 that are there."},
+        | {"summary": "There is no evidence of backups, because the 30 backups found have no trusted signature."},
     ),
     "a removed one counts by a line that somebody vouches for": (
         report(*HOLED, removed=lines()),
@@ -105,18 +116,18 @@ REPORTS = {
     "one that vanished is named once and is no gap": (
         report(catalogue=VANISHED, removed=(line_of(LOST, UNSIGNED),)),
         {"answer": Answer.YES_BUT, "unsigned": 0, "gaps": 0}
-        | {"vanished": (OddSnapshot(str(LOST.id), "named by newest.json"),)},
+        | {"vanished": (OddSnapshot(str(LOST.id), "referenced by newest.json"),)},
     ),
     "signed backups need no remark": (report(*map(signed, DAILY)), {"remarks": 0}),
     "a month that is not over is told up to now": (
         report(*map(signed, DAILY[:10]), now="2026-11-09 12:00"),
         {"until": moment("2026-11-09 12:00"), "gaps": 0, "taken": 9}
-        | {"remarks": ("The month is not over: this report ends on 2026-11-09 12:00.",)},
+        | {"remarks": ("The month is not over. This report covers the period up to 2026-11-09 12:00.",)},
     ),
     "backups that were imported later tell of no gaps": (
         report(*IMPORTED, since="2026-12-03"),
         {"answer": Answer.YES_BUT, "taken": 30, "history": None}
-        | {"summary": f"{UNDRILLED}: 30 taken, 30 proven; whether there were gaps is not known."},
+        | {"summary": f"{UNDRILLED}: 30 taken, 30 verified. It is unknown whether there were gaps in coverage."},
     ),
 }
 
@@ -135,7 +146,7 @@ def test_signatures_that_are_missing_or_that_nobody_checked_are_a_remark() -> No
     [remark] = report(*DAILY)().remarks
 
     assert "were not checked" in remark
-    assert "30 backups of this month have no signature of a trusted signer" in " ".join(UNSIGNED_ONES().remarks)
+    assert "30 backups from this month have no trusted signature" in " ".join(UNSIGNED_ONES().remarks)
 
 
 def test_changes_that_were_recorded_count_when_neither_log_nor_snapshots_are_kept() -> None:
@@ -203,9 +214,9 @@ def test_month_is_read_as_people_write_it() -> None:
 
 @pytest.mark.parametrize("text", ["2027-01", "13/2026", "ju 2026", "ma", ""])
 def test_what_is_no_month_that_was_is_refused_with_one_that_is(text: str) -> None:
-    to_come = "January 2027 has not begun yet; the last month that is over is 2026-11"
+    to_come = "January 2027 has not started yet; the last complete month is 2026-11"
 
-    with pytest.raises(ValueError, match=to_come if text == "2027-01" else "write it as 2026-11"):
+    with pytest.raises(ValueError, match=to_come if text == "2027-01" else "use the format YYYY-MM, such as 2026-11"):
         Month.parse(text, now=NOW, time_zone="UTC")
 
 

@@ -229,7 +229,7 @@ def test_notes_change_nothing(known: ReadinessFacts, notes: str) -> None:
 
 
 WORDS = {
-    "since when the store is silent": (facts(store_failure=REFUSED), "summary", "since 2026-08-20 03:29:30 UTC"),
+    "since when the store is silent": (facts(store_failure=REFUSED), "summary", "last read 2026-08-20 03:29:30 UTC"),
     "what to pin": (facts(FULL, BARE, tripwire=TRIPWIRE), "next_step", f"etcd-dr snapshot pin {FULL.id}"),
     "what is pinned": (facts(TRIPPED, sound()), "summary", str(TRIPPED.id)),
     "which companion is missing": (NO_SA_KEY, "summary", SA_KEY),
@@ -254,7 +254,7 @@ def test_summary_is_the_weightiest_reason_and_what_was_read_last_is_told() -> No
     silent = judge_readiness(facts(*DAMAGED, failures=1, store_failure=REFUSED))
 
     assert judge_readiness(facts()).summary == "yes"
-    assert silent.summary.startswith("unknown: the store has not been read")
+    assert silent.summary.startswith("unknown: cannot read the store")
     assert silent.source == DAMAGED[0]
 
 

@@ -121,9 +121,7 @@ def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
             add,
         )
     elif quorum.agreeing == quorum.voters:
-        next_step = hint(
-            "Take a snapshot now:", ShellCommand("etcd-dr snapshot save"), "Then add a voting member.", add
-        )
+        next_step = hint("Take a snapshot now:", ShellCommand("etcd-dr snapshot save"), "Then add another member.", add)
     severity = Severity.INFO if quorum.voters == 1 else None
     yield Found(summary, next_step, evidence=_counts(quorum), severity=severity)
 

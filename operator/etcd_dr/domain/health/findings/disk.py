@@ -127,7 +127,7 @@ f"alarm from returning, delete data that you do not need, or {raise_quota}.")),
 "after that. If etcd's certificates are also configured, `etcd-dr recover plan` covers all of these "
 "steps.")),
         (silent, f"Defragment each unreachable member ({silent}) as soon as it responds."),
-        (not alive, f"If the alarm returns, the live data is too large. Delete some data, or {raise_quota}."),
+        (not alive, f"If the alarm returns, the data itself is too large. Delete some data, or {raise_quota}."),
     )  # fmt: skip
     said = [sentence for holds, sentence in sentences if holds]
     defragment = [commands.defragment(endpoint.endpoint) for endpoint, _ in members]

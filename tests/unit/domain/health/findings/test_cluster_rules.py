@@ -15,6 +15,7 @@ import pytest
 from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.observation import Observation
+from etcd_dr.hints import hint_parts
 from fakes.clock import MORNING
 from fakes.health_round import DAY, HOUR, ODD, OURS, Round, judged, told
 from fakes.observations import endpoint_of
@@ -284,7 +285,9 @@ def test_rule_fires_with_its_severity_member_and_evidence(name: str) -> None:
         assert each.severity in codes_of(ClusterRound)[code].severities
         assert each.summary
         assert not each.summary.endswith(".")
-        assert "\n" not in each.summary + each.next_step
+        assert "\n" not in each.summary
+        assert isinstance(hint_parts(each.next_step)[0], str)
+        assert "\n\n" not in each.next_step
         assert len(each.next_step) > 20
 
 

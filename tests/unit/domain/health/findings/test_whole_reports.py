@@ -11,6 +11,7 @@ import pytest
 
 from etcd_dr.domain.health.findings.evaluation import wants_second_look
 from etcd_dr.domain.health.observation import Answer, CertificateRole, PeerCertificate
+from etcd_dr.hints import hint_commands
 from fakes.clock import MORNING
 from fakes.health_round import Round, judged, told
 from fakes.observations import certificate, endpoint_of, healthy, member_id
@@ -112,13 +113,13 @@ TOKEN = "/var/lib/rancher/{}/server/token".format
 NOT_ON_TALOS = "etcdctl|journalctl|crictl|kubeadm|systemctl"
 
 ADVICE = {
-    "refused": ("silence m3", "member.unreachable", "see whether etcd runs", ""),
-    "timed out": ("silence m3 code=etcd.timeout", "member.unreachable", "the process hangs", ""),
+    "refused": ("silence m3", "member.unreachable", "check whether etcd is running", ""),
+    "timed out": ("silence m3 code=etcd.timeout", "member.unreachable", "a hung process", ""),
     "no TLS": ("silence m3 code=etcd.tls", "member.unreachable", "openssl s_client -connect m3.example:2379", ""),
     "denied": ("silence m3 code=etcd.denied", "member.unreachable", "etcdctl user get", ""),
     "a failure knows its way out": ("silence m3 code=etcd.tls step=--cacert", "member.unreachable", "--cacert", ""),
-    "one voter lacks nobody": ("of 1", "quorum.no_tolerance", "add two members", "missing"),
-    "nor do two": ("of 2", "quorum.no_tolerance", "add a voter", "missing"),
+    "one voter lacks nobody": ("of 1", "quorum.no_tolerance", "add two more members", "missing"),
+    "nor do two": ("of 2", "quorum.no_tolerance", "add another member", "missing"),
     "k3s adds no member by hand": ("of 1; platform=k3s", "quorum.no_tolerance", TOKEN("k3s"), "member add"),
     "nor does RKE2": ("of 1; platform=rke2", "quorum.no_tolerance", TOKEN("rke2"), "member add"),
     "Talos is full": (f"platform=talos; {FULL}", "alarm.nospace", "talosctl -e ", NOT_ON_TALOS),
@@ -128,7 +129,7 @@ ADVICE = {
         "size m2 80 used=30 quota=100",
         "db.near_quota",
         "etcd-dr members defragment",
-        "delete|compact|--quota-backend-bytes",
+        "Delete|delete|compact|--quota-backend-bytes",
     ),
     "by hand where none can be spared": ("of 2; size m2 80 used=30 quota=100", "db.near_quota", "etcdctl", "etcd-dr"),
     "but not beside an alarm": (f"{FULL}; size m3 99 used=30 quota=100", "db.near_quota", "alarm.nospace", "etcdctl"),
@@ -158,8 +159,16 @@ SUMMARIES = {
     "or behind": ("clocks 0 -3 0", "clock.skew", "3.0 s behind"),
     "of ours it is the other way round": ("clocks -3 -3 -3", "clock.skew", "3.0 s ahead of"),
     "both ways": ("clocks 3 3 3", "clock.skew", "3.0 s behind"),
-    "the majority is believed": ("hashes 1 1 2", "members.diverged", "the data of m3 differs from the majority's"),
-    "a tie names nobody": ("hashes 1 2", "members.diverged", "m1, m2 differs, and no majority shows whose is right"),
+    "the majority is believed": (
+        "hashes 1 1 2",
+        "members.diverged",
+        "the data on m3 differs from the data on the majority",
+    ),
+    "a tie names nobody": (
+        "hashes 1 2",
+        "members.diverged",
+        "m1, m2 differs, and there is no majority to show which copy is correct",
+    ),
     "what would be lost": ("rpo 2 ages=[3]", "objective.rpo_broken", "3 h"),
 }
 
@@ -270,7 +279,7 @@ def test_member_that_waits_for_a_majority_does_not_hang() -> None:
     [finding] = judged("silence m3 code=etcd.timeout; unhealthy m3 'RAFT NO LEADER'").by_code("member.unreachable")
 
     assert (finding.evidence["reason"], finding.evidence["error_code"]) == ("RAFT NO LEADER", "etcd.timeout")
-    assert "hangs" not in finding.next_step
+    assert "hung" not in finding.next_step
 
 
 def test_expired_peer_certificate_is_told_for_its_member_before_a_peer_reconnects() -> None:
@@ -288,13 +297,13 @@ def test_full_quota_is_answered_once_and_by_compacting_before_anything_else() ->
     [single] = judged(FULL).by_code("alarm.nospace")
 
     at = "etcdctl --endpoints=https://{}.example:2379 {}".format
-    assert single.next_step.partition("In this order: ")[2].split("; ") == [
+    assert hint_commands(single.next_step) == [
         "etcd-dr snapshot save",
         at("m2", "compaction --physical --command-timeout=10m 1000"),
         *(at(name, "defrag --command-timeout=10m") for name in ("m2", "m3", "m1")),
         at("m2", "alarm disarm"),
     ]
-    assert ["In this order: " in each.next_step for each in (first, *others)] == [True, False, False]
+    assert [bool(hint_commands(each.next_step)) for each in (first, *others)] == [True, False, False]
     assert first.member in others[1].next_step
 
 
