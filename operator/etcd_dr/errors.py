@@ -521,11 +521,12 @@ class Failure:
     code: str
     message: str
     next_step: str = ""
+    is_certificate_expired: bool = False
 
     @classmethod
     def of(cls, error: EtcdDrError) -> Failure:
-        """Return the error as a value; its context stays behind."""
-        return cls(error.code, error.message, error.next_step)
+        """Return the error as a value, without the rest of its context."""
+        return cls(error.code, error.message, error.next_step, bool(error.context.get("certificate_expired")))
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message}"

@@ -253,7 +253,8 @@ class FakeCluster:
         if member is None or member.refuses:
             raise MemberUnreachable("connection refused", subject=endpoint)
         if member.tls_problem:
-            raise TlsRefused(member.tls_problem, subject=endpoint)
+            context = {"certificate_expired": True} if "expired" in member.tls_problem else {}
+            raise TlsRefused(member.tls_problem, subject=endpoint, context=context)
         if member.hangs:
             raise _timed_out(endpoint, deadline)
         return member

@@ -554,7 +554,7 @@ def _blinded(gathered: Gathered, *, is_held: bool) -> str:
                 failure.next_step,
             )
     # One that has expired is renewed, whatever we are set to trust; and fewer than a majority serve nobody.
-    doubtful = next((failure for failure in untrusted if "expired" not in failure.message), None)
+    doubtful = next((failure for failure in untrusted if not failure.is_certificate_expired), None)
     if doubtful is None or len(untrusted) < quorum_size(len(endpoints)):
         return ""
     return hint(

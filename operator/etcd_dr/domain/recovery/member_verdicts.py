@@ -535,7 +535,7 @@ class _Case:
         if expired is not None:
             ended_at = exact_time_document(expired.not_after)
             return noted(Cause.CERTIFICATE_EXPIRED, source=expired.source, ended_at=ended_at)
-        if failure is not None and failure.code == TlsRefused.code and "expired" in failure.message:
+        if failure is not None and failure.code == TlsRefused.code and failure.is_certificate_expired:
             return Noted(failure.message, Cause.CERTIFICATE_EXPIRED)
         return None
 
