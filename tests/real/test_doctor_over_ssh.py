@@ -94,7 +94,7 @@ def test_good_site_then_troubles_then_nodes_that_hang(pods: Doctor) -> None:
         begun, found = time.monotonic(), pods.look()
         assert time.monotonic() - begun < HANG_SECONDS
     assert {each["member"] for each in pods.findings if each["code"] == "host.unreachable"} == {"m2", "m3"}
-    assert "did not answer in time" in found["host.runtime"]["summary"]
+    assert "crictl timed out" in found["host.runtime"]["summary"]
 
 
 @pytest.mark.matrix

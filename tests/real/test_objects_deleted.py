@@ -201,7 +201,7 @@ def test_a_namespace_that_is_still_going_takes_its_webhook_along_and_both_come_b
     assert api.get(f"{inside}/services/web")["spec"] == addresses
     assert (outcomes(results)["configmap/prices"], "prices" in asked) == (Outcome.CREATED, True)
     assert {Outcome.CREATED, Outcome.EXISTS} >= set(outcomes(results).values())
-    assert "still being deleted" in told[0]
+    assert "still terminating" in told[0]
     assert any("failed calling webhook" in each for each in told)
 
 

@@ -174,7 +174,7 @@ def test_only_the_rights_of_a_kubeconfig_count(changed: Shop, tmp_path: Path) ->
         assert 'User "jane" cannot get resource "configmaps"' in refused.error["message"]
     plugin = {"apiVersion": "client.authentication.k8s.io/v1", "command": "false", "interactiveMode": "Never"}
     failed = restore({"exec": plugin})
-    assert (failed.status != 0, "the login plug-in false gave no credentials" in failed.error["message"]) == (
+    assert (failed.status != 0, "the credential plugin false returned no credentials" in failed.error["message"]) == (
         True,
         True,
     )
@@ -194,7 +194,7 @@ def test_a_volume_gets_its_old_state_and_keeps_the_claim_that_it_has_now(shop: S
     done = shop.cli("objects", "restore", f"pv/{name}", "--from", shop.file, "--yes", "-o", "json")
 
     volume = shop.api.get(f"{volumes}/{name}")
-    assert [each["reason"] for each in done.document["plan"]] == ["metadata.labels.tier: slow now, fast then"]
+    assert [each["reason"] for each in done.document["plan"]] == ["metadata.labels.tier is slow (was fast)"]
     assert (volume["metadata"]["labels"], volume["spec"]["claimRef"]["uid"]) == ({"tier": "fast"}, now)
 
 

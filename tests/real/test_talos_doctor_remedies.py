@@ -40,8 +40,8 @@ from etcd_dr.domain.nodes.talos import (
     TalosResource,
     TalosVersion,
 )
+from etcd_dr.hints import hint_commands
 from etcd_dr.ports.kubernetes import ApiAccess
-from etcd_dr.web.rendering import commands
 from real.kubeadm.cluster import KubeadmCluster
 from real.kubeadm.machines import CommandFailed, wait_for
 from real.peers.kube_apiserver import KubeApiserver
@@ -60,7 +60,7 @@ GOOD = {"name": "pause", "image": PAUSE_IMAGE}
 
 def named(finding: dict[str, Any], words: str) -> str:
     """Return the only command of a next step with these words."""
-    [command] = [text for text, kind in commands(finding["next_step"]) if kind == "stock" and words in text]
+    [command] = [text for text in hint_commands(finding["next_step"]) if words in text]
     return command
 
 
@@ -298,7 +298,7 @@ def test_kubelet_says_it_and_the_advice_mends_it(kubeadm_cluster: Callable[[int]
     [network] = (node.machine.disk / "etc/cni/net.d").iterdir()
     content = network.read_bytes()
     network.unlink()
-    assert "No pod network runs" in node.wait_for("kubernetes.node_not_ready").next_step
+    assert "No pod network is running" in node.wait_for("kubernetes.node_not_ready").next_step
     network.write_bytes(content)
     node.wait_until_gone("kubernetes.node_not_ready")
 

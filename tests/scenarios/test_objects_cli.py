@@ -51,7 +51,7 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
 USAGE, CONFIG, NOT_FOUND = UsageError.exit_status, ConfigError.exit_status, SnapshotNotFound.exit_status
 NO_MEMBER = NoUsableMember.exit_status
 RESTORE, KUBE = "restore cm/web --from etcd.db", "--kubeconfig kubeconfig"
-UNREAD = r"(?s)^(?!.*namespaces).*cannot be read.*/registry/secrets/shop/db"
+UNREAD = r"(?s)^(?!.*namespaces).*not recognized as Kubernetes objects.*/registry/secrets/shop/db"
 ANSWERS = {
     "--context is Talos', and not passed over": (f"{RESTORE} {KUBE} --context test", USAGE, "--kube-context"),
     "a kubeconfig is the person's, not the operator's": (RESTORE, CONFIG, r"(?s)^(?!.*operator).*--kubeconfig FILE"),
@@ -61,17 +61,17 @@ ANSWERS = {
     "nor is a revision": ("show cm/web --revision 7", NO_MEMBER, ""),
     "now is not compared with now": (f"diff cm/web {KUBE} --endpoints http://127.0.0.1:1", USAGE, "--revision"),
     "a namespace without deletions": ("list --deleted -n cart --from etcd.db", NOT_FOUND, ""),
-    "the wrong etcd is not an empty one": ("list --from other.db", 0, "no objects of Kubernetes"),
-    "nor one without deletions": ("list --deleted --from other.db", NOT_FOUND, "no Kubernetes"),
+    "the wrong etcd is not an empty one": ("list --from other.db", 0, "no Kubernetes objects found"),
+    "nor one without deletions": ("list --deleted --from other.db", NOT_FOUND, "no Kubernetes cluster"),
     "what cannot be read would look deleted": ("list --from damaged.db", 0, UNREAD),
     "also in one namespace": ("list -n shop --from damaged.db", 0, UNREAD),
     "also in all namespaces": ("list -A --from damaged.db", 0, UNREAD),
     "one name of two kinds is asked about": ("show widget/web --from two.db", USAGE, "widgets.b.example/web"),
     "and what is offered finds one": ("show widgets.b.example/web --from two.db", 0, ""),
     "a typo would look like an empty namespace": ("list -n shpo --from etcd.db -o json", 0, "shop"),
-    "--since ends now": ("list --deleted --since 3d --at 2026-08-21", USAGE, "(?s)until now.*Leave out --at"),
-    "--since reads the log": ("list --deleted --since 3d --from latest", USAGE, "(?s)no snapshot.*Leave out --from"),
-    "--since has no labels": ("list --deleted --since 3d -l app=web", USAGE, "(?s)labels.*Leave out --selector"),
+    "--since ends now": ("list --deleted --since 3d --at 2026-08-21", USAGE, "(?s)up to the present.*without --at"),
+    "--since reads the log": ("list --deleted --since 3d --from latest", USAGE, "(?s)not a snapshot.*without --from"),
+    "--since has no labels": ("list --deleted --since 3d -l app=web", USAGE, "(?s)labels.*without --selector"),
 }
 
 
@@ -120,7 +120,7 @@ def test_time_may_be_said_as_an_age(cli: CommandLine, said: str) -> None:
     """An empty store answers that there is no snapshot, and not that the time cannot be read."""
     done = cli("objects", "list", "--at", said, "--store", cli.store)
 
-    assert "cannot be read" not in done.err
+    assert "invalid time format" not in done.err
     assert done.status != UsageError.exit_status
 
 

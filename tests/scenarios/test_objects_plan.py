@@ -146,7 +146,7 @@ def test_replacement_is_shown_and_does_not_delete(world: ObjectsWorld, orders: s
     plan = world.plan(OTHER_TYPE, puts_back=True, allowed=Word.REPLACE)
     there = deepcopy(bend(world, orders).live("Secret"))
 
-    assert (asked.needs, "type: Opaque now, other then" in asked.reason) == (Word.REPLACE, True)
+    assert (asked.needs, "type is Opaque (was other)" in asked.reason) == (Word.REPLACE, True)
     assert (world.carry_out(plan)["secret/a"].outcome, world.live("Secret")) == (outcome, there)
 
 
@@ -160,8 +160,11 @@ def test_object_that_was_made_meanwhile_is_left_alone(world: ObjectsWorld, is_as
     results = world.carry_out(plan)
 
     assert not_created(results) == f"{outcome} configmap/a, exists configmap/b"
-    assert results["configmap/b"].detail == "was made meanwhile, and is equal"
-    assert is_asked_for or results["configmap/a"].detail == "was made meanwhile, and differs: data.x: other now, a then"
+    assert results["configmap/b"].detail == "created by another client with identical content"
+    assert (
+        is_asked_for
+        or results["configmap/a"].detail == "created by another client with different content: data.x is other (was a)"
+    )
     assert world.live("ConfigMap/a")["data"] == {"x": "other"}
 
 

@@ -76,7 +76,7 @@ PASSING = {
     "without its class a pod is refused for good": ("fail webhook create PriorityClass times=2", "policy.example.com"),
     "admission hears of a class a moment later": (
         "fail no-class create Pod times=2",
-        "^waiting: pod/web the server knows no priorityclass/high yet$",
+        "^waiting to restore pod/web: the API server has not registered priorityclass/high yet$",
     ),
     "a server says 500 while etcd elects a leader": ("fail busy get Namespace times=1", ""),
 }
@@ -316,5 +316,5 @@ def test_person_who_stops_does_not_wait_for_a_server_that_hangs(busy: BusyWorld)
     with pytest.raises(Cancelled):
         busy.restore(NAMESPACE, SECRET)
 
-    assert (busy.names("Secret"), busy.told[-1]) == ([], "1 object brought back until then")
+    assert (busy.names("Secret"), busy.told[-1]) == ([], "1 object restored before the interruption")
     goes_on.set()

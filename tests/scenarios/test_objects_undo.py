@@ -80,10 +80,15 @@ def test_undo_looks_back_until_something_is_missing(member: str, opened: list[st
 
 DELETED = {"member": "deleted"}
 REFUSED = {
-    "it is nowhere": ({"member": "missing", "newer": "missing"}, "", SnapshotNotFound, "left in member or newer"),
-    "no place is not an empty one": ({}, "", NoUsableMember, "no member and no store is known"),
-    "the kubeconfig is another cluster's": (DELETED, "make Namespace/kube-system", UsageError, "is not the etcd of"),
-    "told once": (DELETED, "make Namespace/shop; fail forbidden kind=ConfigMap", ApiDenied, "so for 1 object"),
+    "it is nowhere": ({"member": "missing", "newer": "missing"}, "", SnapshotNotFound, "history of member or newer"),
+    "no place is not an empty one": ({}, "", NoUsableMember, "no etcd endpoints or store are configured"),
+    "the kubeconfig is another cluster's": (
+        DELETED,
+        "make Namespace/kube-system",
+        UsageError,
+        "belongs to a different cluster",
+    ),
+    "told once": (DELETED, "make Namespace/shop; fail forbidden kind=ConfigMap", ApiDenied, "1 object affected"),
 }
 
 
@@ -95,7 +100,7 @@ def test_undo_is_refused(places: dict[str, str], orders: str, error: type[Except
 
 def test_all_of_a_cluster_is_not_restored_by_accident() -> None:
     """Without a word for what is meant, only deletions are undone."""
-    with pytest.raises(UsageError, match="says not what to restore"):
+    with pytest.raises(UsageError, match="no objects were specified"):
         ObjectsOrder(Wanted(), RestoreTerms(), ClusterChoice(), True, revision=None, before_deletion=False).check()
 
 
@@ -251,9 +256,13 @@ def test_deletions_behind_the_end_of_the_log_are_looked_for_in_etcd(world: ShopW
     """An idle cluster adds to its log each minute only. A time to come is refused."""
     done, future = world.listed("--since", "5s"), world.listed("--since", "2999-01-01")
 
-    assert (done.status, f"ends {moment(world.now + SECOND)}" in done.err, " to 2026" in done.err) == (0, True, False)
+    assert (done.status, f"ends at {moment(world.now + SECOND)}" in done.err, " to 2026" in done.err) == (
+        0,
+        True,
+        False,
+    )
     assert f"etcd-dr objects list --store {world.directory / 'kept'} --deleted" in done.err
-    assert (future.status, "still to come" in future.err) == (UsageError.exit_status, True)
+    assert (future.status, "in the future" in future.err) == (UsageError.exit_status, True)
 
 
 def test_time_without_a_log_is_named_and_what_vanished_in_it_is_listed_too(world: ShopWorld) -> None:

@@ -11,6 +11,7 @@ import pytest
 from etcd_dr.domain.objects.plan import ObjectAction, Outcome
 from etcd_dr.domain.objects.rules import Word
 from etcd_dr.domain.objects.stored import StoredObject
+from etcd_dr.hints import hint_commands
 from fakes.object_server import refusal
 from fakes.objects import found, owned
 from rows import bend, rows
@@ -58,6 +59,16 @@ def test_claim_whose_volume_may_not_be_written_is_created_all_the_same(world: Ob
     make_volume(world)
 
     assert bend(world, "fail forbidden merge").restore(CLAIM) == {NAME: Outcome.CREATED}
+
+
+def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(world: ObjectsWorld) -> None:
+    make_volume(world)
+    plan = bend(world, "fail forbidden merge").plan(CLAIM)
+
+    [command] = hint_commands(world.carry_out(plan)[NAME].way_on)
+
+    assert command.startswith("kubectl patch pv v1 -p ")
+    assert world.live(DISK)["metadata"]["uid"] in command
 
 
 def test_claim_that_waits_is_bound_and_one_that_was_changed_gets_its_old_state(world: ObjectsWorld) -> None:

@@ -154,7 +154,7 @@ def test_two_bootstraps_made_two_clusters() -> None:
     looks = Looks.at(fleet)
 
     assert "etcd.views_differ" in looks.findings
-    assert "There may be two clusters" in looks.assessment.two_clusters
+    assert "there may be two clusters" in looks.assessment.two_clusters
 
 
 def test_lost_quorum() -> None:

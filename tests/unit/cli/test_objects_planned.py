@@ -8,8 +8,9 @@ import pytest
 
 from etcd_dr.cli.objects.restore import called, ways_on
 from etcd_dr.cli.output import Screen, rendered
-from etcd_dr.domain.objects.plan import Account, ObjectAction, Outcome, Planned, Restored
+from etcd_dr.domain.objects.plan import Account, DryRunResult, ObjectAction, Outcome, Planned, Restored
 from etcd_dr.domain.objects.rules import Word
+from etcd_dr.hints import ShellCommand, hint
 from fakes.objects import found
 from rows import rows
 from scenarios.command_line import Stream
@@ -27,8 +28,8 @@ def ended(outcome: Outcome, way_on: str = "") -> dict[str, Any]:
     return {"results": (Restored(CREATE, Outcome.CREATED), Restored(CREATE, outcome, way_on=way_on))}
 
 
-def tried(said: str) -> dict[str, Any]:
-    return {"tried": {SECRET.identity: said}}
+def tried(message: str, *, is_rejected: bool = False) -> dict[str, Any]:
+    return {"tried": {SECRET.identity: DryRunResult(message, is_rejected)}}
 
 
 # What differs from an account in which all is settled, the exit status, and whether the Secret is told as left out.
@@ -43,9 +44,9 @@ ENDS = {
     "it exists": (ended(Outcome.EXISTS), 0, False),
     "it exists, and a person has to choose": (ended(Outcome.EXISTS, "kubectl scale"), 1, False),
     "the same command helps later": (ended(Outcome.WAITS, "kubectl describe pvc data"), 75, False),
-    "a dry run passes": (tried("the server would take it"), 0, False),
-    "a dry run is refused": (tried("the server says no: denied by policy"), 1, True),
-    "another namespace has other rules": (tried("the server says no (tried in namespace default): quota"), 0, False),
+    "a dry run passes": (tried("dry run succeeded"), 0, False),
+    "a dry run is refused": (tried("dry run failed: denied by policy", is_rejected=True), 1, True),
+    "another namespace has other rules": (tried("dry run failed in substitute namespace default: quota"), 0, False),
 }
 
 
@@ -58,13 +59,15 @@ def test_restore_ends_with_its_status(fields: dict[str, Any], status: int, is_le
 
 def test_commands_for_a_person_go_to_the_server_that_was_written_to() -> None:
     """That of the shell may be another cluster, whose claim would be deleted."""
-    steps = "go back to it:\nkubectl delete pvc data -n shop"
+    steps = hint("Do not use kubectl edit. Run:", ShellCommand("kubectl delete pvc data -n shop"))
     planned = Planned(SECRET, ObjectAction.CHANGED, way_on=steps)
     account = Account("here", (planned,), (Restored(planned, Outcome.EXISTS, way_on=steps),))
 
     led = account.led_to("--kubeconfig other.conf")
 
-    told = "go back to it:\nkubectl --kubeconfig other.conf delete pvc data -n shop"
+    told = hint(
+        "Do not use kubectl edit. Run:", ShellCommand("kubectl --kubeconfig other.conf delete pvc data -n shop")
+    )
     assert {led.plan[0].way_on, led.results[0].way_on} == {told}
     assert account.led_to("") == account
 
@@ -72,12 +75,12 @@ def test_commands_for_a_person_go_to_the_server_that_was_written_to() -> None:
 def test_command_for_a_person_stays_in_one_line_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     """Folded between words, a paste of it has a line end in it."""
     monkeypatch.setenv("TERM", "dumb")
-    steps = ["go back to it:", "kubectl --kubeconfig other.conf delete pvc data -n shop"]
-    planned = Planned(SECRET, ObjectAction.CHANGED, way_on="\n".join(steps))
+    command = "kubectl --kubeconfig other.conf delete pvc data -n shop"
+    planned = Planned(SECRET, ObjectAction.CHANGED, way_on=hint("Delete the PVC:", ShellCommand(command)))
 
     shown = rendered(Screen(Stream(is_terminal=True), columns=30), ways_on([planned]))
 
-    assert shown.splitlines() == steps
+    assert shown.splitlines() == ["Delete the PVC:", f"  {command}"]
 
 
 def test_object_is_called_what_can_be_typed_for_it() -> None:

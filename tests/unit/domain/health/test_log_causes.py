@@ -9,7 +9,17 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.health.log_causes import CAUSES, Cause, find_cause, find_damage, find_removal, log_end, read_log
+from etcd_dr.domain.health.log_causes import (
+    CAUSES,
+    Cause,
+    fill_hint,
+    find_cause,
+    find_damage,
+    find_removal,
+    log_end,
+    read_log,
+)
+from etcd_dr.hints import ShellCommand, hint, hint_commands
 from rows import rows
 
 
@@ -120,17 +130,30 @@ def test_end_of_a_log_is_the_lines_that_tell_why() -> None:
     """A panic's own words lie above its trace; where nothing is known to tell, the last lines are shown."""
     trace = ["panic: freepages: failed to get all reachable pages", "goroutine 84 [running]:", *["  at x"] * 40]
 
-    assert log_end(trace) == "\nIts log ends with:\n  panic: freepages: failed to get all reachable pages"
+    assert log_end(trace) == "\nThe log ends with:\n> panic: freepages: failed to get all reachable pages"
     crash = ["ready", "panic: runtime error: invalid memory address", "", "goroutine 1 [running]:", *["  at x"] * 40]
-    assert log_end(crash).startswith("\nIts log ends with:\n  panic: runtime error")
-    assert log_end(["one", "two"]) == "\nIts log ends with:\n  one\n  two"
+    assert log_end(crash).startswith("\nThe log ends with:\n> panic: runtime error")
+    assert log_end(["one", "two"]) == "\nThe log ends with:\n> one\n> two"
     assert log_end([]) == ""
 
 
 def test_summaries_go_on_after_the_words_before_them() -> None:
-    """The doctor says "etcd's log says that", a recovery "its log says that"."""
-    assert {cause.summary.split()[0] for cause in CAUSES} <= {"it", "its", "a", "another", "the"}
-    assert not {word for cause in CAUSES for word in re.findall(r"\w+", cause.summary)} & {"etcd", "says"}
+    """Each summary follows "the etcd log shows that", so it starts with its own subject."""
+    subjects = {"a", "an", "the", "this", "disk", "permission", "--initial-cluster"}
+    assert {cause.summary.split()[0] for cause in CAUSES} <= subjects
+    assert not [cause.name for cause in CAUSES if re.search("etcd log|says|shows|reports", cause.summary)]
+
+
+def test_log_lines_in_a_hint_are_not_commands() -> None:
+    assert hint_commands(log_end(["  etcd-dr health", "two"])) == []
+
+
+def test_each_line_of_a_filled_in_command_is_a_separate_command() -> None:
+    template = hint("Check {node}:", ShellCommand("{disk}"))
+
+    filled = fill_hint(template, {"node": "cp1", "disk": "df -h\ndf -i"})
+
+    assert filled == hint("Check cp1:", ShellCommand("df -h"), ShellCommand("df -i"))
 
 
 @pytest.mark.parametrize(

@@ -237,7 +237,7 @@ def test_namespace_is_held_by_an_api_without_a_server_or_by_what_is_left_in_it()
 
     assert ("v1beta1.metrics.k8s.io" in api.cause, "finalizer" in "".join(api)) == (True, False)
     assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in api.way_on
-    assert all(each in left.cause for each in ("2 widgets.example.com", "example.com/hold (2)", "pvc-protection (1)"))
+    assert all(each in left.cause for each in ("widgets.example.com (2)", "example.com/hold (2)", "pvc-protection (1)"))
     assert "kubectl get persistentvolumeclaims,widgets.example.com -n shop" in left.way_on
     assert hold_of_namespace("none of them") == ("", "")
 

@@ -10,7 +10,7 @@ from etcd_dr.domain.objects.readable import applicable
 from etcd_dr.domain.objects.stored import Body, StoredObject
 from etcd_dr.domain.objects.wanted import Wanted
 from etcd_dr.errors import SnapshotDamaged
-from etcd_dr.workflows.objects.dry_run import Shown, State, differences, show_object
+from etcd_dr.workflows.objects.dry_run import Shown, State, differences, show_object, try_out
 from etcd_dr.workflows.objects.find import FoundObjects
 from fakes.object_server import FakeObjectServer
 from fakes.objects import document, found, owned, owner
@@ -31,6 +31,19 @@ def test_object_is_shown_with_the_metadata_that_it_had(world: ObjectsWorld, orde
 
     had = document("Deployment", labels={"app": "shop"}, ownerReferences=[owner("Widget")], spec={"replicas": 3})
     assert (shown.untranslated, shown.document, world.server.written) == ("", had, [])
+
+
+@pytest.mark.parametrize("has_namespace", [True, False])
+def test_dry_run_failure_is_a_rejection_only_in_the_original_namespace(
+    world: ObjectsWorld, has_namespace: bool
+) -> None:
+    secret = found("Secret")
+    plan = bend(world, "make Namespace/shop" if has_namespace else "").plan(found("Namespace/shop"), secret)
+
+    results = try_out(plan, server=bend(world, "fail invalid create Secret").server, token="t1")
+
+    assert TROUBLES["invalid"].message in results[secret.identity].message
+    assert results[secret.identity].is_rejected is has_namespace
 
 
 @pytest.mark.parametrize("trouble", ["gone", "forbidden", "invalid"])

@@ -345,7 +345,7 @@ def test_these_are_found_and_nothing_else(observation: HostsObservation, expecte
 
 
 NO_YAML = ConfigFault("/etc/etcd.yml", "is not YAML at line 2: found a tab", line=2)
-LOST, GONE, KEEP = QuorumVerdict.LOST_MAY_RETURN, "pod.etcd_missing", "^Do not stop or restart it"
+LOST, GONE, KEEP = QuorumVerdict.LOST_MAY_RETURN, "pod.etcd_missing", "^Do not stop or restart etcd"
 BY_SUDO = third(**DOWN, needs_sudo=True, login="ssh admin@10.0.0.3")
 HELD_OPEN = third(data=replace(EMPTY, is_held_open=True))
 BEGAN_ANEW, UNIT_BEGAN_ANEW = third(**UNMOUNTED | {"is_running": True}), third("systemd", **UNMOUNTED, unit=UNIT)
@@ -385,7 +385,7 @@ ADVICE = {
         "mv /root/etcd.yaml /etc/kubernetes/manifests/etcd.yaml",
         "",
     ),
-    "but not where the data is gone": (SITUATIONS[GONE], GONE, "start no etcd there", ""),
+    "but not where the data is gone": (SITUATIONS[GONE], GONE, "do not start etcd on this node", ""),
     "its data is where it says": (
         without_manifest(elsewhere=("/root/etcd.yaml",)),
         GONE,
@@ -449,7 +449,7 @@ def test_summary_names_what_was_seen() -> None:
     assert path in found(with_client, "cert.expired").summary
     assert path in found(with_client, "cert.foreign").summary
     assert ignored in found(third(etcd=replace(CONFIGURED, ignored=(ignored,))), "etcd.flags").summary
-    assert "/srv/member has a member's data" in found(MOVED, "data.missing").summary
+    assert "member data was found in /srv/member" in found(MOVED, "data.missing").summary
 
 
 def test_nothing_known_is_no_healthy_cluster() -> None:
@@ -503,7 +503,7 @@ def test_log_is_read_of_members_that_do_not_answer_and_of_none_that_refuses_our_
 
 @pytest.mark.parametrize(
     ("cause", "reason"),
-    [("log.flag_unknown", "; etcd's log says that it does not accept a flag"), ("log.slow_disk", "")],
+    [("log.flag_unknown", "; the etcd log shows that a flag is invalid"), ("log.slow_disk", "")],
 )
 def test_only_what_ends_a_member_is_the_reason_of_its_silence(cause: str, reason: str) -> None:
     report = judged("silence m2")

@@ -50,6 +50,7 @@ from etcd_dr.domain.nodes.talos import (
 )
 from etcd_dr.domain.snapshots.facts import SnapshotFacts
 from etcd_dr.errors import Failure
+from etcd_dr.hints import ShellCommand, hint_parts
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.etcd_logs import ETCD_LOGS
 from real.peers.talos.talosctl import parse
@@ -345,8 +346,21 @@ def test_is_found_with_advice_that_talosctl_takes(code: str) -> None:
     assert finding.severity in codes_of(TalosObservation)[code].severities
     told = f"{finding.severity.value} {finding.summary} {finding.next_step} {dict(finding.evidence)}"
     assert [words for words in ADVICE.get(code, ()) if words not in told] == []
-    for command in TALOSCTL.findall("; ".join(each.next_step for each in evaluate(observation))):
+    parts = (part for each in evaluate(observation) for part in hint_parts(each.next_step))
+    texts = (part.text if isinstance(part, ShellCommand) else part.replace("`", ";") for part in parts)
+    for command in TALOSCTL.findall("; ".join(texts)):
         parse(command)
+
+
+@pytest.mark.parametrize(
+    "message", ["Mounts requires os:reader, not os:etcd:backup", "os:etcd:backup is not os:reader"]
+)
+def test_skipped_check_reports_the_missing_role_regardless_of_wording(message: str) -> None:
+    observation = third(mounts=Answer.failed(Failure("etcd.denied", message)))
+
+    [skipped] = diagnose(replace(observation, roles=("os:etcd:backup",))).not_looked_at
+
+    assert skipped.reason == "requires the role os:reader"
 
 
 def codes(**answers: Any) -> set[str]:
