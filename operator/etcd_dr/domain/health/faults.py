@@ -109,7 +109,8 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("etcd-dr recover plan"),
         ),
         evidence="{lost} deleted from {directory} while etcd was running. Do not stop etcd. The deleted data is "
-        "still open, but will be lost when the process exits{soon}, when it is restarted{probe}, or when "
+        "still open, but will be lost when the process exits{soon}, when it is restarted manually or "
+        "automatically{probe}, or when "
         "etcd creates its next file",
     ),
     Cause.DISK_FULL: Fault(

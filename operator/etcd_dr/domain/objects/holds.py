@@ -34,8 +34,8 @@ _WEBHOOK = re.compile(r'failed calling webhook "([^"]+)"')
 _RETAIN = """-p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}'"""
 _BY_ITSELF = {
     "kubernetes.io/pvc-protection": hint(
-        "A pod is still using the PVC. Do not remove the finalizer, because the running pod would lose its volume. "
-        "Stop the pod that is listed under Used By:",
+        "A pod is still using the PVC. Do not remove the finalizer {finalizer}, because the running pod would lose "
+        "its volume. Stop the pod that is listed under Used By:",
         ShellCommand("kubectl describe {place}"),
     ),
     "kubernetes.io/pv-protection": hint(
@@ -63,8 +63,8 @@ _BY_ITSELF = {
         ShellCommand("kubectl get {name} -A -o yaml"),
     ),
     "external-attacher/": hint(
-        "The disk is still attached to a node. Do not remove the finalizer, because two nodes could then write to "
-        "the same disk. Find the node:",
+        "The disk is still attached to a node. Do not remove the finalizer {finalizer}, because two nodes could "
+        "then write to the same disk. Find the node:",
         ShellCommand("kubectl get volumeattachments"),
     ),
     "snapshot.storage.kubernetes.io/": hint(
@@ -194,9 +194,11 @@ def _way_past(finalizer: str, place: _Place, *, index: int = 0) -> str:
     """Return what ends a finalizer; by hand only where no data hangs on it."""
     known = finalizer if finalizer in _BY_ITSELF else f"{finalizer.partition('/')[0]}/"
     if known in _BY_ITSELF:
-        return _BY_ITSELF[known].format(place=place, name=place.name or "NAME", retain=_RETAIN)
+        return _BY_ITSELF[known].format(finalizer=finalizer, place=place, name=place.name or "NAME", retain=_RETAIN)
     by_hand = hint(
-        "To remove it, list the objects and use `kubectl edit` on each of them:", ShellCommand(f"kubectl get {place}")
+        "To remove it, list the objects, then edit each object that has the finalizer:",
+        ShellCommand(f"kubectl get {place}"),
+        ShellCommand(f"kubectl edit {place._replace(label='KIND/NAME')}"),
     )
     if place.name:  # a command that takes off this finalizer and no other, and none if another has its place by then
         path = f"/metadata/finalizers/{index}"

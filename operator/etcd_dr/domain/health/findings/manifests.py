@@ -122,7 +122,7 @@ def etcd_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
             ShellCommand(node.command(f"ls {data}/member")),
             _bring_back(seen, node, found),
             "If the data does not exist (for example, after `kubeadm reset`), do not start etcd on this node, "
-            "because it would bootstrap a second cluster.",
+            "because it would bootstrap a second cluster. The remaining steps apply only in that case.",
             _join_again(seen, node),
         ),
         evidence={"manifests_dir": node.manifests_dir, "elsewhere": listing(node.elsewhere) or None},

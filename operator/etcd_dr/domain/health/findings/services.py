@@ -181,10 +181,10 @@ def kubelet(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     unit = node.kubelet
     if unit is None or not seen.has_kubelet or (unit.exists and unit.active in _UP):
         return
-    said = f"is {unit.active or 'down'}" if unit.exists else "is not installed"
+    said = f"is not running (state: {unit.active or 'unknown'})" if unit.exists else "is not installed"
     yield Found(
         f"the kubelet {said}, so static pods cannot be started or stopped"
-        + (f": {_last_line(node.kubelet_log)}" if node.kubelet_log else ""),
+        + (f"; last log message: {_last_line(node.kubelet_log)}" if node.kubelet_log else ""),
         hint(
             "Restart the kubelet, then check why it stopped:",
             ShellCommand(node.command("timeout 60 systemctl restart kubelet")),
@@ -212,7 +212,7 @@ def runtime(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if not seen.has_kubelet or (failure is None and (not down or len(down) < len(units))):
         return
     name = next((unit.name for unit in (*down, *units)), "containerd.service")
-    said = failure.message if failure is not None else f"{name} is {down[0].active}"
+    said = failure.message if failure is not None else f"{name} is in the {down[0].active} state"
     yield Found(
         f"the container runtime is not responding: {said[:200]}",
         hint(
@@ -270,7 +270,7 @@ def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         )
     elif attempts >= _MANY_ATTEMPTS and (node.is_running is False or is_restarting):
         yield Found(
-            f"etcd keeps crashing (started {attempts + 1} times)" + (f": {last}" if last else ""),
+            f"etcd keeps crashing (started {attempts + 1} times)" + (f"; last log message: {last}" if last else ""),
             hint("Check the end of the etcd log for the cause:", ShellCommand(_on_node(node, look))),
             evidence={"attempts": attempts},
             code="etcd.restarts",
