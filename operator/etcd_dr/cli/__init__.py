@@ -3,7 +3,7 @@
 - A command reads its options, calls one workflow, prints one answer and returns an exit status. It holds no rules.
 - A command loads what it uses. `commands` has its options; its module is imported when it runs.
   In `run`, `process` and `output`, which every command loads, a library is imported by the method that needs it.
-- Help texts, `version` and what a shell completes are answered before anything is loaded (`guide`).
+- Help and shell completion import click and `commands`, but no command's module.
 - Answers go to standard output, everything else (progress, log lines, errors) to standard error.
 - Every error ends in `program`, and is printed with what happened, what to do next and the exit status of its class
   (docs/reference/exit-statuses.md); nothing else prints an error or exits.
@@ -19,9 +19,6 @@ import os
 
 def main() -> None:
     """Carry out the command that this process was called with, and end with its status."""
-    from etcd_dr.cli import guide
-
-    guide.go()
     gc.set_threshold(100_000)  # nothing that is loaded is garbage, and looking for it takes a tenth of a short command
     os.environ["PYDANTIC_DISABLE_PLUGINS"] = "1"  # they would be looked for among all installed packages
     from etcd_dr.cli import program

@@ -95,7 +95,7 @@ def home_directory(*, instead: str) -> Path:
     try:
         return Path.home()
     except RuntimeError as error:
-        raise ConfigError("has no known home directory", subject=whoami(), next_step=instead) from error
+        raise ConfigError("cannot determine the user's home directory", subject=whoami(), next_step=instead) from error
 
 
 class StopHandler:

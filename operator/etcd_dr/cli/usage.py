@@ -1,0 +1,139 @@
+"""Turns click's usage errors into etcd-dr errors, with a hint if the mistake looks like a habit from another tool.
+
+A hint is given only for the commands where its advice applies.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
+
+import click
+
+from etcd_dr.errors import UsageError
+from etcd_dr.grammar import Command, Group
+from etcd_dr.habits import OUTPUT_FLAGS, expand_alias
+from etcd_dr.hints import ShellCommand, hint
+
+OPTION_HINTS: Mapping[str, str] = {
+    "--insecure-transport": "Specify the scheme in the endpoint: http://HOST:2379 without TLS, or https://HOST:2379 with TLS.",
+    **dict.fromkeys(
+        ("--keepalive-time", "--keepalive-timeout"),
+        "Omit this option. etcd-dr monitors every connection that is in use.",
+    ),
+    "--password": "Specify the password with --password-file FILE, or set ETCDCTL_PASSWORD.",
+    "--password-command": "To decrypt snapshots, specify an age identity with --identity FILE.",
+    **dict.fromkeys(("--debug", "--verbose", "--v", "-v"), "For debug output, use --log-level debug."),
+    "--hex": "Omit this option. etcd-dr does not print raw keys or values.",
+    **dict.fromkeys(("--json", "--no-headers", "--short"), "For machine-readable output, use -o json."),
+    **dict.fromkeys(("--no-color", "--color"), "To disable colors, set NO_COLOR=1."),
+    "--insecure": "To skip the verification of the members' certificates, use --insecure-skip-tls-verify.",
+    "-c": "To specify the configuration file, use --config FILE.",
+    "-e": "To specify the members, use --endpoints URLS.",
+}
+"""Hints for options of other tools that apply to every command."""
+
+_NAMESPACE_FLAGS = ("--namespace", "-n", "--all-namespaces", "-A")
+_FILTER_FLAGS = ("--host", "--tag", "--selector", "-l")
+_FOREIGN_FORMATS = ("name", "jsonpath", "custom-columns", "go-template", "template", "fields", "simple", "protobuf")
+_COMMANDS_THAT_WRITE_A_FILE = ("snapshot fetch", "keygen")
+_CLUSTER_COMMANDS = ("snapshot", "recover", "restore", "drill", "upgrade", "health", "members", "doctor", "readiness")
+_TO_FILE = "To specify the output file, use --to FILE."
+_STATEFULSET = "If etcd runs in a StatefulSet, specify it with --statefulset NAMESPACE/NAME."
+_OPERATOR_POD = hint(
+    "To use the operator's configuration, run the command in the operator's pod. For example:",
+    ShellCommand("kubectl -n NAMESPACE exec deployment/etcd-dr -- etcd-dr health"),
+)
+
+
+def usage_error(error: click.UsageError, context: click.Context, args: Sequence[str]) -> UsageError:
+    """Return the error to report. `context` is the context of the command that failed to parse `args`."""
+    command = context.command
+    if not isinstance(command, Command):
+        raise TypeError(command)
+    if isinstance(error, click.NoSuchOption):
+        advice = _unknown_option_hint(error.option_name, command, args)
+        if advice:
+            return UsageError(
+                f"no such option for '{context.command_path}'", subject=error.option_name, next_step=advice
+            )
+    message = error.format_message().removesuffix(".")
+    see_help = hint("For usage, run:", ShellCommand(f"{context.command_path} --help"))
+    return UsageError(message[:1].lower() + message[1:], next_step=hint(_value_hint(error, command, args), see_help))
+
+
+def _unknown_option_hint(flag: str, command: Command, args: Sequence[str]) -> str:
+    intended = _intended_command(command, args)
+    if intended.find_option(flag):
+        return f"Specify {flag} after the command name `{intended.words}`."
+    return _command_specific_hint(flag, intended.words) or OPTION_HINTS.get(flag, "")
+
+
+def _intended_command(command: Command, args: Sequence[str]) -> Command:
+    """Return the subcommand that `args` name, if parsing stopped at a group before it reached that name."""
+    for index in range(len(args)):
+        if isinstance(command, Group):
+            for word in expand_alias(args[index:], group=command.words)[:2]:
+                if not isinstance(command, Group) or word not in command.subcommands:
+                    break
+                command = command.subcommands[word]
+    return command
+
+
+def _command_specific_hint(flag: str, words: str) -> str:
+    group = words.partition(" ")[0]
+    if words == "restore" and flag in ("-n", "--namespace"):
+        return hint(
+            "`etcd-dr restore` replaces the data of the entire cluster. To restore one namespace, run:",
+            ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
+        )
+    if group in _CLUSTER_COMMANDS and flag in _NAMESPACE_FLAGS:
+        talos = "To specify Talos nodes, use --nodes IPS." if flag == "-n" else ""
+        return hint(_STATEFULSET, talos, _OPERATOR_POD)
+    if group in _CLUSTER_COMMANDS and flag == "--kubeconfig":
+        return hint(_STATEFULSET, "Specify the kubeconfig for its pods with --pods-kubeconfig FILE.", _OPERATOR_POD)
+    if words == "snapshot list" and flag in _FILTER_FLAGS:
+        return "To select a cluster, use --cluster NAME. To filter by other fields, use -o json with jq."
+    if words in _COMMANDS_THAT_WRITE_A_FILE and flag in ("--target", "-t", "-f"):
+        return _TO_FILE
+    if words == "snapshot delete" and flag == "-f":
+        return "To delete a protected snapshot, use --force. To skip the confirmation, use --yes."
+    if group in ("config", "operator") and flag == "-f":
+        return OPTION_HINTS["-c"]
+    if words == "version" and flag == "--client":
+        return "Omit this option. The command prints only the local version."
+    return ""
+
+
+def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) -> str:
+    """Return a hint for an invalid value or an extra argument that would be valid in another tool."""
+    if isinstance(error, click.BadParameter):
+        flags = error.param.opts if error.param is not None else []
+        if "--output" in flags:
+            return _output_hint(command, args)
+        if "--limit" in flags and (value := _value_of(args, "-n"))[:1].isalpha():
+            return f"For this command, -n is short for --limit, as in --limit 5. Omit the namespace {value!r}."
+        return ""
+    # click has no class for extra arguments. A group that is also a command reports them as an unknown subcommand.
+    if type(error) not in (click.UsageError, click.NoSuchCommand):
+        return ""
+    if command.words == "snapshot fetch" and not _value_of(args, "--to"):
+        return _TO_FILE
+    if _value_of(args, "--endpoints") and ":" in _value_of(args, _value_of(args, "--endpoints")):
+        return "Separate the endpoints with commas: --endpoints URL,URL."
+    return ""
+
+
+def _output_hint(command: Command, args: Sequence[str]) -> str:
+    if _value_of(args, *OUTPUT_FLAGS).startswith(_FOREIGN_FORMATS):
+        return hint(
+            "To extract single values, filter the JSON output. For example:",
+            ShellCommand("etcd-dr snapshot list -o json | jq -r '.snapshots[].id'"),
+        )
+    return _TO_FILE if command.words in _COMMANDS_THAT_WRITE_A_FILE else ""
+
+
+def _value_of(args: Sequence[str], *flags: str) -> str:
+    """Return the word after the last of these flags, or an empty string."""
+    values = [following for word, following in pairwise(args) if word in flags]
+    return values[-1] if values else ""

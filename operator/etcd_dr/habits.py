@@ -1,0 +1,181 @@
+"""Support for the commands and options that users know from etcdctl, etcdutl, restic, velero, kubectl and talosctl.
+
+A read-only command of another tool is an alias for the equivalent etcd-dr command. A command that changes data is never
+an alias, because the equivalent could do more than the user expects. It fails with a hint instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from etcd_dr.errors import UsageError
+from etcd_dr.hints import ShellCommand, hint
+
+_SNAPSHOTS = ("snapshot", "snapshots", "backup", "backups", "etcdsnapshots")
+_LISTED = (
+    "backup get",
+    "etcd-snapshot list",
+    "etcd-snapshot ls",
+    "list",
+    "ls",
+    "snapshot get",
+    "snapshot ls",
+    "snapshots",
+)
+_SHOWN = ("backup describe", "snapshot describe", "snapshot info", "snapshot inspect")
+ALIASES: Mapping[str, str] = {
+    **dict.fromkeys(("alarm list", "endpoint health", "etcd alarm list"), "health"),
+    "config validate": "config check",
+    "config view": "config show",
+    **dict.fromkeys(("endpoint status", "etcd members", "etcd status", "get members", "member list"), "members"),
+    **dict.fromkeys(("objects get", "objects ls"), "objects list"),
+    **dict.fromkeys(
+        (*_LISTED, *(f"{verb} {what}" for verb in ("get", "list") for what in _SNAPSHOTS)), "snapshot list"
+    ),
+    "snapshot list": "snapshot list",
+    **dict.fromkeys((*_SHOWN, *(f"describe {what}" for what in _SNAPSHOTS)), "snapshot show"),
+}
+"""The etcd-dr command for each read-only command of another tool. A listing with an ID becomes `snapshot show`."""
+
+OPTION_ALIASES: Mapping[str, str] = {
+    **dict.fromkeys(("--repo", "-r"), "--store"),
+    "--latest": "--limit",
+    **dict.fromkeys(("--trusted-ca-file", "--ca-file"), "--cacert"),
+    "--cert-file": "--cert",
+    "--key-file": "--key",
+}
+"""The etcd-dr option for each equivalent option of restic, etcd and older versions of etcdctl."""
+
+OUTPUT_FLAGS = ("--output", "-o", "--write-out", "-w")
+_ENABLED_FLAGS = ("--insecure-skip-tls-verify=true", "--dry-run=true", "--dry-run=client", "--dry-run=server")
+
+
+def _run(sentence: str, arguments: str) -> str:
+    return hint(sentence, ShellCommand(f"etcd-dr {arguments}"))
+
+
+_ETCDCTL_ONLY = "auth compact compaction del downgrade elect lease lock make-mirror move-leader put role txn user"
+_SAVE = hint(
+    _run("To take a snapshot now, run:", "snapshot save"),
+    "To take snapshots on a schedule, see `etcd-dr docs install`.",
+)
+_FETCH = _run("To download a snapshot to a file, run:", "snapshot fetch --to FILE")
+_PRUNE = _run("To list the snapshots that the retention policy would delete, run:", "snapshot prune --dry-run")
+_DELETE = hint(_run("To delete one snapshot, run:", "snapshot delete ID"), _PRUNE)
+_VERIFY = _run("To verify the latest snapshot, run:", "snapshot verify")
+_HASH = hint(
+    _run("To compute the hash of a file, run:", "snapshot status --full FILE"),
+    _run("To compare the hash of the latest snapshot with the members, run:", "snapshot verify"),
+)
+_UNDELETE = _run("To restore deleted Kubernetes objects, run:", "objects restore -n NAMESPACE --before-deletion")
+_LIST = _run("To list the snapshots, run:", "snapshot list")
+_SHOW = _run("To show the details of a snapshot, run:", "snapshot show ID")
+_MEMBERS = _run("To list the members, run:", "members")
+_HEALTH = _run("To check the health of the cluster, run:", "health")
+_DEFRAGMENT = _run("To defragment the members one at a time, after you confirm the plan, run:", "members defragment")
+COMMAND_HINTS: Mapping[str, str] = {
+    **{word: f"etcd-dr does not provide this command. Use `etcdctl {word}`." for word in _ETCDCTL_ONLY.split()},
+    **dict.fromkeys(("backup", "create", "snapshot create", "snapshot take"), _SAVE),
+    **dict.fromkeys(("backup download", "dump", "snapshot download", "snapshot export"), _FETCH),
+    **dict.fromkeys(("backup delete", "delete", "snapshot remove", "snapshot rm"), _DELETE),
+    **dict.fromkeys(("forget", "prune"), _PRUNE),
+    **dict.fromkeys(("endpoint hashkv", "hashkv", "snapshot hashkv"), _HASH),
+    **dict.fromkeys(("objects undelete", "objects undo", "objects recover", "undelete", "undo"), _UNDELETE),
+    **dict.fromkeys(("defrag", "etcd defrag", "members defrag"), _DEFRAGMENT),
+    "alarm": hint(
+        _run("To list the alarms, run:", "health"),
+        "To clear the alarms after you have fixed the cause, run:",
+        ShellCommand("etcdctl alarm disarm"),
+    ),
+    "check": hint(_VERIFY, _run("To check the configuration, run:", "config check")),
+    "copy": hint(_FETCH, _run("Then import the file into the other store:", "snapshot import FILE --store URL")),
+    "describe": hint(_SHOW, _MEMBERS),
+    "endpoint": hint(_MEMBERS, _HEALTH),
+    "etcd": hint(
+        _run("To save a snapshot to a file, run:", "snapshot save FILE"),
+        _MEMBERS,
+        "To change the membership on Talos, use `talosctl etcd`.",
+    ),
+    "etcd-snapshot": hint(_SAVE, _LIST),
+    "get": hint(_LIST, _MEMBERS, "To read keys, use `etcdctl get`."),
+    "init": _run("A store does not need to be initialized. Take the first snapshot:", "snapshot save"),
+    "install": "To install the operator, see `etcd-dr docs install`.",
+    "logs": hint(
+        "To read the operator's log, use `journalctl -u etcd-dr` or `kubectl logs deployment/etcd-dr`.", _HEALTH
+    ),
+    "member": hint(_MEMBERS, "To change the membership, use `etcdctl member`."),
+    "objects delete": hint(
+        "etcd-dr does not delete Kubernetes objects. Use `kubectl delete`.",
+        _run("To list recently deleted objects, run:", "objects list --deleted"),
+    ),
+    "objects describe": _run("To show an object, run:", "objects show KIND/NAME -n NAMESPACE"),
+    "schedule": hint(
+        _run("Schedules are set in the configuration. To show them, run:", "config show"),
+        "The operator runs the schedules. See `etcd-dr docs install`.",
+    ),
+    "snapshot check": _VERIFY,
+    "snapshot restore": hint(
+        _run("To restore the cluster, run:", "restore"),
+        "To restore manually, download the snapshot with `etcd-dr snapshot fetch`, which prints the value for N. Then run:",
+        ShellCommand("etcdutl snapshot restore FILE --data-dir NEW-DIRECTORY --bump-revision N --mark-compacted"),
+    ),
+    "stats": hint(_run("To list the snapshots with their sizes, run:", "snapshot list"), _SHOW),
+    "status": hint(
+        _HEALTH,
+        _run("To check a snapshot file, run:", "snapshot status FILE"),
+        _run("To show the progress of a recovery, run:", "recover status"),
+    ),
+    "unlock": _run("Only a recovery takes a lock. To see who holds the lock, run:", "recover status"),
+}
+"""The hint for each command of another tool that is not an alias."""
+
+
+def expand_alias(args: Sequence[str], *, group: str) -> list[str]:
+    """Return the arguments of a command group with a leading alias replaced. The top-level group is named ""."""
+    prefix = f"{group} ".lstrip()
+    for length in (3, 2, 1):
+        command = ALIASES.get(prefix + " ".join(args[:length]))
+        if command is None:
+            continue
+        # etcdctl's `--cluster` has no value. It queries all members, which etcd-dr always does.
+        rest = [
+            word
+            for word, following in zip(args[length:], [*args[length + 1 :], "-"], strict=False)
+            if word != "--cluster=true" and (word != "--cluster" or not following.startswith("-"))
+        ]
+        if command == "snapshot list" and rest and not rest[0].startswith("-"):
+            command = "snapshot show"
+        return [*command.removeprefix(prefix).split(), *rest]
+    return list(args)
+
+
+def raise_if_foreign_command(args: Sequence[str], *, group: str) -> None:
+    """Raise UsageError with a hint if the arguments of a command group start with a command of another tool."""
+    for length in (2, 1):
+        command = " ".join([group, *args[:length]]).lstrip()
+        if command in COMMAND_HINTS:
+            raise UsageError("no such command", subject=command, next_step=COMMAND_HINTS[command])
+
+
+def expand_option_aliases(args: Sequence[str]) -> list[str]:
+    """Return the arguments with option aliases replaced, including kubectl's `-o=json`, `-o wide` and `-o JSON`."""
+    words: list[str] = []
+    for word in args:
+        name, separator, value = word.partition("=")
+        name = OPTION_ALIASES.get(name, name)
+        if name in OUTPUT_FLAGS and separator:
+            words += [name, _output_format(value)]
+        elif words and words[-1] in OUTPUT_FLAGS:
+            words.append(_output_format(word))
+        elif word in _ENABLED_FLAGS:
+            words.append(name)
+        elif word == "--insecure-discovery":
+            words.append("--insecure-discovery=true")
+        else:
+            words.append(f"{name}{separator}{value}")
+    return words
+
+
+def _output_format(value: str) -> str:
+    """Return the format in lowercase. kubectl's `wide` becomes `table`, which already has every column."""
+    return "table" if value.lower() == "wide" else value.lower()
