@@ -208,7 +208,7 @@ def test_old_key_is_asked_for_until_no_snapshot_needs_it(cluster: LocalCluster, 
     assert "key.not_at_hand" in [each["code"] for each in before["reasons"]]
     (older,) = [each for each in kept["reasons"] if each["code"] == "key.of_older"]
     assert old in older["summary"]
-    assert "the newest drill that passed" in older["summary"]
+    assert "the latest successful drill" in older["summary"]
     assert old in made.out
     assert old in (tmp_path / "kit" / "RECOVER.md").read_text()
     assert (checked["key"]["result"], checked["all snapshots"]["result"]) == ("passed", "warning")

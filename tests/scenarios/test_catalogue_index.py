@@ -252,5 +252,5 @@ def test_columns_give_the_records_back_and_name_one_that_is_damaged(world: Index
     assert [*map(canonical_json, read)] == [*map(canonical_json, written)]
     assert [each.but(reason="other").previous is UNTOLD for each in read] == [False, True, True]
     for damaged in (b"", zlib.compress(b"[[7],[3]]"), zlib.compress(b"[[],[-4]]"), zlib.compress(b"{}")):
-        with pytest.raises(ManifestInvalid, match="its column id"):
+        with pytest.raises(ManifestInvalid, match="column id is damaged"):
             _ = Columns(Manifest, [b"", damaged], rows=3, subject="").record(0).id

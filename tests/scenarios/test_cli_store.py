@@ -85,7 +85,7 @@ def test_import_show_fetch_and_status_tell_the_same_story(shelf: Shelf) -> None:
     assert (done.status, shelf.target.stat().st_mode & 0o777) == (0, 0o600)
     assert shelf.target.read_bytes() == (shelf.directory / "etcd.db").read_bytes()
     assert (status["is_restorable"], status["status"]["live_keys"]) == (True, 30)
-    assert "revision       31" in shelf("show").out
+    assert "revision         31" in shelf("show").out
     assert (manifest["plain_digest"][:7], shown["data_url"][:7]) == ("sha256:", "file://")
     assert (manifest["labels"]["change"], manifest["labels"]["a"]) == ("4711", "b=c")
 
@@ -430,7 +430,7 @@ def test_somebody_who_waits_sees_that_it_tries_again(shelf: Shelf, bucket: Serve
     listed = shelf.cli("snapshot", "list", is_watched=True, environment={"TERM": "dumb"})
 
     waits, error, *_ = listed.err.splitlines()
-    assert re.fullmatch(r"waiting for s3://backups/: .*trying again in 2\.0 s", waits)
+    assert re.fullmatch(r"waiting for s3://backups/: .*retrying in 2\.0 s", waits)
     assert error.startswith("error: ")
 
 
@@ -442,4 +442,4 @@ def test_pruning_tells_what_was_refused_and_removes_the_rest(shelf: Shelf, bucke
     pruned = shelf("prune", "--keep-last", "1", "--yes")
 
     assert (pruned.status, shelf.listed()) == (StoreDenied.exit_status, [newest, oldest])
-    assert all(words in pruned.out for words in ("refused: s3://backups/", "1 snapshot removed"))
+    assert all(words in pruned.out for words in ("failed to remove: s3://backups/", "1 snapshot removed"))

@@ -90,7 +90,7 @@ def test_private_keys_are_not_stored_in_clear_unless_it_was_said(world: World, p
     """Whoever reads the store would have the cluster."""
     world.encoder = FakeEncoder(recipients=())
 
-    with pytest.raises(ConfigError, match="in clear"):
+    with pytest.raises(ConfigError, match="stored unencrypted"):
         take(world, pki)
     assert take(world, pki, allow_unencrypted=True).snapshot.manifest.companions is not None
 
@@ -195,7 +195,7 @@ def test_key_that_was_taken_out_too_early_is_missed(world: World) -> None:
 
     [trial] = tried(world, cp1=encryption_config(("aescbc", "key2", NEW))).snapshot.manifest.key_files
 
-    assert (trial.opened, trial.tried, trial.problem) == (5, 6, "has no key aescbc key1")
+    assert (trial.opened, trial.tried, trial.problem) == (5, 6, "missing key aescbc key1")
 
 
 def test_deleted_and_rewritten_secrets_need_no_key(world: World) -> None:

@@ -158,14 +158,14 @@ TIMES = {
     "Unix seconds in the name": (K3S, PLAIN, TAKEN, "name", ""),
     "a name with suffixes": (f"prod-{ISO}.snap.zst.age", encrypted(zstd(PLAIN)), TAKEN, "name", ""),
     "a name without a zone": ("snapshot_2023-08-20_100000.db", PLAIN, TAKEN, "name", "UTC"),
-    "a name that warns": ("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", PLAIN, TAKEN, "name", "forced"),
+    "a name that warns": ("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", PLAIN, TAKEN, "name", "--force"),
     "a name that is ahead": ("etcd-2026-08-20T12:00:09Z.db", PLAIN, NOON, "present", "future"),
     "the name inside a renamed archive": ("backup.zip", zipped({K3S: PLAIN}), TAKEN, "name", ""),
     "not the day of packing": ("for-2026-08-20T11:00:00Z.tar", tarred({f"etcd-{ISO}.db": PLAIN}), TAKEN, "name", ""),
     "the newest Lease": ("backup.db", with_lease(), TAKEN, "database", ""),
     "what tar remembers": ("backup.tar", tarred({"etcd.db": PLAIN}, written_at=UNIX), TAKEN, "file", ""),
     "what gzip remembers": ("backup.gz", gzip.compress(PLAIN, mtime=UNIX), TAKEN, "file", ""),
-    "else the date of the file": ("backup.db", PLAIN, COPIED, "file", "last change"),
+    "else the date of the file": ("backup.db", PLAIN, COPIED, "file", "modification time"),
 }
 
 
@@ -231,7 +231,7 @@ def test_database_without_a_trailer_gets_one(world: ImportWorld) -> None:
     manifest = outcome.snapshot.manifest
     assert (manifest.plain_digest, manifest.database.size_bytes) == (DIGEST, len(PLAIN))
     assert manifest.labels["import.trailer"] == "appended"
-    assert "trailer" in "".join(outcome.warnings)
+    assert "no checksum" in "".join(outcome.warnings)
     assert "appended" in outcome.snapshot.proofs[1].detail
 
 
@@ -270,7 +270,7 @@ def test_members_that_the_cluster_never_had_are_a_warning(world: ImportWorld) ->
     stranger = TopologyMember(id="1", name="z9", peer_urls=("https://z9.example:2380",), client_urls=())
     world.plant(Snapshot(snapshot("2026-08-19").manifest.but(topology=(stranger,))))
 
-    assert any("(m1)" in each and "right cluster" in each for each in world.import_file(world.file()).warnings)
+    assert any("(m1)" in each and "different cluster" in each for each in world.import_file(world.file()).warnings)
 
 
 WRAPPED = {"gzip": GZIPPED, "zstd": zstd(PLAIN), "age": encrypted(PLAIN), "zip": zipped({"db": PLAIN})}
@@ -369,7 +369,7 @@ def test_file_that_changes_while_it_is_imported_is_refused(world: ImportWorld) -
     # The first piece leaves this encoder before the file is read to its end.
     world.encoder = FakeEncoder(compress=False, recipients=("age1alice",))
 
-    assert "changed while" in world.refuses(world.file(), SnapshotDamaged).message
+    assert "changed during the import" in world.refuses(world.file(), SnapshotDamaged).message
 
 
 def test_stop_ends_unpacking_and_examining(world: ImportWorld) -> None:

@@ -129,15 +129,15 @@ def test_list_says_of_which_time_every_moment_can_be_had(world: RecordedWorld) -
 
     revisions = {"first_revision": world.written, "last_revision": world.deleted}
     covered = {"since": at(world, 0), "until": at(world, 20), **revisions}
-    assert "and: every moment from" in shown.out
+    assert "the change log covers any point in time from" in shown.out
     assert listed.document["changes"] == {"is_recorded": False, "covered": [covered]}
 
 
 NOT_COVERED = {
-    "before all": ("2026-08-20T03:00:00Z", SnapshotNotFound.exit_status, "can be had: --at 2026-08-20T03:01:00Z"),
-    "behind the end of the log": ("2026-08-20T03:02:00Z", 0, "2026-08-20T03:01:20Z is taken, 40 s before it"),
+    "before all": ("2026-08-20T03:00:00Z", SnapshotNotFound.exit_status, "point in time is --at 2026-08-20T03:01:00Z"),
+    "behind the end of the log": ("2026-08-20T03:02:00Z", 0, "Using 2026-08-20T03:01:20Z, which is 40 s earlier"),
     "in the future": ("2099-01-01T00:00:00Z", UsageError.exit_status, "--at 2026-08-20T03:01:20Z"),
-    "a time of day": ("00:00", 0, "was read as UTC, today"),
+    "a time of day": ("00:00", 0, "(assuming UTC, today)"),
 }
 
 
@@ -176,6 +176,6 @@ def test_a_person_is_told_which_moments_go_with_a_snapshot(world: RecordedWorld)
     other = world.run("snapshot", "delete", newer.id, "--force", "--dry-run", "-o", "json")
 
     assert deleted.document["moments_lost"] == [{"since": at(world, 0), "until": at(world, 20)}]
-    assert "can be had any more" in deleted.err
-    assert "name the operator's configuration" in pruned.err
+    assert "point-in-time recovery will no longer be possible" in deleted.err
+    assert "specify the operator's configuration" in pruned.err
     assert other.document["moments_lost"] == []

@@ -113,7 +113,7 @@ def test_a_log_that_a_snapshot_refutes_begins_anew_behind_it(world: RecordingWor
     world.stored(world.write(), behind=second)
 
     [gap] = world.events.of("recording.gap")
-    assert "differs" in str(gap.fields["reason"])
+    assert "does not match snapshot" in str(gap.fields["reason"])
 
 
 def test_a_restored_cluster_carries_no_changes_of_the_time_before(world: RecordingWorld) -> None:

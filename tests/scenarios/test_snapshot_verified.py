@@ -117,7 +117,7 @@ NO_DAMAGE = {
     "members that hold the revision agree": ("", f"{SOUND} consistent:passed", None, ""),
     "members have compacted past it": (COMPACTED, f"{SOUND} consistent:inconclusive", None, ""),
     "members are of a recovered cluster": ("cluster.cluster_id=0x1234", SOUND, "etcd.foreign_cluster", ""),
-    "members refuse the login, and are not silent": ("set denies=True", SOUND, "etcd.denied", "refuses us"),
+    "members refuse the login, and are not silent": ("set denies=True", SOUND, "etcd.denied", "denie"),
     "no identity": ("hold_keys", "stored:passed", IdentityMissing.code, ""),
     "a wrong identity": ("hold_keys age1mallory", "stored:passed", DecryptionFailed.code, ""),
 }
@@ -205,7 +205,11 @@ def test_fetched_file_is_the_snapshot_with_its_trailer(world: SnapshotWorld, tak
 
 
 NOT_FETCHED = {
-    "changed bytes are not blamed on the key": ("spoil flip_bit offset=300", SnapshotDamaged, "was written"),
+    "changed bytes are not blamed on the key": (
+        "spoil flip_bit offset=300",
+        SnapshotDamaged,
+        "the object has checksum",
+    ),
     "a short object": ("spoil truncate size_bytes=300", SnapshotDamaged, ""),
     "a lost object": ("spoil lose", ObjectMissing, ""),
     "a read breaks off": ("store._chunk_bytes=1000; store.faults.read_breaks_after_bytes=2000", StoreUnreachable, ""),

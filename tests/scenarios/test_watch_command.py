@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from etcd_dr.hints import hint_commands
 from fakes.backup_files import flipped, snapshot_bytes, zipped
 from real.peers.age_plugin import install
 from rows import rows
@@ -61,7 +62,7 @@ def test_place_alone_is_enough(place: Place) -> None:
     told, document = place.cli("watch", place.path), place.cli("watch", place.path, "-o", "json").document
 
     assert told.status == 0, told.err
-    assert told.out.startswith("GOOD: the newest good backup is 12.0 hours old; 4 of 4 that were read are whole\n")
+    assert told.out.startswith("GOOD: the newest good backup is 12.0 hours old (4 of 4 checked backups intact)\n")
     assert file_traces(place.path) == before
     assert [each["proven"] for each in document["files"]] == ["intact"] * 4
     assert list(differences(examples()["watch"], document)) == []
@@ -75,8 +76,10 @@ def test_empty_files_are_told_with_the_last_good_one(place: Place) -> None:
     done = place.cli("watch", place.path)
 
     assert done.status == 2
-    assert "the newest good backup is 26.0 hours old, and 2 newer files are of no use" in done.out
-    assert "has been writing files of 0 bytes since" in done.out
+    assert "the newest good backup is 26.0 hours old, and 2 newer files are unusable" in done.out
+    assert "has written 2 empty files since" in done.out
+    assert "Check the log of the backup job" in done.out
+    assert "Show the status of each file" not in done.out, "the page already lists the files"
 
 
 def test_backups_that_no_key_here_opens_are_neither_good_nor_bad(place: Place) -> None:
@@ -90,11 +93,11 @@ def test_backups_that_no_key_here_opens_are_neither_good_nor_bad(place: Place) -
         os.utime(file, (NIGHT, NIGHT))
     done, document = place.cli("watch", place.path), place.cli("watch", place.path, "-o", "json").document
 
-    assert (fresh.status, "may not be whole yet" in fresh.out) == (3, True)
+    assert (fresh.status, "may be incomplete" in fresh.out) == (3, True)
     assert done.status == 3
-    assert done.out.startswith("UNKNOWN: the 2 backups here are encrypted, and no key at hand opens them\n")
-    assert [each["next_step"].partition(". ")[0] for each in document["findings"]] == [
-        f"Where the key is, look with it: etcd-dr watch {place.path} --identity KEYFILE"
+    assert done.out.startswith("UNKNOWN: the 2 backups are encrypted, and no available key can decrypt them\n")
+    assert [hint_commands(each["next_step"]) for each in document["findings"]] == [
+        [f"etcd-dr watch {place.path} --identity KEYFILE"]
     ]
 
 
@@ -111,15 +114,15 @@ def test_configured_cluster_keeps_its_proofs(place: Place) -> None:
 
     assert looked.status == 0, looked.err
     assert [each["level"] for each in listed.document["snapshots"]] == ["intact"]
-    assert (saved.status, "takes none itself" in saved.err) == (64, True)
+    assert (saved.status, "does not take snapshots of this cluster" in saved.err) == (64, True)
     assert health.out.startswith("OK edge: no members are configured, only backups")
 
 
 MISTAKES = {
-    "no store for proofs": ("watch: {store: theirs}", "need another one, and there is none beside the watched one"),
-    "proofs among theirs": ("store: theirs, watch: {store: theirs}", "nothing is written to the store that is watched"),
-    "an unknown store": ("watch: {store: nowhere}", "store 'nowhere' is not under stores (theirs)"),
-    "no store at all": ("etcd: {endpoints: ['http://h:2379']}", "store is missing"),
+    "no store for proofs": ("watch: {store: theirs}", "to stores, and set store: proofs in the cluster"),
+    "proofs among theirs": ("store: theirs, watch: {store: theirs}", "store must differ from watch.store"),
+    "an unknown store": ("watch: {store: nowhere}", "store 'nowhere' is not defined in stores (defined: theirs)"),
+    "no store at all": ("etcd: {endpoints: ['http://h:2379']}", "store is required"),
 }
 
 
@@ -147,7 +150,7 @@ def test_nothing_here_says_where_to_look(place: Place) -> None:
     wrong, empty = place.cli("watch", "/registry/pods"), place.cli("watch", place.path)
 
     assert "etcdctl watch KEY" in wrong.err
-    assert (empty.status, "there are no backups of etcd here" in empty.out) == (2, True)
+    assert (empty.status, "no etcd backups were found" in empty.out) == (2, True)
 
 
 def test_own_store_is_named_as_that_and_judged_where_it_is_plain(place: Place) -> None:

@@ -260,7 +260,7 @@ def test_loss_of_the_newest_file_is_news_and_of_an_old_one_is_not(world: WatchWo
     world.remove("backup-1.db")
     world.look(5)
     assert "snapshot.damaged_newest" in world.findings
-    assert "not in s3://rke2-backups/rke2/ any more" in world.catalogue.snapshots[-1].damage
+    assert "no longer exists in s3://rke2-backups/rke2/" in world.catalogue.snapshots[-1].damage
     assert world.catalogue.newest_proven is not None
 
 

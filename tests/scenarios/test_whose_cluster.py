@@ -74,11 +74,13 @@ def rewritten(database: EtcdDatabase) -> EtcdDatabase:
         pytest.param(None, rewritten, None, "", id="nothing to compare under its id"),
         pytest.param(None, lambda _: EtcdDatabase(), None, "", id="empty under its id"),
         pytest.param(None, lambda _: EtcdDatabase(), NEW_ID, "is empty", id="began anew"),
-        pytest.param(None, rewritten, NEW_ID, "no data that could be compared", id="nothing to compare"),
-        pytest.param(None, other, NEW_ID, "other data", id="another cluster"),
-        pytest.param(None, other, None, "other data", id="another cluster with the same id"),
-        pytest.param(kubernetes("a"), lambda _: kubernetes("b"), None, "other data", id="another Kubernetes, same id"),
-        pytest.param(kubernetes("a"), other, None, "other data", id="no Kubernetes any more"),
+        pytest.param(None, rewritten, NEW_ID, "no data that can be compared", id="nothing to compare"),
+        pytest.param(None, other, NEW_ID, "different data", id="another cluster"),
+        pytest.param(None, other, None, "different data", id="another cluster with the same id"),
+        pytest.param(
+            kubernetes("a"), lambda _: kubernetes("b"), None, "different data", id="another Kubernetes, same id"
+        ),
+        pytest.param(kubernetes("a"), other, None, "different data", id="no Kubernetes any more"),
         pytest.param(kubernetes("a"), lambda _: kubernetes(""), None, "", id="namespaces encrypted since"),
     ],
 )
@@ -196,7 +198,7 @@ def test_marker_of_a_stranger_stops_saves_until_a_person_decides(world: World) -
         world.take()
     world.take(accept_new_cluster_id=True)
 
-    assert "no trusted signer vouches" in refused.value.next_step
+    assert "has no trusted signature" in refused.value.next_step
     assert SignedRecord.of(world.store.body(world.layout.marker)).signature
 
 

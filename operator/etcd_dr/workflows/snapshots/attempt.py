@@ -322,7 +322,8 @@ class Attempt:
                 subject=observed.endpoint,
                 next_step=(
                     hint(
-                        "No snapshot was stored. Keep your existing snapshots, and check this member's disk before "
+                        "No snapshot was stored. Keep your existing snapshots (see `etcd-dr snapshot list`), and "
+                        "check this member's disk before "
                         "the member restarts. Take a snapshot from another member:",
                         ShellCommand("etcd-dr snapshot save --endpoint URL"),
                     )

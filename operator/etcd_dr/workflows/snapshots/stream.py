@@ -233,9 +233,7 @@ class StoreStream:
         if found.size_bytes != written.size_bytes:
             return _other_size(found.size_bytes, written.size_bytes)
         if found.tag() != written.tag():
-            return StoredAnswer(
-                ProofResult.FAILED, "the content of the object changed after it was written", "stored.digest"
-            )
+            return StoredAnswer(ProofResult.FAILED, "the checksum of the object does not match", "stored.digest")
         return _as_written(found.size_bytes, digest)
 
     def _upload_all(self, blocks: Iterable[bytes]) -> None:

@@ -117,7 +117,7 @@ def test_what_was_recorded_while_the_clock_was_ahead_is_unsure_and_not_the_newes
 def test_covered_time_is_said_in_the_words_that_are_used_everywhere() -> None:
     [covered] = ChangeLog.of([segment(FIRST, 101, 200, 7, 7200)]).covered([FIRST])
 
-    assert covered.words(now=at(7208)) == "every moment from 20 Aug 12:01 UTC until 8 s ago"
+    assert covered.words(now=at(7208)) == "any point in time from 20 Aug 12:01 UTC until 8 s ago"
 
 
 def test_each_change_is_read_once() -> None:
@@ -206,10 +206,10 @@ def chosen(selector: AtTime | AtRevision | Latest, *, now: int = 4800) -> Moment
 
 # What is asked for, the second on this machine's clock, whether it is had exactly, and a pattern for the note.
 CHOSEN = {
-    "a gap names the moments around it": (AtTime(at(1800)), 4800, False, "12:10:00Z.*20 min before it.*T13:00:00Z"),
-    "a recovery skipped the revision": (AtRevision(5000), 4800, False, "(?=.*never written)(?=.*1000200)"),
+    "a gap names the moments around it": (AtTime(at(1800)), 4800, False, "12:10:00Z.*20 min earlier\n.*T13:00:00Z"),
+    "a recovery skipped the revision": (AtRevision(5000), 4800, False, "never written.*\n.*1000200"),
     "this machine's clock is behind": (AtTime(at(3900)), 600, True, "1 h ahead of this machine's clock"),
-    "the last seconds are no gap": (AtTime(at(4204)), 4204, False, "on its way to the store"),
+    "the last seconds are no gap": (AtTime(at(4204)), 4204, False, "not reached the store yet"),
 }
 
 
@@ -261,4 +261,4 @@ def test_time_in_which_the_recording_changed_hands_is_told() -> None:
     selection = select_moment(catalogue_of(BEFORE), log, AtTime(at(720)))
 
     assert (selection.moment.segments, selection.is_exact) == ((TEN_MINUTES,), False)
-    assert "2026-08-20T12:10:00Z is taken" in selection.note
+    assert "using the state at 2026-08-20T12:10:00Z" in selection.note

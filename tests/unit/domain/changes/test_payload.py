@@ -115,5 +115,5 @@ def test_a_payload_that_ends_within_a_revision_is_refused() -> None:
     """Only complete revisions are compared."""
     whole = payload_of([([(False, b"a", b"b"), (True, b"a", b"")], False)])
 
-    with pytest.raises(Malformed, match="within a revision"):
+    with pytest.raises(Malformed, match="in the middle of a revision"):
         Block.of(whole[: whole.rindex(b"\x5a")], 50)

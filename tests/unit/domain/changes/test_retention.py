@@ -66,7 +66,7 @@ def test_one_snapshot_a_day_and_the_one_before_carry_the_log() -> None:
     assert left.segments[0].name.until == moment("2026-08-17 12:00")
     reasons = [reason for decision in plan.kept[:2] for reason in decision.reasons]
     assert [reason.code for reason in reasons] == [ReasonCode.CHANGES] * 2
-    assert "every moment since 2026-08-17 12:00" in str(reasons[0])
+    assert "point-in-time recovery since 2026-08-17 12:00" in str(reasons[0])
 
 
 def test_what_a_damaged_snapshot_refuted_stays_refuted() -> None:

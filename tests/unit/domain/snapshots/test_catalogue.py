@@ -42,7 +42,7 @@ def test_names_are_parsed_into_what_they_were_made_of() -> None:
     ],
 )
 def test_other_text_is_no_id(text: str) -> None:
-    with pytest.raises(ValueError, match=r"not a snapshot id|must be in"):
+    with pytest.raises(ValueError, match=r"invalid snapshot ID|must be in"):
         SnapshotId.parse(text)
 
 
@@ -59,7 +59,7 @@ def test_other_text_is_no_id(text: str) -> None:
     ],
 )
 def test_other_text_names_no_proof(text: str) -> None:
-    with pytest.raises(ValueError, match=r"proof|time data|month"):
+    with pytest.raises(ValueError, match=r"verification result|time data|month"):
         ProofName.parse(text)
 
 
@@ -84,7 +84,7 @@ def test_failed_proofs_and_lost_data_are_damage_and_an_open_question_is_not() ->
 
     assert damaged.damage.startswith("stored:")
     assert open_question.damage == ""
-    assert "not in the store" in lost.damage
+    assert "missing from the store" in lost.damage
     assert {(each.is_damaged, each.level) for each in (lost, cut)} == {(True, None)}
 
 

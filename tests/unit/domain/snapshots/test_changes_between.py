@@ -52,7 +52,7 @@ LONG_AGO = [{**ALL, **voters(3)[0], "at": "2026-06-01"}, {**voters(1)[0], "at": 
 # Snapshots, the oldest first; the code that is told, and a pattern for its severity, summary and next step, in which
 # {0} is the id of the oldest.
 CHANGES = {
-    "a key is no longer kept": ([ALL, ALL, ONE], "companions.fewer", f"^warning .*{PKI[1]}.*\n.*{{1}}"),
+    "a key is no longer kept": ([ALL, ALL, ONE], "companions.fewer", f"^warning .*{PKI[1]}.*\n.*\n.* pin {{1}}"),
     "the key of another node": ([files(f"{node}/etc/kubernetes/pki/sa.key") for node in ("cp1", "cp4")], "", ""),
     "a renewed certificate": ([files(f"cp1/kubelet-client-2026-08-{day}.pem") for day in ("01", "20")], "", ""),
     "more files than before": ([ONE, ALL], "", ""),

@@ -50,7 +50,7 @@ def test_name_is_origin_and_path() -> None:
 )
 def test_name_that_could_lead_elsewhere_is_none(name: str) -> None:
     """It comes back from a bucket, and is printed and written to."""
-    with pytest.raises(ValueError, match="not the name"):
+    with pytest.raises(ValueError, match="invalid companion file name"):
         parse_name(name)
 
 

@@ -115,7 +115,7 @@ def test_reasons_say_who_pinned_what_does_not_count_and_what_shows_a_date_wrong(
     pinned, damaged, newest, copy = decided("daily=2", catalogue_of(*store)).decisions
 
     assert str(pinned.reasons[0]) == "pinned by somebody: before an upgrade"
-    assert "does not count" in str(damaged.reasons[0])
+    assert "not counted" in str(damaged.reasons[0])
     assert str(newest.id) in copy.reasons[0].detail
 
 
@@ -297,8 +297,8 @@ def test_what_stays_for_good_has_its_reason() -> None:
     drilled = replace(MONTH, snapshots=(with_proof(first, ProofLevel.RESTORABLE, at=NOW), *others))
 
     for catalogue, policy, why in (
-        (drilled, RetentionPolicy(keep_last=1), "the newest drill that passed"),
-        (MONTH, RetentionPolicy(), "the policy is empty"),
+        (drilled, RetentionPolicy(keep_last=1), "the latest successful drill"),
+        (MONTH, RetentionPolicy(), "no retention policy is configured"),
     ):
         stay = expected_stay(catalogue, OLD, policy, now=NOW, interval=DAY)
         assert stay.until is None

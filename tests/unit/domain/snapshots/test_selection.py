@@ -141,8 +141,10 @@ def test_note_says_how_far_off_it_is_and_what_was_assumed() -> None:
     """The distance says nothing of writes where a recovery raised the revisions; who meant local time notices."""
     raised = catalogue_of(*written(RAISED))
 
-    assert select(raised, asked(500_000)).note == "its revision is 52, and a recovery raised the revisions above it"
-    assert select(raised, asked(1_000_090)).note == "its revision is 1000080, 10 below 1000090"
+    assert (
+        select(raised, asked(500_000)).note == "the snapshot is at revision 52, before a recovery bumped the revision"
+    )
+    assert select(raised, asked(1_000_090)).note == "the snapshot is at revision 1000080, 10 revisions before 1000090"
     assert "UTC" in select(raised, parse_moment("2026-08-19 04:00")).note
 
 
@@ -172,7 +174,7 @@ def test_unreadable_manifest_that_is_named_ends_in_its_own_error(code: str, kind
 def test_a_folder_without_a_manifest_is_said_to_be_there() -> None:
     entry = UncommittedEntry("20260101T000000Z-aaaaaaaaaaaa", moment("2026-01-01"), 1, 9)
 
-    with pytest.raises(SnapshotNotFound, match="never committed"):
+    with pytest.raises(SnapshotNotFound, match="is incomplete"):
         select(replace(CATALOGUE, uncommitted=(entry,)), parse_selector("20260101"))
 
 
@@ -192,7 +194,7 @@ def test_nothing_but_its_own_id_means_a_snapshot_that_nobody_vouches_for(text: s
     selection = select(TRUSTING, parse_selector(text))
 
     assert selection.snapshot.vouching.is_enough
-    assert ("passed over" in selection.note) is text.startswith("latest")
+    assert ("skipped 1 newer snapshot" in selection.note) is text.startswith("latest")
 
 
 def test_one_that_is_named_is_found_to_look_and_refused_to_whoever_would_use_it() -> None:
@@ -237,12 +239,12 @@ NOW = datetime(2026, 12, 22, 10, 0, tzinfo=UTC)
         ("20260820T030000Z", "2026-08-20 03:00", ""),
         ("2026-08-20 03:00", "2026-08-20 03:00", "UTC"),
         ("2026-08-20T03:00:00", "2026-08-20 03:00", "UTC"),
-        (" 2026-08-20 ", "2026-08-20 00:00", "the beginning of that day and UTC"),
+        (" 2026-08-20 ", "2026-08-20 00:00", "the start of the day and UTC"),
         ("Thu Aug 20 03:00:00 UTC 2026", "2026-08-20 03:00", ""),
         ("2026-08-20 05:00:00.123456789 +0200", "2026-08-20 03:00:00.123456", ""),
         ("2026-08-19 19:00:00.123456789 -0800", "2026-08-20 03:00:00.123456", ""),
         ("@1787194800", "2026-08-20 03:00", ""),
-        ("20.08.2026", "2026-08-20 00:00", "the beginning of that day and UTC"),
+        ("20.08.2026", "2026-08-20 00:00", "the start of the day and UTC"),
     ],
 )
 def test_times_are_read_as_people_write_them(text: str, expected: str, assumption: str) -> None:
@@ -256,18 +258,18 @@ def test_times_are_read_as_people_write_them(text: str, expected: str, assumptio
         ("-1h30m", "2026-12-22T08:30Z", ""),
         ("10 minutes ago", "2026-12-22T09:50Z", ""),
         ("9:42", "2026-12-22T09:42Z", "UTC, today"),
-        ("10:42:13", "2026-12-21T10:42:13Z", "UTC, yesterday, because today's is still to come"),
+        ("10:42:13", "2026-12-21T10:42:13Z", "UTC, yesterday, because that time has not been reached today"),
         ("10:42+02:00", "2026-12-22T08:42Z", "today"),
         ("2026-12-21 10:42:13", "2026-12-21T10:42:13Z", "UTC"),
         ("10:42 CET", "2026-12-22T09:42Z", "today"),
-        ("10:42 PM", "2026-12-21T22:42Z", "UTC, yesterday, because today's is still to come"),
+        ("10:42 PM", "2026-12-21T22:42Z", "UTC, yesterday, because that time has not been reached today"),
         ("2026-07-21 10:42 Europe/Berlin", "2026-07-21T08:42Z", ""),
         ("yesterday 18:00", "2026-12-21T18:00Z", "UTC"),
         ("gestern um 18:00 Uhr", "2026-12-21T18:00Z", "UTC"),
         ("3 days ago 10:42", "2026-12-19T10:42Z", "UTC"),
-        ("Tue 11:00 UTC", "2026-12-15T11:00Z", "the last Tue"),
-        ("12 Dec 03:00 UTC", "2026-12-12T03:00Z", "the last 12 Dec"),
-        ("24.12. 18:00", "2025-12-24T18:00Z", "UTC, the last 24.12."),
+        ("Tue 11:00 UTC", "2026-12-15T11:00Z", "the most recent Tue"),
+        ("12 Dec 03:00 UTC", "2026-12-12T03:00Z", "the most recent 12 Dec"),
+        ("24.12. 18:00", "2025-12-24T18:00Z", "UTC, the most recent 24.12."),
         ("21.12.2026 10:42", "2026-12-21T10:42Z", "UTC"),
         ("Di 22. Dez 09:28:11 CET 2026", "2026-12-22T08:28:11Z", ""),
         ("Tue Dec 22 07:16:22 UTC 2026", "2026-12-22T07:16:22Z", ""),

@@ -28,6 +28,7 @@ from etcd_dr.domain.snapshots.tripwire import (
     undo_command,
     undo_step,
 )
+from etcd_dr.hints import hint_commands
 from fakes.catalogue import catalogue_of, moment, snapshot
 from rows import rows
 
@@ -206,7 +207,7 @@ def test_undo_is_a_command_for_each_namespace_and_a_list_where_none_is_known() -
     """It can be pasted as it stands."""
     one, two = (fall().but(namespaces=names) for names in (("shop",), ("shop", "cart")))
 
-    assert undo_step(one).endswith(": etcd-dr objects restore -n shop --before-deletion --dry-run")
-    assert undo_step(two).endswith("--dry-run, then the same for cart")
-    assert undo_step(fall()).endswith(": etcd-dr objects list --deleted")
+    assert hint_commands(undo_step(one)) == ["etcd-dr objects restore -n shop --before-deletion --dry-run"]
+    assert undo_step(two).endswith("--dry-run\nRepeat the command for cart.")
+    assert hint_commands(undo_step(fall())) == ["etcd-dr objects list --deleted"]
     assert undo_command("shop; id") == ""

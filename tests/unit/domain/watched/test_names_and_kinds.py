@@ -52,7 +52,7 @@ def test_folder_tells_less_than_a_name() -> None:
     in_folder, in_name = map(read_file_name, ("/backups/2023-08-20/etcd.db", "/2020-01-01/2023-08-20_100000.db"))
 
     assert (in_folder.taken_at, in_folder.is_rough) == (moment("2023-08-20"), True)
-    assert "folder" in in_folder.assumption
+    assert "directory name" in in_folder.assumption
     assert (in_name.taken_at, in_name.is_rough) == (moment("2023-08-20 10:00"), False)
 
 
@@ -252,8 +252,8 @@ def test_layers_are_named_as_the_decoder_knows_them(layer: FileFormat) -> None:
     ("body", "words"),
     [
         (b"", "empty"),
-        (bytes(9_000), "nothing but zeros"),
-        (b"10000\r\n" + database(), "HTTP chunks"),
+        (bytes(9_000), "filled with zeros"),
+        (b"10000\r\n" + database(), "HTTP chunk markers"),
         (b"H4sIAAAAAAAAA+3QMQ0AAAg", "base64"),
         (b"\x04\x22\x4d\x18" + b"abc" * 9, "lz4"),
         (b"\x1f\x9d\x90abc", "LZW"),
@@ -262,10 +262,10 @@ def test_layers_are_named_as_the_decoder_knows_them(layer: FileFormat) -> None:
         (b"\x85\x02\x0c\x03\x12\x34", "OpenPGP"),
         (b"Salted__\1\2\3\4\5\6\7\x08", "openssl"),
         (b"SQLite format 3\0" + bytes(999), "SQLite"),
-        (b"\x7fELF\2\1\1", "a program"),
-        (bytes.fromhex("0400000000000084 0804 1000 00000000"), "a write-ahead log"),
-        (bytes.fromhex("0800000000000000 0804 10 f1b2c3d40f"), "a write-ahead log"),
-        (bytes.fromhex("08 f1b2c3d40f 12 8003") + b'{"Root":', "a raft snapshot"),
+        (b"\x7fELF\2\1\1", "an executable"),
+        (bytes.fromhex("0400000000000084 0804 1000 00000000"), "an etcd write-ahead log"),
+        (bytes.fromhex("0800000000000000 0804 10 f1b2c3d40f"), "an etcd write-ahead log"),
+        (bytes.fromhex("08 f1b2c3d40f 12 8003") + b'{"Root":', "an etcd raft snapshot"),
         (b"<!DOCTYPE html>\n<html><body>503</body></html>", "a web page"),
         (b"\xef\xbb\xbf  <HTML>", "a web page"),
         (b'<?xml version="1.0" encoding="UTF-8"?>\n<Error><Code>AccessDenied</Code></Error>', "object store"),
@@ -276,7 +276,7 @@ def test_layers_are_named_as_the_decoder_knows_them(layer: FileFormat) -> None:
         (b"-----BEGIN CERTIFICATE-----\nMIIB", "PEM"),
         (b"apiVersion: v1\nkind: Pod\n", "a text file"),
         ("Größe: 5\n".encode() * 99, "a text file"),
-        (b"\x00\x01\x02\x03garbage" * 99, "no format"),
+        (b"\x00\x01\x02\x03garbage" * 99, "unknown format"),
     ],
     ids=lambda value: "" if isinstance(value, bytes) else None,
 )
@@ -305,7 +305,7 @@ def test_binary_file_that_was_copied_as_text_is_named_as_that(body: bytes) -> No
     """Fetching it the same way again would not help."""
     kind = recognised(body)
 
-    assert "copied as text" in kind.description
+    assert "copied in text mode" in kind.description
     assert "kubectl exec without -t" in kind.advice
 
 

@@ -22,8 +22,10 @@ from rows import rows
 
 NOW = moment("2026-08-20 12:00")
 EXACT = NameFacts(taken_at=moment("2023-08-20 10:00"))
-ASSUMED = NameFacts(taken_at=moment("2023-08-20 10:00"), assumption="the node's clock is UTC")
-FOLDER = NameFacts(taken_at=moment("2026-08-20"), assumption="it were that of its folder", is_rough=True)
+ASSUMED = NameFacts(taken_at=moment("2023-08-20 10:00"), assumption="the node's time zone is UTC")
+FOLDER = NameFacts(
+    taken_at=moment("2026-08-20"), assumption="the date in the directory name applies to the file", is_rough=True
+)
 SILENT, HALF = NameFacts(), NameFacts(half_date=half_date_in_name("etcd-04-05-2024.db"))
 AHEAD, MAY = NOW + timedelta(seconds=1), moment("2024-05-04 03:00")
 WRITTEN = moment("2023-08-20 09:59")
@@ -68,9 +70,9 @@ def test_best_clue_counts(told: TimeClues, stored: dict[str, int], taken_at: dat
 
 
 CONTRADICTED = {
-    "a copy of an older state": (SILENT, {"2026-08-18 03:00": 900}, "revision is 100"),
-    "a folder of an older state": (FOLDER, {"2026-08-18 03:00": 900}, "revision is 100"),
-    "a date before that of an older state": (SILENT, {"2026-08-20 11:59:30": 50}, "revision is 100"),
+    "a copy of an older state": (SILENT, {"2026-08-18 03:00": 900}, "is at revision 100"),
+    "a folder of an older state": (FOLDER, {"2026-08-18 03:00": 900}, "is at revision 100"),
+    "a date before that of an older state": (SILENT, {"2026-08-20 11:59:30": 50}, "is at revision 100"),
     "half a date in the name": (HALF, {}, "2024-04-05 or 2024-05-04"),
 }
 

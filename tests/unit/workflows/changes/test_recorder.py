@@ -320,7 +320,7 @@ def test_a_record_that_differs_is_told_at_once(world: RecorderWorld) -> None:
     assert (compared.agrees, f"revision {world.database.revision}" in compared.detail) == (False, True)
     assert (snapshot.is_proven, world.digests.begin_anew_behind) == (True, snapshot)
     assert "changes.differ" in world.events.names
-    assert any("begins anew" in warning for warning in world.outcome.warnings)
+    assert any("Recording restarts" in warning for warning in world.outcome.warnings)
 
     world.digests.begin(snapshot.id, after=world.database.revision)
     world.write(LEASE)
@@ -337,7 +337,7 @@ def test_a_record_that_only_the_log_has_is_found(world: RecorderWorld, is_compac
 
     compared = world.compared()
 
-    assert (compared.agrees, "lacks" in compared.detail) == (False, True)
+    assert (compared.agrees, "missing from the snapshot" in compared.detail) == (False, True)
 
 
 def test_what_the_log_has_not_come_to_is_left_for_the_next_snapshot(world: RecorderWorld) -> None:

@@ -70,7 +70,7 @@ def test_cut_copies_are_never_kept(world: FleetWorld) -> None:
     with pytest.raises(NoUsableMember) as raised:
         world.copy()
 
-    assert "is not whole" in str(raised.value.context[FIRST])
+    assert "the database is damaged" in str(raised.value.context[FIRST])
 
 
 def test_copy_that_is_here_is_kept_where_the_next_has_no_room(world: FleetWorld) -> None:
