@@ -233,7 +233,7 @@ class CorruptingStore(FakeObjectStore):
         return super().read(key)
 
 
-@pytest.mark.parametrize("words", ["other bytes", "has 100 bytes"])
+@pytest.mark.parametrize("words", ["checksum of the object", "has 100 bytes"])
 def test_store_that_corrupts_what_it_holds_is_found_before_the_commit(world: SnapshotWorld, words: str) -> None:
     """The object is read back; what differs never becomes a snapshot, and no other member is tried for it."""
     world.store = store = CorruptingStore(now=world.clock.now)

@@ -117,7 +117,7 @@ NO_DAMAGE = {
     "members that hold the revision agree": ("", f"{SOUND} consistent:passed", None, ""),
     "members have compacted past it": (COMPACTED, f"{SOUND} consistent:inconclusive", None, ""),
     "members are of a recovered cluster": ("cluster.cluster_id=0x1234", SOUND, "etcd.foreign_cluster", ""),
-    "members refuse the login, and are not silent": ("set denies=True", SOUND, "etcd.denied", "denie"),
+    "members refuse the login, and are not silent": ("set denies=True", SOUND, "etcd.denied", "denies access"),
     "no identity": ("hold_keys", "stored:passed", IdentityMissing.code, ""),
     "a wrong identity": ("hold_keys age1mallory", "stored:passed", DecryptionFailed.code, ""),
 }

@@ -115,7 +115,7 @@ def test_configured_cluster_keeps_its_proofs(place: Place) -> None:
     assert looked.status == 0, looked.err
     assert [each["level"] for each in listed.document["snapshots"]] == ["intact"]
     assert (saved.status, "does not take snapshots of this cluster" in saved.err) == (64, True)
-    assert health.out.startswith("OK edge: no members are configured, only backups")
+    assert health.out.startswith("OK edge: only backups are monitored, because no members are")
 
 
 MISTAKES = {
@@ -215,3 +215,24 @@ def test_key_in_hardware_stores_and_fetches(place: Place, tmp_path: Path, stock_
 
     assert imported.status == fetched.status == 0, imported.err + fetched.err
     assert back.read_bytes() == snapshot_bytes()
+
+
+def test_ledger_in_the_wording_of_an_earlier_release_gives_the_same_result(place: Place) -> None:
+    place.write(hours_ago=26)
+    place.write(hours_ago=2, is_empty=True)
+    place.lay("backup.log", b"done\n")
+    command = ("watch", place.path, "--store", place.cli.store, "-o", "json")
+    before = place.cli(*command)
+    [ledger] = place.cli.store.rglob("watched.json")
+    current = ledger.read_text()
+    earlier = current.replace("the file is empty", "has 0 bytes").replace("logs, text files,", "logs, texts,")
+    assert ("has 0 bytes" in earlier, "logs, texts," in earlier) == (True, True)
+    ledger.write_text(earlier)
+
+    after = place.cli(*command)
+
+    assert after.status == before.status
+    assert after.document["passed_over"] == before.document["passed_over"]
+    assert [(finding["code"], finding["severity"]) for finding in after.document["findings"]] == [
+        (finding["code"], finding["severity"]) for finding in before.document["findings"]
+    ]

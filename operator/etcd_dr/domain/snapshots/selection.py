@@ -31,7 +31,7 @@ from etcd_dr.domain.layout import parse_time_text, time_text
 from etcd_dr.domain.raised_revisions import History, histories_with, revision_of, revisions_between, written_in
 from etcd_dr.domain.signatures import Standing
 from etcd_dr.domain.snapshots.catalogue import Catalogue, Snapshot, UnreadableEntry
-from etcd_dr.domain.text import count, long_duration
+from etcd_dr.domain.text import count, for_count, long_duration
 from etcd_dr.domain.text import moment as time_words
 from etcd_dr.errors import (
     EtcdDrError,
@@ -527,7 +527,7 @@ def _spelled(snapshot: Snapshot) -> str:
 def _not_found(
     catalogue: Catalogue, message: str, next_step: str = "", *, near: Sequence[Snapshot] = ()
 ) -> SnapshotNotFound:
-    closest = f" (closest: {_names(near)})" if near else ""
+    closest = f". Closest {for_count(len(near), 'match', 'matches')}: {_names(near)}" if near else ""
     listing = f"etcd-dr snapshot list --cluster {catalogue.cluster}"
     if catalogue.hidden:
         next_step = hint(_UNDELETE, next_step)

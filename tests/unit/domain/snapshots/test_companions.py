@@ -208,3 +208,13 @@ def test_manifest_of_the_api_server_names_the_file_in_use_on_its_own_node() -> N
     manifest = CompanionFile("cp2/etc/kubernetes/manifests/kube-apiserver.yaml", 0o600, pod)
 
     assert names_in_use([manifest]) == {"cp2/etc/enc/a.yaml"}
+
+
+def test_key_file_result_in_the_wording_of_an_earlier_release_is_still_reported() -> None:
+    stored = KeyFileTrial(name=CP1, tried=6, opened=5, problem="has no key aescbc key1", is_in_use=True)
+
+    closed = closed_secrets([stored])
+
+    assert closed is not None
+    assert closed.files == (CP1,)
+    assert "(has no key aescbc key1)" in closed.summary

@@ -10,8 +10,9 @@ from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.readiness.kit import KitResult, signer_check
 from etcd_dr.domain.readiness.verdict import ReadinessFacts, ReadinessTerms, Weight, judge_readiness
 from etcd_dr.domain.signatures import Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import Catalogue, VanishedSnapshot
-from etcd_dr.domain.snapshots.judgement import count_unsigned, judge_signatures
+from etcd_dr.domain.snapshots.catalogue import Catalogue, DataPresence, VanishedSnapshot
+from etcd_dr.domain.snapshots.judgement import count_unsigned, judge_newest, judge_signatures
+from etcd_dr.hints import hint_commands
 from fakes.catalogue import catalogue_of, following, moment, signed, snapshot, trusting_catalogue
 
 FIRST, SECOND, THIRD = (snapshot(f"2026-08-20 0{hour}:00") for hour in (1, 2, 3))
@@ -81,3 +82,12 @@ def test_kit_from_before_signatures_is_told_that_it_believes_everybody() -> None
     """It lies in a safe, and is found in a disaster."""
     assert signer_check(catalogue_of(FIRST, following(SECOND, FIRST))).result is KitResult.WARNING
     assert signer_check(trusting_catalogue(signed(FIRST), signed(following(SECOND, FIRST)))).result is KitResult.PASSED
+
+
+def test_cluster_with_external_backups_is_not_told_to_take_a_snapshot() -> None:
+    damaged = judge_newest(replace(SECOND, data=DataPresence.MISSING), FIRST)
+    unverified = judge_newest(replace(SECOND, proofs=()), FIRST)
+
+    assert "etcd-dr snapshot save" in hint_commands(damaged.where_watched(is_watched=False).next_step)
+    assert hint_commands(damaged.where_watched(is_watched=True).next_step) == ["etcd-dr watch"]
+    assert unverified.where_watched(is_watched=True) == unverified

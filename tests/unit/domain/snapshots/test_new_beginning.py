@@ -10,9 +10,11 @@ import pytest
 from etcd_dr.domain.nodes.surroundings import Expectations
 from etcd_dr.domain.snapshots.catalogue import KeyFall, Pin, Snapshot
 from etcd_dr.domain.snapshots.content import ClusterContent
+from etcd_dr.domain.snapshots.judgement import changes_in
 from etcd_dr.domain.snapshots.new_beginning import lacks_its_data
 from etcd_dr.domain.snapshots.retention import ReasonCode, RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.selection import AtTime, ById, Latest, select
+from etcd_dr.hints import hint_commands
 from fakes.catalogue import catalogue_of, moment, snapshot
 from fakes.shorthand import changed
 
@@ -146,3 +148,15 @@ def test_data_at_hand_is_compared_with_the_newest_good_snapshot(
 ) -> None:
     """At once: nothing of the new cluster has to be saved first."""
     assert lacks_its_data(LAST, None, cluster_id=int(cluster_id, 16), revision=revision, entries=entries) is lacks
+
+
+def test_finding_leads_with_the_data_loss() -> None:
+    first = after(1)
+
+    [finding] = changes_in([LAST, first])
+
+    assert finding.summary.startswith("the cluster has lost its data. ")
+    assert hint_commands(finding.next_step) == [
+        f"etcd-dr recover plan --snapshot {LAST.id} --roll-back",
+        f"etcd-dr snapshot pin {first.id}",
+    ]
