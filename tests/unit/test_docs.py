@@ -14,6 +14,7 @@ from pathlib import Path
 from textwrap import dedent
 from typing import Any
 
+import click
 import pytest
 import yaml
 from pydantic import ValidationError
@@ -21,14 +22,13 @@ from pydantic import ValidationError
 from etcd_dr.adapters.manual import Manual, anchor, sections
 from etcd_dr.cli import program
 from etcd_dr.cli.process import Process
-from etcd_dr.commands import EVERYWHERE
 from etcd_dr.commands import ROOT as PROGRAM
 from etcd_dr.config import Config
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.records import mistakes
 from etcd_dr.errors import UsageError
-from etcd_dr.grammar import HELP, Misused
+from etcd_dr.grammar import Group
 from etcd_dr.paste import split_commands
 from rows import rows
 from scenarios.command_line import Stream
@@ -149,16 +149,17 @@ def wrong_in(words: list[str], *, is_sure: bool) -> str:
     """Return what does not exist in a call; empty: nothing, or it is prose."""
     if not words or not words[0][:1].isalpha() or words[0].isupper():
         return ""
-    entry = next((each for each in PROGRAM.commands if each.name == words[0]), None)
+    entry = PROGRAM.subcommands.get(words[0])
     if entry is None:
         return f"no command {words[0]}" if is_sure else ""
-    if entry.passes_on(words[1:]):
-        if not re.fullmatch(r"[a-z]+", "".join(words[1:2])):
+    subcommand = "".join(words[1:2])
+    if isinstance(entry, Group) and (not entry.handler or subcommand in entry.subcommands):
+        if not re.fullmatch(r"[a-z]+", subcommand):
             return ""
-        entry = next((each for each in entry.commands if each.name == words[1]), None)
+        entry = entry.subcommands.get(subcommand)
         if entry is None:
             return f"no command {words[0]} {words[1]}"
-    known = {name for each in (*entry.options.every(), *EVERYWHERE, HELP) for name in (*each.names, *each.opposite)}
+    known = {"--help", *(name for param in entry.all_params for name in (*param.opts, *param.secondary_opts))}
     unknown = {match for word in words for match in OPTION.findall(word) if word.startswith("--")} - known
     return f"{entry.name} has no {', '.join(sorted(unknown))}" if unknown else ""
 
@@ -189,8 +190,10 @@ def _parsed(said: list[str]) -> str:
         return ""
     call = program.Call(Process({}, Stream(), Stream(), Stream(), ()), words)
     try:
-        program.read_call(call, words)
-    except (Misused, UsageError) as error:
+        program.parse(call)
+    except click.UsageError as error:
+        return error.format_message()
+    except UsageError as error:
         return str(error)
     return ""
 
@@ -208,7 +211,7 @@ def wrong_calls(text: str) -> Iterator[str]:
 
 def test_every_command_to_paste_is_taken_by_the_parser() -> None:
     """With all that it asks for: who pastes it at 3 a.m. must not read that an option is missing."""
-    assert refusal_of("etcd-dr upgrade check") == "missing option '--to'"
+    assert refusal_of("etcd-dr upgrade check") == "Missing option '--to'."
     found = {
         (path.name, command): refusal_of(command)
         for path in SOURCES
