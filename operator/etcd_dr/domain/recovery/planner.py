@@ -173,7 +173,9 @@ def refusal_of(
         problem = f"cannot choose a recovery method automatically: {_why_nothing(assessment)}"
     possible = [_offer(c, stated=problem) for c in candidates if c.command]
     closed = dict.fromkeys(
-        f"The {c.way} method is not possible: {c.obstacle}"
+        f"Recovery is needed: {c.obstacle}"
+        if c.way is Way.NOTHING
+        else f"The {c.way} method is not possible: {c.obstacle}"
         for c in candidates
         if c.obstacle and assessment.reason not in c.obstacle
     )
