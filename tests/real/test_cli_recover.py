@@ -44,17 +44,17 @@ def recoveries(nodes: Nodes) -> Any:
 
 def lead_to_the_confirmation(child: Conversation) -> str:
     """Take what is recommended, and return what is to be typed."""
-    child.answer("Which way", "")
+    child.answer("Choose a method", "")
     return child.confirmation()
 
 
 @pytest.mark.parametrize(
     ("words", "says"),
     [
-        ("run", "no terminal to ask on"),
+        ("run", "standard input is not a terminal"),
         ("run --yes", "requires --plan"),
         ("run --snapshot ab12 --roll-back", "recover plan --snapshot ab12 --roll-back -o json > plan.json"),
-        ("run --plan missing.json --yes", "cannot be read"),
+        ("run --plan missing.json --yes", "cannot read the plan file"),
         ("run --way start --snapshot latest", "restores no snapshot"),
         ("run --lost m1 --intact m1", "both lost and intact"),
         ("plan --lost nobody", "nobody"),
@@ -102,9 +102,9 @@ def test_person_is_led_to_a_healthy_cluster(alone: Nodes, term: str) -> None:
     alone.wipe("m1")
 
     child = alone.spawn("recover", "run", term=term)
-    child.expect("lost for good")
+    child.expect("permanently lost")
     word = lead_to_the_confirmation(child)
-    assert "If you stop here, nothing was changed." in child.before
+    assert "If you quit now, nothing is changed." in child.before
     child.sendline(word)
 
     assert child.status_after("prod is recovered and verified") == 0
@@ -116,24 +116,24 @@ def test_serving_cluster_is_rolled_back_only_with_a_word_and_the_number_of_the_p
     """Whoever types another number has not read this plan."""
     child = alone.spawn("recover", "run")
     child.expect(r"(\d) +restore a snapshot")
-    child.answer("Which way", child.match.group(1))
-    child.expect("This way needs your confirmation")
-    child.answer("Do you confirm: --roll-back", "yes")
+    child.answer("Choose a method", child.match.group(1))
+    child.expect("Confirmation required")
+    child.answer("Continue with --roll-back", "yes")
     child.confirmation()
     child.sendline("prod 00000000")
-    child.expect(r"Type: prod [0-9a-f]+ ")
+    child.expect(r"Type 'prod [0-9a-f]+' to continue")
     child.sendline("q")
 
-    assert child.status_after("stopped before anything was changed") == 130
+    assert child.status_after("canceled before any changes were made") == 130
     assert (alone.is_running("m1"), recoveries(alone)) == (True, [])
 
 
 @pytest.mark.parametrize(
     ("number", "at"),
     [
-        (signal.SIGINT, r"Which way \([^)]*\): "),
-        pytest.param(signal.SIGTERM, r"Which way \([^)]*\): ", marks=pytest.mark.matrix),
-        pytest.param(signal.SIGINT, "Nothing is changed by looking", marks=pytest.mark.matrix),
+        (signal.SIGINT, r"Choose a method \([^)]*\): "),
+        pytest.param(signal.SIGTERM, r"Choose a method \([^)]*\): ", marks=pytest.mark.matrix),
+        pytest.param(signal.SIGINT, "This check makes no changes", marks=pytest.mark.matrix),
     ],
 )
 def test_signal_at_a_question_or_before_it_stops_there(alone: Nodes, number: signal.Signals, at: str) -> None:
@@ -144,7 +144,7 @@ def test_signal_at_a_question_or_before_it_stops_there(alone: Nodes, number: sig
     child.expect(at)
     child.kill(number)
 
-    assert child.status_after("stopped before anything was changed") == 130
+    assert child.status_after("canceled before any changes were made") == 130
     assert recoveries(alone) == []
 
 
@@ -154,7 +154,7 @@ def test_interrupt_leaves_a_recovery_that_goes_on_or_back(nodes: Nodes, verb: st
     with nodes.held_at_start("m1"):  # a run that is over before the signal comes cannot be interrupted
         child = nodes.spawn("recover", "run")
         child.sendline(lead_to_the_confirmation(child))
-        child.expect("aside: done")
+        child.expect(r"aside on \S+: done")
         child.kill(signal.SIGINT)
         assert child.status_after("recover abort") == 130
     [stopped] = recoveries(nodes)
@@ -175,15 +175,18 @@ def test_person_starts_the_members_of_unknown_nodes_and_the_run_goes_on(nodes: N
 
     child = nodes.spawn("recover", "run", "--intact", "m2", "--intact", "m3")
     child.sendline(lead_to_the_confirmation(child))
-    child.expect(r"on m2: start etcd\s+systemctl start [^)]*\(done, q to stop\): ")
+    child.expect(r"on m2:\s+Start etcd:\s+systemctl start [^)]*\(done, q to quit\): ")
     nodes.cluster.member("m2").start()
     child.sendline("done")
-    child.answer("on m3: start etcd", "q")
+    child.answer(r"on m3:\s+Start etcd", "q")
     child.expect(r"etcd-dr recover resume (\S+)")
-    assert "waits for you on m3: start etcd: systemctl" in nodes.cli("recover", "status", child.match.group(1)).out
+    assert (
+        "Waiting for a manual step on m3:\n  Start etcd:\n    systemctl"
+        in nodes.cli("recover", "status", child.match.group(1)).out
+    )
 
     child = nodes.spawn("recover", "resume")
-    child.expect(r"on m3: start etcd[^)]*\(done, q to stop\): ")
+    child.expect(r"on m3:\s+Start etcd[^)]*\(done, q to quit\): ")
     nodes.cluster.member("m3").start()
     child.sendline("done")
     child.expect("prod is recovered and verified")
@@ -235,7 +238,9 @@ def test_processes_that_are_down_are_started_and_nothing_is_restored(nodes: Node
     page = nodes.cli("recover", "plan").out.splitlines()
     planned, _ = nodes.recover()
 
-    assert {"start m1, m2, m3: the data is there", "loses: nothing", "next: etcd-dr recover run"} <= set(page[:10])
+    assert {"start m1, m2, m3 with the existing data", "data loss: none", "etcd-dr recover run"} <= {
+        line.strip() for line in page[:10]
+    }
     assert len(page) <= 24
     assert (planned["chosen"]["way"], planned["chosen"]["loss"]["revisions"]) == ("start", 0)
     assert planned["highest_revision_seen"] >= 51
@@ -257,10 +262,10 @@ def test_plan_is_carried_out_only_as_it_was_made(alone: Nodes, tmp_path: Path) -
     elsewhere = alone.cli("recover", "run", "--plan", plan, "--yes")
 
     assert [done.status for done in (with_a_wish, by_hand, stale, elsewhere)] == [64, 65, 65, 64]
-    assert "cannot be combined with options that choose a plan" in with_a_wish.err
+    assert "cannot be combined with options that select a plan" in with_a_wish.err
     assert (by_hand.error["code"], stale.error["code"]) == ("recovery.journal_damaged", "recovery.plan_stale")
     assert "m1" in stale.error["message"]
-    assert "is for cluster prod, this is other" in elsewhere.err
+    assert "is for cluster prod, but the selected cluster is other" in elsewhere.err
     assert not alone.is_running("m1")
 
 
@@ -297,9 +302,9 @@ def test_wrong_key_is_told_before_any_node_is_touched(fresh_cluster: FreshCluste
     newer.write_text("newer")
     plan, unfitting = nodes.plan(), assessed_with(wrong)
     asked = nodes.spawn("recover", "run")
-    asked.expect("No available key decrypts the snapshot.*Which file has the key")
+    asked.expect("No available key can decrypt the snapshot.*Path to the age identity file")
     asked.sendline(str(right))
-    asked.expect("restore a snapshot.*<- recommended.*Which way")
+    asked.expect("restore a snapshot.*<- recommended.*Choose a method")
     asked.sendline("q")
     asked.wait()
     failed = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json")
@@ -319,7 +324,7 @@ def test_store_that_vanishes_half_way_stops_nothing_that_can_go_on(alone: Nodes,
     alone.wipe("m1")
     with alone.held_at_start("m1"):  # the store has to be gone before the run is over
         child = alone.spawn("recover", "run", "--plan", str(alone.plan()), "--yes")
-        child.expect("aside: done")
+        child.expect(r"aside on \S+: done")
         (tmp_path / "store").rename(tmp_path / "elsewhere")
     assert (child.status_after("recover resume"), healthy(alone.cli, "--no-snapshots").status) == (74, 0)
     (tmp_path / "elsewhere").rename(tmp_path / "store")
@@ -345,6 +350,6 @@ def test_snapshot_of_another_minor_needs_an_explicit_wish(alone: Nodes) -> None:
     assert refused["code"] == "recovery.nothing_possible"
     [restore] = [way for way in refused["ways"] if way["command"]]
     assert "--other-minor" in restore["command"]
-    assert f"the snapshot is of etcd {own.version.rpartition('.')[0]}" in restore["because"]
+    assert f"the snapshot is from etcd {own.version.rpartition('.')[0]}" in restore["because"]
     assert restore["because"].partition(";")[0] in refused["next_step"]
     assert alone.plan("--other-minor", "--no-bump")

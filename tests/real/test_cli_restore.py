@@ -101,7 +101,7 @@ def test_restore_does_not_start_while_a_member_runs_on_an_inaccessible_node(stat
     result = nodes.cli("restore", "--yes", "--roll-back")
 
     assert (dry_run.status, result.status) == (2, 69), dry_run.out + result.err
-    assert "cannot be stopped there (m2: " in result.err
+    assert "cannot stop etcd on nodes that are not accessible (m2: " in result.err
     assert all(member.is_running for member in plane.cluster.members)
 
 

@@ -75,11 +75,11 @@ def test_copy_on_machines_without_etcd_asks_about_the_original(old: Nodes, fresh
     new.wipe("new1")
 
     child = new.spawn("recover", "run", "--snapshot", "latest")
-    child.expect(r"serves\s+in\s+the\s+original")
+    child.expect(r"belongs\s+to\s+the\s+original")
     child.answer("", "l")
-    child.expect("Which way")
+    child.expect("Choose a method")
     child.sendline("")
-    child.expect(r"leave\s+it\s+alone")
+    child.expect(r"do\s+not\s+change\s+it")
     child.answer("", "q")
     child.expect(pexpect.EOF)
 
@@ -107,7 +107,7 @@ def test_command_that_was_printed_still_brings_the_data_back(
     planned = nodes.cli("recover", "plan", "--roll-back")
     saved = nodes.cli("snapshot", "save")
     chosen = nodes.cli("snapshot", "show", "latest-verified", "-o", "json").document["id"]
-    printed = re.search(r"next: etcd-dr recover run (.*--roll-back.*)", planned.out)
+    printed = re.search(r"run:\n +etcd-dr recover run (.*--roll-back.*)", planned.out)
 
     assert "data.older_than_snapshot" in {each["code"] for each in health.document["findings"]}
     assert not any(way["is_recommended"] for way in assessed["candidates"])

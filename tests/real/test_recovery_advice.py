@@ -137,7 +137,7 @@ class Disasters(RecoveryRig):
     def move_data_and_put_it_back_as_told(self) -> None:
         for member in self.cluster.members:
             (member.data_dir / "member").rename(member.data_dir / "before")
-        told = self.is_refused("put it back")
+        told = self.is_refused("move the data back")
         for member in self.cluster.members:
             command = f"mv -- {member.data_dir}/before {member.data_dir}/member"
             assert command in told
@@ -234,7 +234,7 @@ def test_forced_new_cluster_is_never_started(fresh_cluster: FreshCluster, tmp_pa
         rig.change_command("m3", lambda words: [*words, "--force-new-cluster"])
         plan = rig.advised_plan()
 
-        with pytest.raises(HandsNeeded, match="take --force-new-cluster out of"):
+        with pytest.raises(HandsNeeded, match="Remove --force-new-cluster from"):
             rig.run(plan)
         rig.change_command("m3", lambda words: words[:-1])
 

@@ -37,4 +37,7 @@ def test_prompt_appears_only_if_the_statefulset_is_not_held(
     result = CommandLine(tmp_path)("recover", "run", *flags, "--state-dir", tmp_path / "state", stdin="no\n")
 
     assert result.status == 0, result.err
-    assert ("Hold StatefulSet" in result.err, "is already held" in result.err) == (not is_held, is_held)
+    assert ("Block pod scheduling for StatefulSet" in result.err, "is already blocked" in result.err) == (
+        not is_held,
+        is_held,
+    )

@@ -71,7 +71,7 @@ SOURCES = {
         {
             "restore.reasons": "...cp3...",
             "rebuild.manual_steps.0": STOP_BY_HAND,
-            "refusal.next_step": "...\nBy hand: stop etcd on cp3 (...",
+            "refusal.next_step": "...\nManual step: Stop etcd on cp3:\n  mv ...",
         },
     ),
     "a person may insist on the snapshot": Row(
@@ -86,7 +86,7 @@ SOURCES = {
     "the survivor that applied most is taken, not the one with the higher revision": Row(
         "size 5; wipe cp3 cp4 cp5; stop cp1 cp2; data cp1 entries=900 revision=905; data cp2 entries=901 revision=901",
         "lost, cp1 cp2 down, cp3 cp4 cp5 wiped: rebuild cp2",
-        {"rebuild.reasons": "...the highest applied index counts..."},
+        {"rebuild.reasons": "...ranked by applied index, not by term..."},
     ),
     "a higher term does not make a survivor the best": Row(
         "size 5; wipe cp1 cp2 cp3; member cp4 raft_applied_index=1500 revision=600 raft_term=90",
@@ -139,7 +139,7 @@ EMPTY_DISKS = {
         LESS_THAN_STORED,
         DOWN_IN_DOUBT,
         {
-            "commands": "--snapshot S1 --roll-back --way start",
+            "commands": "--snapshot S1 --roll-back --method start",
             "start.loss.revisions": None,
             "start.loss.text": "...S1...",
             "seen.setback.new_revisions": 399,
@@ -151,7 +151,7 @@ EMPTY_DISKS = {
     "a member that kept its data is not started with two that did not": Row(
         "begin_anew cp1 cp2 revision=400; stop cp3",
         DOWN_IN_DOUBT,
-        {"refusal": "...cp1, cp2...", "offered": "--way start"},
+        {"refusal.next_step": "...stop etcd on cp1, cp2...", "offered": "--method start"},
     ),
     "one that merely lags is no sign of that": Row(
         "save revision=1000; stop all; data cp3 revision=90", "may-return, all down: start all"
@@ -159,7 +159,7 @@ EMPTY_DISKS = {
     "a survivor that runs, answers nobody and is ahead is not left behind by two that began anew": Row(
         "with_store=False; silence cp3; data cp3 revision=5000",
         "held, cp3 foreign: no advice",
-        {"commands": "...--way rebuild --member cp3..."},
+        {"commands": "...--method rebuild --member cp3..."},
     ),
     **{
         f"pods on younger claims than a member that is down: {what}": Row(
@@ -183,7 +183,7 @@ EMPTY_DISKS = {
     "a survivor that has followed two which began anew is not replaced for being outvoted": Row(
         "diverge cp3; began_on_claims cp3 minutes_ago=60; began_on_claims cp1 cp2 minutes_ago=2",
         "held, cp3 foreign: no advice",
-        {"commands": "...--way rebuild --member cp3..."},
+        {"commands": "...--method rebuild --member cp3..."},
     ),
     "a quorum that was made anew under its id sets no survivor aside": Row(
         "save revision=5000; stop cp3; ask roll_back=True",
@@ -222,7 +222,7 @@ TWO_HISTORIES = {
         {
             "histories": [(("cp1",), 1000, True), (("cp2", "cp3"), 5000, False)],
             "history_text": f"...{CLUSTER_ID:x}...dd...revision 5000...",
-            "offered": "--way rebuild --member cp2 --way replace --member cp2...",
+            "offered": "--method rebuild --member cp2 --method replace --member cp2...",
         },
     ),
     "the one that serves goes on by a word": Row(
@@ -233,19 +233,19 @@ TWO_HISTORIES = {
         more={"copy-data.node": "cp1 cp2 cp3", "fetch-survivor.node": "cp2", "loss.text": "...cp1...1000..."},
     ),
     "a rebuild never means another history by itself": Row(
-        f"{RESTORED_ON_ONE}; ask rebuild", more={"offered": "--way rebuild --member cp2"}
+        f"{RESTORED_ON_ONE}; ask rebuild", more={"offered": "--method rebuild --member cp2"}
     ),
     "a snapshot with still more leaves the word as it is": Row(
         f"{RESTORED_ON_ONE}; save revision=9000",
         "held, dispute, cp2 cp3 foreign: no advice",
-        {"replace.command": f"{PLAN} --way replace --member cp2"},
+        {"replace.command": f"{PLAN} --method replace --member cp2"},
     ),
     "what that snapshot has is part of the loss": Row(
         f"{RESTORED_ON_ONE}; save revision=9000; ask replace member=cp2",
         more={"loss.revisions": None, "loss.text": "...S1...cp2..."},
     ),
     "kubeadm's first node begins anew under its old id, and replaces nobody": Row(
-        f"{BESIDE_ONE} revision=5000", TWO_CLUSTERS, {"cp2.evidence.-1": "...began anew..."}
+        f"{BESIDE_ONE} revision=5000", TWO_CLUSTERS, {"cp2.evidence.-1": "...bootstrapped again..."}
     ),
     "a history in which nothing was written keeps nobody waiting": Row(
         "member cp1 cluster_id=0xDD revision=1", "held, cp1 foreign: replace cp1", {"loss.revisions": 0}
@@ -260,7 +260,7 @@ TWO_HISTORIES = {
         ONE_HAS_MORE,
         {
             "histories": [(("cp1", "cp2"), 1000, True), (("cp3",), 1040, True)],
-            "offered": "--way rebuild --member cp3 --way replace --member cp3",
+            "offered": "--method rebuild --member cp3 --method replace --member cp3",
         },
     ),
     "the majority goes on without it": Row(
@@ -302,7 +302,7 @@ HIDDEN_DATA = {
         "wipe cp1 cp2; delete_files cp3",
         "lost, cp1 cp2 wiped, cp3 answers (files-gone): rebuild cp3",
         {
-            "seen.urgent.0": "...cp3: for f in /proc/...\n...snapshot save --endpoint https://cp3.example:2379...",
+            "seen.urgent.0": "...cp3:\n  for f in /proc/...\n...snapshot save --endpoint https://cp3.example:2379...",
             "steps": "preflight, fetch-survivor cp3, ...",
             "fetch-survivor.endpoint": [""],
             "copy-data": [],
@@ -312,7 +312,7 @@ HIDDEN_DATA = {
         f"{LAST_COPY}; silence cp3",
         f"{FILES_GONE}: rebuild cp3",
         {
-            "seen.urgent.0": "...cp3: for f in /proc/...",
+            "seen.urgent.0": "...cp3:\n  for f in /proc/...",
             "seen.urgent": Lacks("snapshot save"),
             "steps": "preflight, fetch-survivor cp3, ...",
         },
@@ -320,7 +320,7 @@ HIDDEN_DATA = {
     "one that cannot be read yet is no reason to stop etcd": Row(
         f"data cp3 revision=None; {LAST_COPY}; silence cp3",
         f"{FILES_GONE}: no advice",
-        {"rebuild.obstacle": "...do not stop etcd on cp3...", "rebuild.manual_steps": ()},
+        {"rebuild.obstacle": "...Do not stop etcd on cp3...", "rebuild.manual_steps": ()},
     ),
     "all that serve from deleted files are replaced in turn, the leader last, after a snapshot": Row(
         "delete_files all",
@@ -368,7 +368,7 @@ HIDDEN_DATA = {
     "the last log is tried before a snapshot takes its place": Row(
         f"{LAST_ONE}; delete_database cp3",
         "lost, dispute, cp1 cp2 wiped, cp3 down: no advice",
-        {"refusal": "...start etcd on cp3..."},
+        {"refusal.next_step": "...Start etcd on cp3..."},
     ),
 }
 
@@ -382,7 +382,10 @@ LOG_OF_CHANGES = {
     "one of a restore by hand has fewer revisions and is newer": Row(
         f"{SURVIVOR} revision=1200 entries=205",
         "lost, dispute, cp1 down, cp2 cp3 wiped: no advice",
-        {"commands": "--way rebuild --member cp1 --snapshot S1", "refusal": "...restored by other means..."},
+        {
+            "commands": "--method rebuild --member cp1 --snapshot S1",
+            "refusal.next_step": "...restored outside etcd-dr...",
+        },
     ),
     "a cluster that serves with less than the log is in question": Row(
         "record", DISPUTE, {"seen.setback.lost": "...(revision 1500)", "seen.dispute": "...--roll-back --at..."}
@@ -407,14 +410,14 @@ WORDS = {
     "a silent member is looked after before a served cluster is rolled back": Row(
         "save; lose_node cp3",
         "held, cp3 unknown: no advice",
-        {"commands": "--way start --intact cp3 --snapshot S1 --roll-back"},
+        {"commands": "--method start --intact cp3 --snapshot S1 --roll-back"},
     ),
     "said to be intact, it is started by hand and awaited": Row(
         "save; lose_node cp3; say intact cp3",
         "held, cp3 said-intact: start",
         {
             "by-hand.node": "cp3",
-            "by-hand.title": "by hand on cp3: start etcd",
+            "by-hand.title": "manual step on cp3: Start etcd",
             "by-hand.instruction": "...systemctl restart --no-block kubelet...",
             "await-cluster.member_ids.cp3": "<cp3>",
         },
@@ -423,8 +426,8 @@ WORDS = {
         "save; lose_node cp1 cp2",
         "cannot-tell, cp1 cp2 unknown: no advice",
         {
-            "start.command": f"{PLAN} --way start --intact cp1 --intact cp2",
-            "rebuild.command": f"{PLAN} --way rebuild --member cp3 --lost cp1 --lost cp2",
+            "start.command": f"{PLAN} --method start --intact cp1 --intact cp2",
+            "rebuild.command": f"{PLAN} --method rebuild --member cp3 --lost cp1 --lost cp2",
             "restore.command": f"{PLAN} --snapshot S1 --lost cp1 --lost cp2",
             "seen.would_tell": "cp1...--lost cp1...cp2...--lost cp2...",
             "ways.is_possible": [True] * 3 + [False] * 3,

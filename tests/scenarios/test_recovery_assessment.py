@@ -42,7 +42,7 @@ QUORUM = {
     "without a store the nodes say who the members are": Row(
         "with_store=False; stop all",
         ALL_DOWN,
-        {"seen.cluster_id": CLUSTER_ID, "seen.notes": "...how the nodes start etcd..."},
+        {"seen.cluster_id": CLUSTER_ID, "seen.notes": "...the etcd settings on the nodes..."},
     ),
     "a store that refuses is noted and hides nothing": Row(
         "stop all; store_fails store.denied get list",
@@ -55,7 +55,7 @@ QUORUM = {
     "a word never overrules what is seen": Row(
         "save; wipe cp1; stop cp2; say intact cp1; say lost cp2 cp3",
         "may-return, cp1 wiped, cp2 down: start cp2",
-        {"seen.members.contradiction": "...does not exist...its data is there...it answers"},
+        {"seen.members.contradiction": "...does not exist...its data exists...it is responding"},
     ),
     "a slow node is a value": Row(
         "stop cp1; node cp1 seconds_per_call=1000",
@@ -103,7 +103,7 @@ DATA = {
     "data of a majority counts though the store does not know its id": Row(
         "save; stop all; data all cluster_id=0xAB",
         "may-return, dispute, all down: no advice",
-        {"seen.cluster_id": 0xAB, "seen.notes": "...other means..."},
+        {"seen.cluster_id": 0xAB, "seen.notes": "...recovered outside etcd-dr..."},
     ),
     "an odd leader is a dispute": Row("save; diverge cp1", DISPUTE, {"refusal": "...leader..."}),
     "one against one is a dispute": Row("diverge cp2; stop cp3", "held, dispute, cp3 down: no advice"),
@@ -179,7 +179,7 @@ REFUSALS = {
     "without a leader a member refuses every login": Row(
         "member cp1 denies=True; stop cp2 cp3",
         ALL_DOWN,
-        {"cp1.evidence": "...waits for a majority..."},
+        {"cp1.evidence": "...waiting for quorum..."},
     ),
     "our own expired certificate blinds us, whatever else is seen": Row(
         "save; expire_own_certificate; node all data=None is_running=False",
@@ -233,7 +233,7 @@ LEARNERS = {
     "a learner that is called a voter brings no quorum back": Row(
         f"{NEVER_VOTES}; wipe cp2",
         "lost, cp2 wiped, cp3 learner: rebuild cp1",
-        {"cp3.is_voter": False, "seen.notes": "...cp3 is a voter in the member list...metrics..."},
+        {"cp3.is_voter": False, "seen.notes": "...the member list shows cp3 as a voting member...metrics..."},
     ),
     "a survivor's database tells who never voted": Row(
         KNOWS_IT, "lost, cp2 cp3 wiped: rebuild cp1", {"seen.voters.name": "cp1 cp2"}

@@ -105,7 +105,7 @@ def test_loss_names_the_time_of_the_last_write() -> None:
     last_write = world.clock.now() - timedelta(hours=1)
     world.written_at(last_write - timedelta(seconds=1))
 
-    assert f"last write at {last_write:%Y-%m-%d %H:%M:%S}" in world.plan().chosen.loss.text
+    assert f"last write was at {last_write:%Y-%m-%d %H:%M:%S}" in world.plan().chosen.loss.text
 
 
 def test_assessment_starts_with_the_missing_data_and_fits_the_terminal() -> None:
@@ -115,7 +115,7 @@ def test_assessment_starts_with_the_missing_data_and_fits_the_terminal() -> None
 
     page = render(assessment_page(survey.assessment, ways=[methods]))
 
-    assert "missing data" in page.splitlines()[0]
+    assert page.startswith("prod: DATA LOSS: ")
     assert max(map(len, page.splitlines())) <= 100
     assert "healthy" not in page
     assert "etcd-dr recover plan" not in page

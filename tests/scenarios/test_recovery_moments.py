@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import timedelta
@@ -26,6 +27,7 @@ from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, TakeSnapshot
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
+from etcd_dr.paste import Paste
 from etcd_dr.ports.object_store import Decoder
 from etcd_dr.wiring.session import NO_CHOICE, Choice, Look, Session
 from etcd_dr.workflows.changes.read import read_change_log
@@ -116,7 +118,7 @@ def test_end_of_the_log_is_restored_when_all_members_are_lost(world: RecordedDis
 
     outcome = world.run(plan)
 
-    assert "everything until 2026" in plan.chosen.loss.text
+    assert re.match(r"any writes between 2026.* All earlier writes are restored", plan.chosen.loss.text)
     assert parse_plan_file(json.dumps(plan_document(plan)).encode(), subject="plan.json") == plan
     assert (plan.source and plan.source.revision) == world.last
     assert outcome.state is RecoveryState.FINISHED
@@ -201,7 +203,7 @@ def test_quiet_time_behind_the_snapshot_is_no_loss(world: RecordedDisaster) -> N
     restore = world.restore()
 
     assert (restore.target, restore.moment) == (str(newer.id), None)
-    assert f"everything until {newer.taken_at + 30 * SECOND:%Y-%m-%d %H:%M:%S}" in restore.loss.text
+    assert f"any writes between {newer.taken_at + 30 * SECOND:%Y-%m-%d %H:%M:%S}" in restore.loss.text
 
 
 def test_living_cluster_goes_back_to_the_second_before_a_mistake(world: RecordedDisaster) -> None:
@@ -269,7 +271,7 @@ def test_what_members_wrote_after_the_end_of_the_log_is_in_the_list(world: Recor
     assert listed.notes == ()
     assert [row.comes_back_names for row in listed.kinds if row.comes_back] == [("settings",)]
     assert cut_short is not None
-    assert "nothing is known" in cut_short.notes[0]
+    assert "are unknown" in cut_short.notes[0]
     assert any("etcd-dr objects restore -n shop --before-deletion" in reason for reason in offered)
 
 
@@ -284,14 +286,14 @@ def test_history_that_was_restored_by_hand_since_is_named_beside_the_list(world:
 
     assert listed is not None
     assert [row.gone_again_names for row in listed.kinds] == [("prices",)]
-    assert "restored then by other means" in listed.notes[0]
+    assert "restored with another tool" in listed.notes[0]
 
 
 def test_log_that_was_cut_since_the_plan_stops_the_run_before_anything_is_touched(world: RecordedDisaster) -> None:
     plan = world.made_plan()
     world.store.delete(world.segments[-1])
 
-    assert "does not reach revision" in str(world.fail(plan))
+    assert "no longer reaches revision" in str(world.fail(plan))
     assert "stop_etcd" not in world.node_calls
 
 
@@ -301,7 +303,7 @@ def test_log_that_a_snapshot_refuted_since_the_plan_is_not_used(world: RecordedD
     refuted = compared(world.snapshot, base, agrees=False).manifest
     world.store.put(world.layout.manifest(world.snapshot.id), canonical_json(refuted), if_absent=False)
 
-    assert "disagrees with it" in str(world.fail(plan))
+    assert "contradicts the change log" in str(world.fail(plan))
 
 
 def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: RecordedDisaster) -> None:
@@ -311,6 +313,8 @@ def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: Recor
     asked: list[PlanOptions] = []
 
     class Conversation:
+        completed = staticmethod(Paste().completed)
+
         def look(self, choice: Choice) -> Look:
             asked.append(choice.options)
             return Look(*world.propose(choice.options))
@@ -326,4 +330,4 @@ def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: Recor
     assert asked[-1].roll_back
     assert asked[-1].selector == AtTime(world.began + 20 * SECOND)
     assert "is not a time" in shown.getvalue()
-    assert "what came later and is given up" in shown.getvalue()
+    assert "The restore undoes these later changes" in shown.getvalue()

@@ -55,8 +55,8 @@ START = {
         ALL_DOWN,
         {
             "start.effects.node": ALL,
-            "start.effects.effect": "etcd is started; its data is not touched " * 2 + "...",
-            "start.effects.2.effect": "...systemctl restart --no-block etcd...",
+            "start.effects.effect": "start etcd with its existing data " * 2 + "...",
+            "start.effects.2.effect": "...crictl stop --timeout 20...",
         },
     ),
     "members that merely lost one another are waited for": Row(
@@ -92,7 +92,9 @@ START = {
     "at a URL that no node has, a person starts it or gives it up": Row(
         "size 1; add_elsewhere cp2",
         "may-return, <cp2> never-started: start",
-        {"start.manual_steps.0": "...10.0.0.7...a new cluster keeps the data: etcd-dr recover plan --lost <cp2>..."},
+        {
+            "start.manual_steps.0": "...10.0.0.7...rebuilds the cluster from the existing data:\n  etcd-dr recover plan --lost <cp2>..."
+        },
     ),
     "given up, it leaves the data to a new cluster": Row(
         "size 1; add_elsewhere cp2; say lost <cp2>", "lost, <cp2> said-lost: rebuild cp1"
@@ -148,7 +150,7 @@ REPAIR = {
     "a full cluster that is started again gets room": Row(
         "stop all; log nospace all",
         "may-return, all down (no-space): start all",
-        {"defragment-member.member": ALL, "loss.text": "...history..."},
+        {"defragment-member.member": ALL, "loss.text": "...discards old revisions..."},
     ),
     "an alarm waits for the quorum": Row(
         "alarm cp2 NOSPACE; stop cp1 cp3", "may-return, cp1 cp3 down, cp2 answers (no-space): start cp1,cp3"
@@ -213,7 +215,7 @@ REPLACE = {
             "set-data-aside cp2, add-learner cp2, start-etcd cp2, promote-learner cp2, lift-fence cp2, await-cluster, "
             "verify-cluster, await-api-server cp2 + take-snapshot, restart-kubelet cp2, await-nodes",
             "start-etcd.joins": [{name: JOINS[name] for name in ALL.split()}],
-            "remove-member.undo": "...cannot be taken back...",
+            "remove-member.undo": "not possible...cannot be reused...",
             "loss.revisions": 0,
             "plan.source": None,
             "plan.expected": None,
@@ -251,7 +253,11 @@ REPLACE = {
     "only a person knows that a new machine takes the place of a dead one": Row(
         NEW_MACHINE,
         "held, cp3 unknown, cp4 wiped: no advice",
-        {"replace.target": "cp4", "replace.needs": ("--lost cp3",), "replace.because.0": "...member remove..."},
+        {
+            "replace.target": "cp4",
+            "replace.needs": ("--lost cp3",),
+            "replace.because.0": "...removes it from the cluster (member ID <cp3>).",
+        },
     ),
     "the dead one is removed before the new machine joins": Row(
         f"{NEW_MACHINE}; say lost cp3",
@@ -265,7 +271,9 @@ REPLACE = {
     "a machine without etcd joins by hand": Row(
         "wipe cp2; node cp2 launch=None",
         "held, cp2 unknown: no advice",
-        {"replace.obstacle": "...If that was moved away, put it back...member remove <cp2>...kubeadm join..."},
+        {
+            "replace.obstacle": "...If the etcd manifest or unit was moved, move it back...member remove <cp2>...kubeadm join..."
+        },
     ),
     "a node that cannot join says so": Row(
         "wipe cp2; launch cp2 problem='--config-file takes precedence'",
@@ -284,7 +292,7 @@ REPLACE = {
         {
             "replace.is_possible": False,
             "replace.manual_steps.0": "...member promote <cp4>...member remove <cp4>...",
-            "refusal.next_step": "...\nBy hand: promote cp4...",
+            "refusal.next_step": "...\nManual step: Promote learner cp4...",
         },
     ),
     "once it votes, the plan is made": Row(
@@ -293,17 +301,17 @@ REPLACE = {
     "a learner that does not answer is started before it gets a vote": Row(
         "add_learner cp4; wipe cp3; lose_node cp4",
         "held, cp3 wiped, cp4 unknown (learner-stuck): no advice",
-        {"replace.manual_steps.0": "start cp4, and then promote cp4..."},
+        {"replace.manual_steps.0": "Start learner cp4, and promote it...member promote <cp4>..."},
     ),
     "one that lost its data is replaced first, and the lost voter leaves along with it": Row(
         "add_learner cp4; wipe cp3 cp4",
         "held, cp3 wiped, cp4 wiped (learner-stuck): replace cp4",
-        {"remove-member.member": "cp3 cp4", "ways.manual_steps": "remove cp4: ..."},
+        {"remove-member.member": "cp3 cp4", "ways.manual_steps": "Remove learner cp4:\n..."},
     ),
     "one that can never vote is replaced first": Row(
         "add_learner cp4 is_called_voter=True; wipe cp3",
         "held, cp3 wiped, cp4 learner (learner-stuck): replace cp4",
-        {"ways.manual_steps": "remove cp4: ..."},
+        {"ways.manual_steps": "Remove learner cp4:\n..."},
     ),
     "the drop-in that lets etcd join is left to people to remove": Row(
         "plane.platform=systemd; wipe cp3",
@@ -342,7 +350,7 @@ REBUILD = {
             "defragment-member.member": ALL,
             "defragment-member.why": "...NOSPACE" * 3 + "...",
             "rebuild.effects.0.effect": Lacks("set aside"),
-            "rebuild.effects.2.effect": "...its data is set aside...",
+            "rebuild.effects.2.effect": "...move the old data aside...",
         },
     ),
     "one that was full gets room before anything is written": Row(
@@ -386,8 +394,8 @@ RESTORE = {
             "loss.seconds": 3600.0,
             "loss.revisions": None,
             "restore.expected_seconds": Lacks("None"),
-            "restore.reasons.0": "...disks of cp1, cp2, cp3 are only not mounted...",
-            "plan.afterwards": "...kubelets of the workers...131115...operators...kube-apiserver...118501...",
+            "restore.reasons.0": "...data disk is mounted on cp1, cp2, cp3...",
+            "plan.afterwards": "...kubelet on each worker node...131115...operators...kube-apiserver...118501...",
         },
     ),
     "nobody is told of old data where there is none": Row(GONE, RESTORED, {"plan.afterwards": Lacks("old data")}),
@@ -427,7 +435,7 @@ RESTORE = {
         more={"chosen": "restore S1", "loss.revisions": None, "loss.text": "...at least 100 revisions"},
     ),
     "data of an unknown cluster asks whether the store is the right one": Row(
-        STRAY, "lost, cp1 cp2 wiped, cp3 foreign: no advice", {"restore.reasons": "...right store..."}
+        STRAY, "lost, cp1 cp2 wiped, cp3 foreign: no advice", {"restore.reasons": "...correct store..."}
     ),
     "a person says that it is": Row(f"{STRAY}; ask restore", more={"chosen": "restore S1"}),
     "another patch of etcd needs no word": Row("save etcd_version=3.5.1; wipe all", RESTORED),
@@ -489,7 +497,7 @@ RESTORE = {
             f"save hours_ago=2 revision=300 entries=310 cluster_id={id_before}; "
             "save revision=1000300 entries=40; wipe all; ask snapshot=S1 foreign_snapshot=True",
             "lost, all wiped: restore S2",
-            {"restore.loss.revisions": None, "restore.loss.text": Lacks("at the fastest pace")},
+            {"restore.loss.revisions": None, "restore.loss.text": Lacks("highest observed write rate")},
         )
         for which, id_before in (("a new id", 0xABC), ("the same id, as on Talos", CLUSTER_ID))
     },
@@ -501,9 +509,9 @@ K3S_BY_HAND = {
         RESTORED,
         {
             "steps": "by-hand, by-hand, " + "by-hand cp1, " * 3 + "by-hand cp2, by-hand cp3, by-hand cp1, by-hand",
-            "by-hand.0.instruction": "...: etcd-dr snapshot fetch --raised S1 --to /root/etcd.db",
-            "by-hand.1.instruction": "...: systemctl stop k3s",
-            "by-hand.3.instruction": "...: k3s server --cluster-reset --etcd-s3=false "
+            "by-hand.0.instruction": "...:\n  etcd-dr snapshot fetch --raised S1 --to /root/etcd.db",
+            "by-hand.1.instruction": "...:\n  systemctl stop k3s",
+            "by-hand.3.instruction": "...:\n  k3s server --cluster-reset --etcd-s3=false "
             "--cluster-reset-restore-path=/root/etcd.db",
         },
     ),
@@ -533,7 +541,7 @@ def test_steps_of_k3s_need_no_nodes() -> None:
     ways = propose(Situation(replace(look.seen, server=Server(K3S)), look.survey.catalogue))
 
     restore = next(way for way in ways if way.way is Way.RESTORE)
-    assert any(step.startswith("on each other server, let it join") for step in restore.manual_steps)
+    assert any(step.startswith("Join each remaining server") for step in restore.manual_steps)
 
 
 def test_loss_ends_when_the_members_last_wrote() -> None:
@@ -592,7 +600,7 @@ def test_advice_for_a_machine_that_nobody_saw_costs_no_cluster_its_data() -> Non
 
     [advice] = [sentence for sentence in plan.afterwards if "cp2" in sentence or "cp3" in sentence]
 
-    assert all(words in advice for words in ("cp2, cp3", "still serves there", "aside"))
+    assert all(words in advice for words in ("cp2, cp3", "still serves another cluster", "aside"))
     assert "empty" not in advice
 
 
@@ -607,7 +615,7 @@ def test_nodes_that_are_not_configured_are_asked_for_with_the_line_to_write() ->
 
     section = restore.manual_steps[0].partition("control_plane: ")[2].partition(" (")[0]
 
-    assert "which nodes" in restore.obstacle
+    assert "nodes that run etcd are not configured" in restore.obstacle
     assert [node["name"] for node in yaml.safe_load(section)["nodes"]] == ["cp1", "cp2", "cp3"]
 
 

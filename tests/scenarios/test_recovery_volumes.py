@@ -159,10 +159,12 @@ ADVICE = {
     ),
     "a command for a person names namespace and pod": Row(
         "plane.platform=pods; silence etcd-1",
-        more={"start.effects.0.effect": "...by hand (kubectl -n shop delete pod etcd-1)"},
+        more={"start.effects.0.effect": "...manually:\n  kubectl -n shop delete pod etcd-1"},
     ),
     "before a survivor": Row(
-        "save; lose 0 1", "lost, ...: reserve etcd-0,etcd-1", {"rebuild.reasons.0": "pv-0, pv-1..."}
+        "save; lose 0 1",
+        "lost, ...: reserve etcd-0,etcd-1",
+        {"rebuild.reasons.0": "newer data may be on pv-0, pv-1..."},
     ),
     "one of three is bound and not started": Row(
         "save; lose 0 1 2; volume pv-0; volume pv-1", "...: reserve etcd-2", {"steps": Lacks("start-etcd")}
@@ -170,7 +172,7 @@ ADVICE = {
     "an empty cluster is given up on a word": Row(
         EMPTY_CLUSTER,
         "held, dispute: no advice",
-        {"commands.0": "--way reserve --roll-back", "ways.0.loss.revisions": 51},
+        {"commands.0": "--method reserve --roll-back", "ways.0.loss.revisions": 51},
     ),
     "without a store it is not left alone": Row(
         "lose 0 1 2 serving=52", "held: no advice", {"reserve.reasons": f"...pv-0 pv-1 pv-2 {GIVEN_UP}=by-hand"}
@@ -195,14 +197,18 @@ ADVICE = {
     "nor did a restored cluster": Row("lose 0 1 2 serving=2000000", "held: nothing", {"possible": "nothing"}),
     "one that was saved days later is meant": Row("lose 0 1 2 serving=1000 hours_ago=99; save", "held: nothing"),
     "a member that went on elsewhere does not go back": Row(
-        "lose 1 serving=1000; name pv-1", "held: nothing", {"reserve.obstacle": "...has acknowledged there"}
+        "lose 1 serving=1000; name pv-1",
+        "held: nothing",
+        {"reserve.obstacle": "...that it acknowledged on that volume"},
     ),
     "of two volumes a person names one": Row(
         TWICE, f"{ONE}replace etcd-1", {"reserve.because": "...new-1...pv-1...", "reserve.needs": "--volume new-1"}
     ),
     "the one that was saved is offered": Row(f"save; {TWICE}", more={"reserve.needs": "--volume pv-1"}),
-    "and not both": Row(f"{TWICE}; name pv-1 new-1", more={"refusal": "...both of data-etcd-1"}),
-    "one that is not there": Row("lose 1; name pv-9", more={"refusal": "...pv-9: ...there is: pv-1 (released..."}),
+    "and not both": Row(f"{TWICE}; name pv-1 new-1", more={"refusal": "...both belong to PVC data-etcd-1"}),
+    "one that is not there": Row(
+        "lose 1; name pv-9", more={"refusal": "...pv-9 is not a Released volume...available: pv-1 (released..."}
+    ),
     "one from before the others' claims": Row(
         "lose 1 hours_ago=999", f"{ONE}replace etcd-1", {"reserve.because": "...earlier installation"}
     ),
@@ -238,9 +244,9 @@ def test_other_platforms_have_no_such_option_unless_it_is_asked_for() -> None:
 UNFIT = {
     "empty": ("lose 1; volume pv-1 is_unused=True", "pv-1", "has no data"),
     "damaged": ("lose 1; volume pv-1 has_wal=False", "pv-1", "is damaged"),
-    "of another cluster": ("lose 1; volume pv-1 cluster_id=0xDD", "pv-1", "of etcd cluster dd"),
+    "of another cluster": ("lose 1; volume pv-1 cluster_id=0xDD", "pv-1", "from etcd cluster dd"),
     "of a member that was replaced": ("lose 1; volume pv-1 member_id=0xEE", "pv-1", "member ee, which was removed"),
-    "of an earlier installation": ("lose 1; volume pv-1 revision=7000", "pv-1", "ahead of the cluster"),
+    "of an earlier installation": ("lose 1; volume pv-1 revision=7000", "pv-1", "the running cluster is only at"),
     "behind the store": ("save revision=5000; lose 0 1 2", "pv-0 pv-1 pv-2", "the store has 5000"),
 }
 
@@ -258,7 +264,7 @@ def test_unfit_volume_is_not_started_nor_advised_again(tmp_path: Path, orders: s
 
     assert not any("start_etcd" in node.calls for node in world.plane.nodes)
     assert (world.bound, world.given_up) == (before, unfit)
-    assert "was given up" in Look(world).at("reserve.obstacle")
+    assert "is marked as abandoned" in Look(world).at("reserve.obstacle")
 
 
 @pytest.mark.slow

@@ -76,7 +76,7 @@ def test_outcome_names_old_data_line_by_line_and_who_is_missing_first(
     said = page(set_aside={"cp1": "/d/one", "cp2": "/d/two"})
     first, *_ = page(still_out=("m2",)).splitlines()
 
-    assert ("/state/report.md" in said, "as predicted" in said, "\\n" in said) == (True, True, False)
+    assert ("/state/report.md" in said, "as expected" in said, "\\n" in said) == (True, True, False)
     assert re.findall(r"(\S+) +(/d/\S+)$", said, re.MULTILINE) == [("cp1:", "/d/one"), ("cp2:", "/d/two")]
     assert ("m2" in first, "is recovered" in first) == (True, False)
 
@@ -88,7 +88,7 @@ def test_recovery_that_is_over_is_told_as_history_beside_what_is_there_now(world
 
     said = shown(past_page(past, Present.of(world.assessment()), now=past.report.ended_at + timedelta(days=3)))
 
-    assert all(words in said for words in ("3d ago", "quorum is lost for good", "next: etcd-dr recover run"))
+    assert all(words in said for words in ("3d ago", "quorum is permanently lost", "  etcd-dr recover run\n"))
     assert "recovered and verified" not in said
 
 
@@ -135,7 +135,7 @@ def test_node_that_the_member_list_does_not_know_is_not_called_a_learner(world: 
     said = shown(assessment_page(replace(world.assessment(), members=(stranger, *others)), None))
 
     [row] = [line for line in said.splitlines() if line.startswith("cp9 ")]
-    assert (", no member" in row, "learner" in row) == (True, False)
+    assert (", not a member" in row, "learner" in row) == (True, False)
 
 
 def test_documents_have_the_documented_keys(world: RecoveryWorld) -> None:
@@ -157,16 +157,16 @@ def test_ways_that_can_be_taken_come_first_with_their_commands() -> None:
 
     said = shown(candidate_page((needs_word, closed))).splitlines()
     assert any(line.endswith(needs_word.because[0]) for line in said)
-    assert any(line.endswith("etcd-dr recover plan --way start --intact cp2") for line in said)
-    assert said[-2:] == ["not possible:", "  restore a snapshot: there is no snapshot"]
+    assert any(line.endswith("etcd-dr recover plan --method start --intact cp2") for line in said)
+    assert said[-2:] == ["Methods that are not possible:", "- restore a snapshot: there is no snapshot"]
 
 
 def test_loss_is_said_first_and_each_number_once() -> None:
     """`It loses: everything until 18:59 is there` was read as losing everything."""
-    told = Loss(seconds=8.2, revisions=3, text="what was written in the last 9 s before the disaster; the rest stays")
+    told = Loss(seconds=8.2, revisions=3, text="the last 9 s of writes before the failure")
 
-    assert loss_words(told) == f"3 revisions: {told.text}"
-    assert loss_words(NO_LOSS) == "nothing"
+    assert loss_words(told) == f"{told.text} (total: 3 revisions)"
+    assert loss_words(NO_LOSS) == "none"
 
 
 def test_what_is_the_same_on_several_nodes_is_said_once() -> None:
@@ -180,7 +180,7 @@ def test_doing_nothing_has_no_measured_time() -> None:
     """`about 0.0s, from measured rates` is a number that nobody has measured."""
     way = Candidate(way=Way.NOTHING, summary="leave it alone", loss=NO_LOSS, expected_seconds=0.0)
 
-    assert "takes:" not in shown(candidate_block(way, number=1))
+    assert "estimated time:" not in shown(candidate_block(way, number=1))
 
 
 def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
@@ -191,7 +191,7 @@ def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
     rebuilds = restores.model_copy(update={"way": Way.REBUILD, "target": "cp3"})
 
     assert said_again(said, restores) == " --at 2026-12-21T10:42:13Z --roll-back --lost 'cp 2'"
-    assert said_again(member, rebuilds) == " --way rebuild --member cp3"
+    assert said_again(member, rebuilds) == " --method rebuild --member cp3"
     assert said_again(parse_plan_choice(PlanChoice()), rebuilds) == ""
     for choice in (PlanChoice(roll_back=True), PlanChoice(roll_back=True, snapshot="latest-verified")):
         assert said_again(parse_plan_choice(choice), restores) == f" --snapshot {restores.target} --roll-back"

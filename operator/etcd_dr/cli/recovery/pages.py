@@ -192,7 +192,8 @@ def members_page(assessment: Assessment, *, in_full: bool = True) -> Page:
     yield _member_table(assessment.members, is_missing_data=assessment.setback is not None)
     if in_full:
         for member in assessment.members:
-            yield _listed(f"{member.name or member.node}:", member.evidence)
+            evidence = [each.removeprefix(f"{member.node}: ") for each in member.evidence]
+            yield _listed(f"{member.name or member.node}:", evidence)
     else:
         yield map(_list_item, _member_problems(assessment.members))
     yield _listed("To find out whether quorum is permanently lost:", [*merged(assessment.would_tell, named="MEMBER")])
@@ -306,7 +307,7 @@ def candidate_block(
     in_full: bool = True,
 ) -> list[HintBlock]:
     """Return one candidate that is possible: what is done, what it loses, and the command that makes its plan."""
-    mark = " (recommended)" if candidate.is_recommended and number is not None else ""
+    mark = "   <- recommended" if candidate.is_recommended and number is not None else ""
     reasons = [problem_summary(reason) if reason in known else reason for reason in candidate.because]
     blocks = [
         hint_block(loss_words(candidate.loss), label="data loss: ", style=loss_style(candidate.loss)),
@@ -589,7 +590,8 @@ def present_lines(cluster: str, present: Present | None) -> Page:
     yield f"current status of {cluster}: {present.data_warning or words}", style if present.is_well else "bad"
     yield present.reason
     if present.next_step:
-        yield hint_block(hint("To see the recovery methods, run:", ShellCommand(present.next_step)))
+        action = "Start an interactive recovery:" if present.is_down else "Assess the cluster:"
+        yield hint_block(hint(action, ShellCommand(present.next_step)))
 
 
 def _kubernetes_words(found: Facts) -> Iterator[str]:

@@ -117,7 +117,7 @@ class Questions:
         else:  # Not wrapped, because earlier releases put the command on this line.
             draw(self.screen, (f"  {step.instruction}", "whole"))
         try:
-            return self.choose("Type 'done' when you have completed this step", ("done",)) == "done"
+            return self.choose("Confirm when you have completed this step", ("done",)) == "done"
         except Cancelled:
             return False
 
@@ -325,10 +325,10 @@ def confirm_plan(plan: Plan, questions: Questions) -> None:
     """Show a plan and have it confirmed. Raises Cancelled."""
     screen = questions.screen
     _title(screen, 3, "Plan")
-    draw(screen, (way_title(plan.chosen), "strong"), plan_page(plan, known=plan.chosen.reasons))
+    draw(screen, (way_title(plan.chosen), "strong"), plan_page(plan, known=plan.chosen.reasons), "")
     question = "Enter 'go' to continue to the confirmation, or 'see' to show every step"
     while questions.choose(question, ("go", "see"), default="go") == "see":
-        draw(screen, plan_page(plan, in_full=True))
+        draw(screen, plan_page(plan, in_full=True), "")
     _title(screen, 4, "Confirmation")
     draw(screen, hint_block(loss_words(plan.chosen.loss), label="Data loss: "))
     ask_for_confirmation(plan, questions)

@@ -458,5 +458,7 @@ def end_alarms(plan: StepList, new: NewCluster) -> None:
         )
     if kinds:
         plan.disarm(
-            kinds, through=members, why="the restored data contains an alarm from a member that no longer exists"
+            kinds,
+            through=members,
+            why="alarms are stored in the data, so the new cluster can inherit them from the old members",
         )

@@ -358,8 +358,8 @@ def _other_readings(assessment: Assessment) -> Iterator[str]:
     empty = [m.node for m in assessment.members if m.is_empty]
     if empty and not assessment.is_talos:
         yield (
-            f"check that the data disk is mounted on {', '.join(empty)}. If it is not, mounting it recovers the "
-            "data without a restore"
+            f"check that the data disk is mounted on {', '.join(empty)}. If it is not, mount it instead of "
+            "restoring a snapshot"
         )
 
 

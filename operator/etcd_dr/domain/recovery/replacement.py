@@ -100,11 +100,7 @@ def _candidate(
     act = f"replace {names}" if first.id is not None else f"add node {first.node} as a member"
     along = ", ".join(m.name for m in removed_along(assessment, members))
     gone = f"remove {along} from the cluster, then " if along else ""
-    joins = (
-        "The members join one at a time as empty learners, and each is promoted after it catches up"
-        if len(members) > 1
-        else "The member joins as an empty learner and is promoted after it catches up"
-    )
+    joins = "each member in turn" if len(members) > 1 else "the member"
     is_asked_for = options.way is Way.REPLACE and options.member == first.name
     terms = _terms(assessment, members, is_asked_for=is_asked_for)
     if first in rivals(assessment) and not is_asked_for and not has_strayed(assessment, first):
@@ -116,7 +112,7 @@ def _candidate(
         **terms.fields(),
         way=Way.REPLACE,
         target=",".join(m.name for m in members),
-        summary=f"{gone}{act}. {joins}",
+        summary=f"{gone}{act} ({joins} joins as an empty learner and is promoted after it catches up)",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
         loss=loss_of_replacing(assessment, first),
         expected_seconds=seconds * len(members),

@@ -38,6 +38,21 @@ from etcd_dr.hints import ShellCommand, hint, hint_parts
 
 _TAKES_PART = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict.SAID_INTACT)
 """What answered before goes on; what a person started by hand is not looked for."""
+_FACT_LABELS = {
+    "voters": "voting members",
+    "is_as_predicted": "hash is as expected",
+    "written_at_revision": "revision of the test write",
+    "snapshot_id": "snapshot ID",
+    "proven": "verification level",
+    "failed_proofs": "failed verifications",
+    "pod_ran_on": "node of the test pod",
+    "pod_ran_at": "time when the test pod ran",
+    "pod_refused": "test pod rejected",
+    "not_asked": "not checked",
+    "silent_nodes": "nodes that have not reported",
+    "closed_webhooks": "blocking webhooks",
+}
+_EVENT_LABELS = {"begun": "started", "intent": "step started", "undo-intent": "undo started"}
 _ORPHANED_PODS = (
     "Until the kubelet restarts, pods created after the restore point keep running but do not appear in the API "
     "(kubernetes/kubernetes#131115)."
@@ -419,7 +434,9 @@ def found_loss(report: RecoveryReport) -> str:
 
 def _table(title: str, facts: Facts | dict[str, str]) -> str:
     rows = "\n".join(
-        f"| {name.replace('_', ' ')} | {value} |" for name, value in facts.items() if value not in (None, "")
+        f"| {_FACT_LABELS.get(name) or name.replace('_', ' ')} | {value} |"
+        for name, value in facts.items()
+        if value not in (None, "")
     )
     return f"{title}\n\n| | |\n| --- | --- |\n{rows}" if rows else ""
 
@@ -427,7 +444,10 @@ def _table(title: str, facts: Facts | dict[str, str]) -> str:
 def _timeline_row(entry: TimelineEntry) -> str:
     seconds = "" if entry.seconds is None else f"{entry.seconds:.1f}"
     detail = entry.detail.replace("|", "\\|").replace("\n", " ")
-    return f"| {entry.at:%Y-%m-%d %H:%M:%S} | {entry.kind} | {entry.step} | {seconds} | {detail} |"
+    return (
+        f"| {entry.at:%Y-%m-%d %H:%M:%S} | {_EVENT_LABELS.get(entry.kind, entry.kind)} | {entry.step} | {seconds} | "
+        f"{detail} |"
+    )
 
 
 def afterwards(
@@ -522,7 +542,7 @@ def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
                 )
             )
         found.append(
-            "The data that was copied from the nodes before the wipe is on this machine, in the `copies` "
-            "subdirectory of the recovery directory. Delete it when you no longer need it."
+            "The data that was copied from the nodes before the wipe is on this machine, in a `copies` directory "
+            "under the recovery's directory. Delete it when you no longer need it."
         )
     return found

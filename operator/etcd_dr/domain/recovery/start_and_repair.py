@@ -248,7 +248,7 @@ def _start_terms(
     if not_as_it_is and could_vote + len(silent) >= needed:
         return Terms(not_as_it_is)
     return Terms(
-        f"only {could_vote} of {count(len(assessment.voters), 'voting member')} would be running, but quorum "
+        f"{could_vote} of {count(len(assessment.voters), 'voting member')} would be running, but quorum "
         f"requires {needed}"
     )
 
@@ -349,7 +349,7 @@ def _repairs_by_hand(assessment: Assessment) -> Iterator[Candidate]:
     obstacle = assessment.blinded
     if not obstacle and not assessment.is_held and able < needed:
         obstacle = (
-            f"only {able} of {count(len(voters), 'voting member')} would be running after the repair, but quorum "
+            f"{able} of {count(len(voters), 'voting member')} would be running after the repair, but quorum "
             f"requires {needed}"
         )
     for cause in dict.fromkeys(m.cause for m in held_back):

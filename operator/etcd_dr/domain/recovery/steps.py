@@ -198,8 +198,8 @@ class SetDataAside(NodeStep):
 
 class PlaceData(NodeStep):
     kind: Literal["place-data"] = "place-data"
-    title: str = "upload the data directory for {member} to {node}"
-    why: str = "etcd starts with this data"
+    title: str = "upload the new data directory to {node}"
+    why: str = "member {member} starts with this data"
     check: str = "the data directory is complete and has the same owner and mode as the old one"
     undo: str = "rename the new data directory with the suffix -abandoned. Nothing is deleted"
     member: str
@@ -520,7 +520,7 @@ class DisarmAlarms(MemberStep):
         return self.kinds or tuple(alarm.partition(":")[0].partition(" ")[0] for alarm in self.alarms or ())
 
     def text_values(self) -> dict[str, Any]:
-        return super().text_values() | {"alarm_kinds": ", ".join(self.alarm_kinds)}
+        return super().text_values() | {"alarm_kinds": " or ".join(self.alarm_kinds)}
 
 
 class VerifyCluster(MemberStep):

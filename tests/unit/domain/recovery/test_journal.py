@@ -92,7 +92,7 @@ def test_next_step_is_one_that_would_not_be_refused() -> None:
     )
     assert f"recover resume {ID}" in over.next_step
     assert f"recover abort {ID}" in never_began.next_step
-    assert going_back.next_step == f"Finish that: etcd-dr recover abort {ID}"
+    assert going_back.next_step == f"Finish aborting the recovery:\n  etcd-dr recover abort {ID}"
 
 
 def test_long_words_of_a_step_are_one_line() -> None:

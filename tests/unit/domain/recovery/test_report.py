@@ -95,7 +95,7 @@ def test_a_member_that_is_not_back_is_told_with_the_next_command() -> None:
     assert report.still_out == ("cp2",)
     assert all(value in report.afterwards[0] for value in ("cp2", "wiped", "2 of 3"))
     assert "etcd-dr recover plan --cluster prod" in report.afterwards[0]
-    assert "not back yet: cp2" in report_markdown(report)
+    assert "not yet recovered: cp2" in report_markdown(report)
     assert compose_report(plan, run[:-1]).still_out == ()
 
 

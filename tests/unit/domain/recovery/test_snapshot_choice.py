@@ -47,7 +47,7 @@ def test_snapshot_that_nobody_vouches_for_is_never_proposed() -> None:
     none = chosen(trusting_catalogue(planted))
 
     assert choice.snapshot == good
-    assert "passed over" in choice.reasons[0]
+    assert "skipped 1 newer snapshot" in choice.reasons[0]
     assert none.snapshot is None
     assert "--trust-unsigned ID" in none.terms.obstacle
 
@@ -61,7 +61,7 @@ def test_newer_snapshot_that_vanished_is_named_before_an_older_one_is_restored()
     none = chosen(replace(catalogue, snapshots=()))
 
     assert choice.snapshot == older
-    assert f"{newer.id}, vanished" in choice.reasons[0]
+    assert f"{newer.id} is missing" in choice.reasons[0]
     assert f"{newer.id} vanished" in none.terms.obstacle
 
 

@@ -34,9 +34,9 @@ def test_file_that_an_earlier_version_wrote_has_the_digest_that_it_says(file: Pa
     [
         ({"steps": 7}, "steps must be a list"),
         ({"cluster": None}, "cluster must be text"),
-        ({"version": 9}, "has format version 9, this etcd-dr reads version 1"),
-        ({"unknown": 1}, "unknown is not a known key|fields or spellings"),
-        ({"made_by": "somebody"}, "changed by hand"),
+        ({"version": 9}, "has format version 9, but this release of etcd-dr supports only version 1"),
+        ({"unknown": 1}, "unknown is not a known key|fields or value formats"),
+        ({"made_by": "somebody"}, "modified after it was created"),
         ({"digest": "sha256:0"}, None),
     ],
 )

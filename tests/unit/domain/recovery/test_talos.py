@@ -126,7 +126,7 @@ OBSTACLES: dict[str, tuple[Assessment, Way, tuple[str, ...]]] = {
     "init would ignore the snapshot": (
         seen(node(1), node(2, machine_type="init")),
         Way.RESTORE,
-        ("10.0.0.2 is of type init", "edit machineconfig --mode=staged"),
+        ("10.0.0.2 has machine type init", "edit machineconfig --mode=staged"),
     ),
     "a worker has no etcd": (seen(node(1), node(2, machine_type="worker")), Way.RESTORE, ("10.0.0.2 is a worker",)),
     "data left anywhere could join": (seen(node(1), node(2), UNSEEN), Way.RESTORE, ("--lost 10.0.0.3",)),
@@ -248,7 +248,7 @@ def test_two_member_lists_stop_everything() -> None:
     ways = propose(Situation(assessment, Answer(STORED)))
 
     assert not any(c.is_recommended for c in ways)
-    assert "There may be two clusters" in way(assessment, Way.NOTHING).obstacle
+    assert "there may be two clusters" in way(assessment, Way.NOTHING).obstacle
     assert not any(c.is_possible for c in ways if c.way in (Way.START, Way.REPLACE, Way.REBUILD, Way.RESTORE))
 
 
@@ -273,7 +273,7 @@ def test_missing_program_is_told_before_a_word_about_data_is_asked_for() -> None
 
     [restore] = [c for c in propose(Situation(assessment, Answer(STORED), tools=())) if c.way is Way.RESTORE]
 
-    assert restore.obstacle.startswith("there is no etcdutl of etcd 3.5")
+    assert restore.obstacle.startswith("cannot find etcdutl for etcd 3.5")
     assert "--lost" not in restore.obstacle
     assert "https://github.com/etcd-io/etcd/releases" in restore.manual_steps[0]
 
@@ -315,7 +315,7 @@ def test_alarms_of_a_stopped_survivor_are_known_once_it_serves() -> None:
     [first, *_] = defragmented = [step for step in made.steps if isinstance(step, DefragmentMember)]
     [disarmed] = [step for step in made.steps if isinstance(step, DisarmAlarms)]
     assert len(defragmented) == 3
-    assert "only if the alarm NOSPACE came with the data" in first.why
+    assert "NOSPACE alarm. This step runs only if" in first.why
     assert disarmed.kinds == ("CORRUPT", "NOSPACE")
 
 
