@@ -141,10 +141,10 @@ def test_a_new_pod_is_followed_from_the_namespace_to_its_run(place: Place) -> No
 
     assert all("account" in place.server.try_out(name, deadline=SECONDS).missing for _ in range(2))
     place.others.make_account(name)
-    assert all("node" in place.server.try_out(name, deadline=SECONDS).missing for _ in range(2))
+    assert all("kube-scheduler" in place.server.try_out(name, deadline=SECONDS).missing for _ in range(2))
     place.others.bind(name, NODE)
     waiting = place.server.try_out(name, deadline=SECONDS)
-    assert ("run" in waiting.missing, waiting.node) == (True, NODE)
+    assert ("kubelet" in waiting.missing, waiting.node) == (True, NODE)
     place.others.run(name)
     done = place.server.try_out(name, deadline=SECONDS)
     assert (done.missing, done.node, done.refused) == ("", NODE, "")

@@ -30,7 +30,7 @@ class FakeRig(etcd_rigs.FakeRig):
 
     def distrusting(self, directory: Path) -> MemberProbe:
         other = FakeCluster.of_three()
-        other.members[0].tls_problem = "its certificate is not accepted"
+        other.members[0].tls_problem = "server certificate verification failed"
         return FakeMemberProbe(other)
 
 

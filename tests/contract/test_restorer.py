@@ -170,7 +170,7 @@ def test_file_without_trailer_needs_to_be_said(etcd_bench: Bench) -> None:
     bare = etcd_bench.directory.parent / "bare.db"
     bare.write_bytes(etcd_bench.whole.read_bytes()[:-32])
 
-    with pytest.raises(SnapshotDamaged, match="no sha256 trailer"):
+    with pytest.raises(SnapshotDamaged, match="no SHA-256 checksum"):
         etcd_bench.restore(etcd_bench.order(source=bare))
     etcd_bench.restore(etcd_bench.order(source=bare, skip_hash_check=True))
 

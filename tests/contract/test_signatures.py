@@ -105,7 +105,7 @@ def test_agent_signs_with_a_key_whose_public_half_is_all_that_is_named(
     key = made(tmp_path / "key", "ed25519")
     public = (tmp_path / "key.pub").rename(tmp_path / "operator.pub")
     signatures = SshSignatures(TrustSection(signers=(public.read_text(),), signing_key=public), RecordingEvents())
-    with pytest.raises(ToolFailed, match="the ssh agent does not have its private half"):
+    with pytest.raises(ToolFailed, match="ssh-agent does not have the matching private key"):
         signatures.sign(RECORD, place=PLACE)
 
     agent(key)

@@ -98,7 +98,7 @@ def test_reader_is_told_which_right_is_missing_and_is_guaranteed_nothing(opened:
     assert all(value in raised.value.next_step for value in ("s3:PutObject", f"s3://{s3_bucket}/v1/a"))
     assert keys(store) == []
     assert not store.guarantees().put_if_absent
-    assert "may not write the probe" in store.guarantees().detail
+    assert "not allowed to write the test object" in store.guarantees().detail
 
 
 def test_writer_of_one_bucket_can_do_its_work_there_alone(opened: Open, s3_server: WeedS3) -> None:
@@ -186,7 +186,7 @@ def test_wrong_scheme_is_pointed_at(opened: Open, own_server: WeedS3) -> None:
         keys(opened(endpoint=own_server.https_endpoint.replace("https", "http"), attempts=1))
 
     assert "http://" in to_plain.value.next_step
-    assert "speaks TLS" in to_tls.value.next_step or "http or https" in to_tls.value.next_step
+    assert "on a TLS port" in to_tls.value.next_step or "http or https" in to_tls.value.next_step
 
 
 @pytest.fixture
@@ -341,7 +341,7 @@ def test_download_that_cannot_go_on_fails(
         next(chunks)
         writer.put("v1/data", b"\1" * BEYOND_BUFFERS, if_absent=False)
         proxy.cut()
-        with pytest.raises(StoreError, match="replaced while it was read") as raised:
+        with pytest.raises(StoreError, match="replaced during the download") as raised:
             list(chunks)
 
     assert type(raised.value) is StoreError

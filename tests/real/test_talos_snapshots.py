@@ -88,7 +88,7 @@ def test_release_that_answers_nothing_else_to_the_role(station: Station, talos_d
     assert saved["snapshot"]["level"] == "intact"
     assert (manifest["source"]["member_id"], manifest["source"]["etcd_version"]) == (None, None)
     assert [member["name"] for member in manifest["topology"]] == ["talos-1"]
-    assert any("how far it has come" in warning for warning in saved["warnings"])
+    assert any("no permission to query the progress" in warning for warning in saved["warnings"])
     assert foreign.error["code"] == "etcd.foreign_cluster"
 
 
@@ -161,7 +161,7 @@ def test_hash_is_asked_of_etcd_or_computed_from_a_second_copy(station: Station, 
     found = settled(proof, lambda found: found.get("result") == "passed")
 
     assert found["result"] == "passed"
-    assert ("computed here" in found["detail"]) is not knows_etcd
+    assert ("computed locally" in found["detail"]) is not knows_etcd
 
 
 def test_nodes_are_reached_through_an_endpoint(station: Station) -> None:
@@ -189,7 +189,7 @@ def test_snapshots_go_on_after_a_new_talos_authority(station: Station) -> None:
     saved = station.take()
 
     assert "cluster.unexpected_id" not in health
-    assert any("new id" in warning for warning in saved["warnings"])
+    assert any("new ID" in warning for warning in saved["warnings"])
     assert json.loads(marker.read_text())["etcd_cluster_ids"] == ["00000000000000aa", *old["etcd_cluster_ids"]]
 
 
@@ -270,7 +270,7 @@ def test_deleted_objects_are_found_with_the_role_of_a_backup(station: Station) -
 
     assert listed.status == 0, listed.err
     assert [(each["kind"], each["name"]) for each in listed.document["objects"]] == [("ConfigMap", "settings")]
-    assert listed.document["source"].startswith("etcd now, from ")
+    assert listed.document["source"].startswith("live etcd at ")
     assert station.stored == []
 
 

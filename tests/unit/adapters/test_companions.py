@@ -39,11 +39,11 @@ LOCAL = {
     "a directory with all below it, each once": (". ca.key", {}, ALL, {}),
     "a pattern": ("*.key", {}, "ca.key", {}),
     "a pattern across directories": ("**/*.key", {}, "ca.key etcd/ca.key", {}),
-    "what is not there": ("gone *.no ca.crt", {}, "ca.crt", {"gone": GONE, "*.no": "nothing matches"}),
+    "what is not there": ("gone *.no ca.crt", {}, "ca.crt", {"gone": GONE, "*.no": "no files match"}),
     "kubelet's certificates are links": ("../link ../dead", {}, "link", {"dead": GONE}),
-    "a pipe does not hold us up": ("../pipe", {}, "", {"pipe": "is no regular file"}),
+    "a pipe does not hold us up": ("../pipe", {}, "", {"pipe": "not a regular file"}),
     "a wrong path takes no disk along": ("../large ca.crt", {"total_bytes": 50}, "ca.crt", {"large": "50 bytes"}),
-    "too many files": (".", {"files": 2}, "ca.crt ca.key", {"etcd/ca.key": "more than 2 files"}),
+    "too many files": (".", {"files": 2}, "ca.crt ca.key", {"etcd/ca.key": "the limit of 2 files"}),
 }
 
 
@@ -97,7 +97,7 @@ def test_each_nodes_files_carry_its_name_and_one_that_cannot_be_reached_is_told(
 
     bodies = {f"cp1{ENC}": b"encryption", f"cp1{KEY}": b"secret of cp1", f"cp2{KEY}": b"secret of cp2"}
     assert {file.name: file.body for file in found.files} == bodies
-    assert [(each.name, each.reason) for each in found.missing] == [(f"cp2{ENC}", "does not exist")]
+    assert [(each.name, each.reason) for each in found.missing] == [(f"cp2{ENC}", "the file does not exist")]
     assert [file.name for file in without.files] == [f"cp2{KEY}"]
     assert f"cp1{ENC}" in {each.name for each in without.missing}
 

@@ -126,7 +126,7 @@ def test_demo_says_how_to_get_an_etcd(tmp_path: Path) -> None:
     done = CommandLine(tmp_path, {"PATH": "", "ETCD_DR_TOOLS_DIR": str(tmp_path)})("demo")
 
     assert (done.status, "--etcd-dir" in done.err, "make demo" in done.err) == (69, True, True)
-    assert "error: etcd: no etcd program was found" in done.err
+    assert "error: etcd: cannot find the etcd and etcdctl binaries" in done.err
 
 
 def test_demo_takes_the_newest_3_5_or_else_the_newest_and_what_is_named_first(tmp_path: Path) -> None:
@@ -198,7 +198,10 @@ def test_archive_for_another_machine_is_told_from_a_broken_one(released: Path, u
     """The one is tried elsewhere, the other is replaced."""
     archive, scratch = ReleasedArchive(released).archive, LocalScratchDirectories(tmp_path)
     other = replace(archive, name=archive.name.replace(this_architecture(), "riscv64"))
-    with pytest.raises(ToolFailed, match="is for riscv64"), started(tmp_path / other.name, other, scratch=scratch):
+    with (
+        pytest.raises(ToolFailed, match="is built for riscv64"),
+        started(tmp_path / other.name, other, scratch=scratch),
+    ):
         pass
 
     (unpacked / "bin" / "etcd-dr").write_text("#!/bin/sh\necho 'GLIBC_2.38 not found' >&2; exit 1\n")

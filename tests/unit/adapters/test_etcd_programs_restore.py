@@ -50,7 +50,7 @@ def test_unknown_failure_shows_the_tools_last_words() -> None:
     """The end of a long output is kept, not its beginning."""
     error = explained("x" * 5000 + "\nError: no idea\n")
 
-    assert error.message == "snapshot restore ended with status 1: Error: no idea"
+    assert error.message == "etcdutl snapshot restore exited with status 1: Error: no idea"
     assert len(str(error.context["output"])) <= 2000
 
 

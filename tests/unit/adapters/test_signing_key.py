@@ -61,17 +61,17 @@ RSA_PUBLIC = RSA.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSS
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        (b"# created: today\n# public key: age1xyz\nAGE-SECRET-KEY-1QQQ\n", "is an age key"),
-        (text_of(RSA, PrivateFormat.OpenSSH), "is a key of the kind ssh-rsa"),
-        (text_of(RSA, PrivateFormat.TraditionalOpenSSL), "is a key of the kind ssh-rsa"),
-        (RSA_PUBLIC, "is an RSA or DSA key"),
-        (b"PuTTY-User-Key-File-3: ssh-ed25519\n", "is a key of PuTTY"),
-        (OPENSSH[:200], "is no whole private key"),
-        (OPENSSH.replace(b"AAAA", b"", 1), "is no whole private key"),
-        (text_of(KEY, PrivateFormat.PKCS8, passphrase=b"x"), "has a passphrase, in a form that"),
-        (PUBLIC[:-9].encode(), "is not whole"),
+        (b"# created: today\n# public key: age1xyz\nAGE-SECRET-KEY-1QQQ\n", "contains an age encryption key"),
+        (text_of(RSA, PrivateFormat.OpenSSH), "keys of type ssh-rsa are not supported"),
+        (text_of(RSA, PrivateFormat.TraditionalOpenSSL), "keys of type ssh-rsa are not supported"),
+        (RSA_PUBLIC, "RSA and DSA keys are not supported"),
+        (b"PuTTY-User-Key-File-3: ssh-ed25519\n", "PuTTY keys are not supported"),
+        (OPENSSH[:200], "the private key is incomplete"),
+        (OPENSSH.replace(b"AAAA", b"", 1), "the private key is incomplete"),
+        (text_of(KEY, PrivateFormat.PKCS8, passphrase=b"x"), "supported only in OpenSSH format"),
+        (PUBLIC[:-9].encode(), "key is truncated"),
         (b"", "is empty"),
-        (b"hello\n", "holds no key that signs"),
+        (b"hello\n", "does not contain a signing key"),
     ],
 )
 def test_what_is_no_signing_key_is_named(tmp_path: Path, body: bytes, message: str) -> None:
@@ -101,7 +101,7 @@ def test_program_that_hangs_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         written(tmp_path / "key", PUBLIC.encode()), events=RecordingEvents(), program=SshKeygen(patience_seconds=0.1)
     )
 
-    with pytest.raises(ToolFailed, match="did not sign in time"):
+    with pytest.raises(ToolFailed, match="ssh-keygen timed out"):
         key.sign(b"{}", namespace="x")
 
 
@@ -123,11 +123,11 @@ def test_own_key_is_trusted_without_being_listed(tmp_path: Path) -> None:
     ("line", "message"),
     [
         (OPENSSH.decode(), "line 1: this is a private key"),
-        ("age1qqqq", "line 1: this is no key that signs snapshots"),
-        (RSA_PUBLIC.decode(), "line 1: ssh-rsa is no key that signs snapshots"),
-        (f"ca@prod cert-authority {PUBLIC}", "line 1: the key is bound by options"),
-        (f'git@prod namespaces="git" {PUBLIC}', "line 1: the key is bound by options"),
-        ("# nobody yet\n", "names nobody"),
+        ("age1qqqq", "line 1: this is not a supported signing key type"),
+        (RSA_PUBLIC.decode(), "line 1: ssh-rsa is not a supported signing key type"),
+        (f"ca@prod cert-authority {PUBLIC}", "line 1: the key has unsupported allowed_signers options"),
+        (f'git@prod namespaces="git" {PUBLIC}', "line 1: the key has unsupported allowed_signers options"),
+        ("# nobody yet\n", "contains no keys"),
     ],
 )
 def test_wrong_file_of_signers_is_told_when_the_store_is_opened(tmp_path: Path, line: str, message: str) -> None:
@@ -140,5 +140,5 @@ def test_wrong_file_of_signers_is_told_when_the_store_is_opened(tmp_path: Path, 
 
 def test_missing_file_of_signers_is_told(tmp_path: Path) -> None:
     """Else everything in the store would look forged."""
-    with pytest.raises(EtcdDrError, match="the trusted signers cannot be read"):
+    with pytest.raises(EtcdDrError, match="cannot read the trusted signers file"):
         SshSignatures(TrustSection(signers_files=(tmp_path / "gone",)), RecordingEvents())

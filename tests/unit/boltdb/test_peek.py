@@ -59,7 +59,7 @@ def test_file_in_use_counts_where_nothing_was_written_meanwhile() -> None:
         return (next(heads) if offset == 0 else before)[offset : offset + count]
 
     assert peek_at(before, is_in_use=True).revision == 41
-    with pytest.raises(PeekFailed, match="written to while it was read"):
+    with pytest.raises(PeekFailed, match="modified while it was being read"):
         peek(read_at, is_in_use=True)
 
 
@@ -79,15 +79,15 @@ def misnumbered() -> bytes:
 
 
 REFUSED = {
-    "a page that is another one": (misnumbered(), PeekFailed, "says that it is page 1"),
+    "a page that is another one": (misnumbered(), PeekFailed, r"wrong page ID \(1\)"),
     "what a full disk leaves": (database(400, DEEP).sealed()[: 3 * 4096], PeekFailed, None),
     **{f"{size} zeros": (bytes(size), PeekFailed, None) for size in (0, 100, 200_000)},
     "text": (b"not a database" * 10_000, PeekFailed, None),
-    "of another program": (BoltFile({b"widgets": {b"a": b"1"}}).sealed(), PeekFailed, "not etcd's"),
+    "of another program": (BoltFile({b"widgets": {b"a": b"1"}}).sealed(), PeekFailed, "not an etcd database"),
     "one that holds anything is not unused": (
         BoltFile({b"meta": {}, b"members": MEMBERS}).sealed(),
         PeekFailed,
-        "not etcd's",
+        "not an etcd database",
     ),
     "a first start of 3.4 that found nobody to join": (BoltFile({}).sealed(), NothingWritten, None),
     "the same of 3.5": (BoltFile({b"meta": {}}).sealed(), NothingWritten, None),

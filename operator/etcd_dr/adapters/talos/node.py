@@ -339,9 +339,11 @@ def kubeconfig_in(packed: bytes) -> bytes:
                 has_begun = True
                 if entry.isfile() and entry.name.removeprefix("./") == "kubeconfig":
                     content = tar[entry.offset_data : entry.offset_data + entry.size]
-                    if len(content) == entry.size and unzipping.eof:
-                        return content
-                    raise ValueError(f"the kubeconfig is truncated after {len(content)} of {entry.size} bytes")
+                    if len(content) < entry.size:
+                        raise ValueError(f"the kubeconfig is truncated after {len(content)} of {entry.size} bytes")
+                    if not unzipping.eof:
+                        raise ValueError("the gzip archive is truncated")
+                    return content
     except zlib.error as error:
         raise ValueError("the response is not a valid gzip archive") from error
     except tarfile.TarError as error:

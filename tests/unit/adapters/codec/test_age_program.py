@@ -87,7 +87,7 @@ def test_age_that_is_too_old_for_a_post_quantum_key_is_named(path: Path) -> None
     """Before 1.3 it looks for a plug-in."""
     stand_in(path, 'sys.exit("age: error: pq plugin: couldn\'t start plugin: exec: not found")')
 
-    with pytest.raises(ToolMissing, match=r"older than 1\.3"):
+    with pytest.raises(ToolMissing, match=r"requires age 1\.3 or later"):
         encrypt(POST_QUANTUM, many())
 
 

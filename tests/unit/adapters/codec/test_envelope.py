@@ -202,7 +202,7 @@ def test_unknown_recipients_are_said_to_be_unknown() -> None:
         unpacked("age", body)
 
     assert caught.value.context["identities_of"] == "alice"
-    assert "not recorded" in str(caught.value)
+    assert "unknown recipients" in str(caught.value)
 
 
 def test_every_damaged_bit_is_found() -> None:

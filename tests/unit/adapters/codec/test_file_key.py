@@ -99,7 +99,7 @@ def test_malformed_header_of_a_large_file_is_rejected(stanza):
 def test_job_rejects_an_invalid_stanza_of_a_known_type(stanza):
     body, key = build_file([b"data"], stanza)
 
-    with pytest.raises(SnapshotDamaged, match="header is not valid"):
+    with pytest.raises(SnapshotDamaged, match="invalid header"):
         decrypt_as_job(body, key)
 
 

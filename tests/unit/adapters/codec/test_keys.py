@@ -119,7 +119,7 @@ NO_IDENTITIES = {
     "too short, and maybe the only key": (
         "# fine\nAGE-SECRET-KEY-1SHORT-s3cr3t\n",
         ", line 2",
-        "Keep this file as it is",
+        "Do not modify or overwrite this file",
     ),
     "words": ("correct horse battery staple s3cr3t\n", ", line 1", ""),
     "of a plug-in": ("AGE-PLUGIN-YUBIKEY-1QYPS3CR3T s3cr3t\n", ", line 1", ""),

@@ -10,11 +10,19 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives import serialization as pem
 
-from etcd_dr.adapters.connections import TlsMaterial, parse_endpoint, read_password, read_tls_material
+from etcd_dr.adapters.connections import (
+    HeldFile,
+    TlsMaterial,
+    openssl_hint,
+    parse_endpoint,
+    read_password,
+    read_tls_material,
+)
 from etcd_dr.adapters.etcd.client import ConfiguredLogin
 from etcd_dr.adapters.local_cluster import TlsFiles
 from etcd_dr.domain.snapshots.content import HASH_BYTES
 from etcd_dr.errors import ConfigError
+from etcd_dr.hints import hint_commands
 from fakes.etcd_section import authority_in, etcd_section
 from rows import rows
 
@@ -164,3 +172,22 @@ def test_what_is_no_hash_or_would_take_days_fits_nothing(tmp_path: Path) -> None
 
 def test_user_without_a_password_file_is_named() -> None:
     assert "root" in str(complaint(ConfiguredLogin(etcd_section(["https://m1:2379"], username="root")).hashed))
+
+
+@pytest.mark.parametrize(
+    ("path", "sentence", "command"),
+    [
+        (Path("/pki/my ca.crt"), "Inspect the file:", "openssl x509 -in '/pki/my ca.crt'"),
+        (HeldFile("cp1:/pki/ca.crt"), "Inspect the file on cp1:", "openssl x509 -in /pki/ca.crt"),
+        (
+            HeldFile("secret/shop/tls[ca]"),
+            "Inspect the file:",
+            "kubectl -n shop get secret tls -o 'jsonpath={.data.ca}' | base64 -d | openssl x509",
+        ),
+    ],
+)
+def test_openssl_hint_has_a_runnable_command_for_each_location(path: Path, sentence: str, command: str) -> None:
+    text = openssl_hint("Inspect the file", path, "x509")
+
+    assert text.splitlines()[0] == sentence
+    assert hint_commands(text) == [command]

@@ -24,7 +24,7 @@ from etcd_dr.adapters.local_cluster import LocalAuthority, TlsFiles
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.adapters.this_server import _is_here
 from etcd_dr.domain.health.observation import CertificateRole
-from etcd_dr.errors import MemberTimeout, MemberUnreachable, TlsRefused
+from etcd_dr.errors import Failure, MemberTimeout, MemberUnreachable, TlsRefused
 from fakes.clock import FakeClock
 from fakes.etcd_section import authority_in, connected, etcd_section
 from fakes.loopback import Serve, closed_port, listening, server_tls
@@ -79,6 +79,7 @@ def test_wrong_certificate_is_named(authority: LocalAuthority, its: Any, ours: A
     assert (type(error), error.context["reason"]) == (TlsRefused, reason)
     assert said in error.message
     assert error.next_step
+    assert Failure.of(error).is_certificate_expired is (reason == "expired")
 
 
 def test_grpc_has_the_last_word_where_nothing_is_wrong_or_the_files_are_gone(authority: LocalAuthority) -> None:
@@ -110,7 +111,7 @@ def test_member_that_is_not_there_is_unreachable(authority: LocalAuthority, monk
     assert "etcd-0.invalid" in unknown.message
     probe = HttpMemberProbe(etcd_section([url := "https://etcd-0.invalid:2379"]), clock=FakeClock())
     failure = probe.certificate(url, role=CertificateRole.SERVER, deadline=120).failure
-    assert (failure.code, "etcd-0.invalid is not known" in failure.message) == (MemberUnreachable.code, True)
+    assert (failure.code, "cannot resolve host etcd-0.invalid" in failure.message) == (MemberUnreachable.code, True)
     assert not _is_here("etcd-0.invalid")
 
 

@@ -89,6 +89,35 @@ def test_failures_become_our_errors_which_no_server_can_flood(kind: type[EtcdErr
         assert len(error.message) < 500
 
 
+@pytest.mark.parametrize(
+    "response",
+    [
+        "UNAVAILABLE etcdserver: request timed out",
+        "INVALID_ARGUMENT etcdserver: user name is empty",
+        "UNAVAILABLE etcdserver: rpc not supported for learner",
+        "UNKNOWN auth: user not found",
+    ],
+)
+def test_error_text_from_etcd_is_quoted_verbatim(response: str) -> None:
+    error = translate(Failure(response), call="Range", endpoint=ENDPOINT, seconds=3)
+
+    assert error.message.startswith(f"Range request failed: {response.partition(' ')[2]}")
+
+
+@pytest.mark.parametrize(
+    ("response", "is_expired"),
+    [
+        ("UNAVAILABLE Tls handshake failed: CERTIFICATE_VERIFY_FAILED: certificate has expired", True),
+        ("UNAVAILABLE Tls handshake failed: CERTIFICATE_VERIFY_FAILED: self signed certificate", False),
+        ("UNAUTHENTICATED token is expired", False),
+    ],
+)
+def test_expired_certificate_is_reported_in_the_context(response: str, is_expired: bool) -> None:
+    error = translate(Failure(response), call="Status", endpoint=ENDPOINT, seconds=3)
+
+    assert error.context.get("certificate_expired", False) is is_expired
+
+
 @pytest.mark.parametrize("said", BROKEN)
 def test_streams_that_break_say_how_far_they_came_and_what_failed(said: str) -> None:
     error = broken_stream(Failure(said), endpoint=ENDPOINT, received_bytes=4096, seconds=60)

@@ -129,8 +129,8 @@ def test_what_stands_before_the_api_may_say_anything_and_is_told_by_its_title() 
 WATCHES = {
     "too old": (b'{"type": "ERROR", "object": {"code": 410, "message": "too old"}}', HistoryExpired, "old"),
     "error without a word": (b'{"type": "ERROR", "object": {}}', ApiUnreachable, "HTTP 500"),
-    "no JSON": (b"<html>", KubernetesError, "not the Kubernetes API's"),
-    "no event": (b"[]", KubernetesError, "not the Kubernetes API's"),
+    "no JSON": (b"<html>", KubernetesError, "not from a Kubernetes API server"),
+    "no event": (b"[]", KubernetesError, "not from a Kubernetes API server"),
 }
 
 

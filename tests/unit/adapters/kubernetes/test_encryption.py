@@ -125,11 +125,11 @@ def test_file_is_read_as_the_api_server_reads_it(content: bytes, read: Read) -> 
 
 
 NO_SECRETS = {
-    "no base64!": "no base64",
-    "schlüssel": "no base64",
-    "YWJj": "3 bytes",
-    "": "0 bytes",
-    "A" * 32: "24 bytes",
+    "no base64!": "not valid base64",
+    "schlüssel": "not valid base64",
+    "YWJj": "a 3-byte secret",
+    "": "a 0-byte secret",
+    "A" * 32: "a 24-byte secret",
 }
 
 
@@ -144,13 +144,16 @@ def test_secret_that_cannot_be_one_is_refused_and_never_told(secret: str, why: s
 @pytest.mark.parametrize(
     ("content", "why"),
     [
-        (b"a: [unclosed", "no YAML"),
-        (b"\xff\xfe\x00", "no YAML"),
-        (b"a: !!timestamp now", "no YAML"),
-        (b"", "no list of resources"),
-        (b"kind: Config\nclusters: []\n", "no list of resources"),
-        (b"resources: [{providers: [{identity: {}}]}]", "no key"),
-        (b"resources: [secrets, {providers: 7}, {providers: [{aescbc: [key]}]}]", "no key"),
+        (b"a: [unclosed", "not valid YAML"),
+        (b"\xff\xfe\x00", "not valid YAML"),
+        (b"a: !!timestamp now", "not valid YAML"),
+        (b"", "resources list is missing"),
+        (b"kind: Config\nclusters: []\n", "resources list is missing"),
+        (b"resources: [{providers: [{identity: {}}]}]", "no aescbc, aesgcm or secretbox keys"),
+        (
+            b"resources: [secrets, {providers: 7}, {providers: [{aescbc: [key]}]}]",
+            "no aescbc, aesgcm or secretbox keys",
+        ),
     ],
 )
 def test_what_is_no_encryption_configuration_is_told(content: bytes, why: str, read: Read) -> None:

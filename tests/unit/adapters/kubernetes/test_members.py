@@ -146,20 +146,20 @@ def test_commands_need_the_name_alone_and_a_way_that_is_denied_is_no_lost_quorum
 BACKEND = "refuse portforward 500 'error dialing backend'"
 FAILURES = {
     "nothing listens": ("", MemberUnreachable, "refused"),
-    "no pod": ("pods.pop etcd-0", MemberUnreachable, "no pod"),
+    "pod etcd-0 not found": ("pods.pop etcd-0", MemberUnreachable, "pod etcd-0 not found"),
     "a pod behind the gate": ("hold; make_pod etcd-0", MemberUnreachable, "gate"),
     "etcd crashes": ("crash", MemberUnreachable, "CrashLoopBackOff"),
-    "the set is scaled to 0": ("spec.update replicas=0; pods.clear", MemberUnreachable, "no pod"),
+    "the set is scaled to 0": ("spec.update replicas=0; pods.clear", MemberUnreachable, "pod etcd-0 not found"),
     "the set is scaled down": (
         "spec.update replicas=1 ordinals=\"{'start':1}\"; pods.clear",
         MemberUnreachable,
-        "no pod",
+        "pod etcd-0 not found",
     ),
-    "only its volumes are left": ("sets.clear; pods.clear; claims.clear", MemberUnreachable, "no pod"),
+    "only its volumes are left": ("sets.clear; pods.clear; claims.clear", MemberUnreachable, "pod etcd-0 not found"),
     "its node is gone": (BACKEND, MemberUnreachable, "node-0"),
     "the API's way to a node that is well": (f"ready; {BACKEND}", MemberNotAsked, "node-0"),
     "the API fails": ("refuse pods/ 503", MemberNotAsked, "Kubernetes API"),
-    "it fails from the start": ("refuse / 503", MemberNotAsked, "not known"),
+    "it fails from the start": ("refuse / 503", MemberNotAsked, "to discover its members"),
     "etcd does not listen at localhost": ("add --listen-client-urls=http://10.1.0.7:2379", MemberNotAsked, "localhost"),
 }
 
@@ -220,7 +220,7 @@ def test_certificate_is_checked_against_the_members_own_name(api: Api) -> None:
         with closing(connector.connect(connector.endpoints[0])) as member, pytest.raises(EtcdError) as raised:
             member.status(deadline=3600)
 
-    assert "is not for etcd-0.etcd but for localhost" in raised.value.message
+    assert "is valid for localhost, 127.0.0.1, ::1, not etcd-0.etcd" in raised.value.message
 
 
 def test_service_that_all_advertise_gives_way_to_the_pods_names(api: Api) -> None:

@@ -59,7 +59,7 @@ def test_error_beside_an_answer_is_one_line() -> None:
     with pytest.raises(EtcdError) as caught:
         node(machine_pb2.VersionResponse(messages=[failed])).version(deadline=1)
 
-    assert caught.value.message == f"Version: {LINE}"
+    assert caught.value.message == f"Version request failed: {LINE}"
 
 
 def test_long_text_keeps_its_end() -> None:
@@ -148,16 +148,16 @@ def test_file_is_read_wherever_the_archive_ends(tar: bytes) -> None:
 @pytest.mark.parametrize(
     ("packed", "says"),
     [
-        (b"", "the answer is empty"),
-        (b"apiVersion: v1", "no gzip archive"),
-        (gz(b""), "the answer is empty"),
-        (gz(CONFIG), "no tar archive"),
-        (gz(header()[:300]), "cut off"),
-        (gz(header() + CONFIG[:700]), f"cut off after 700 of {len(CONFIG)} bytes"),
-        (gz(finished("kubeconfig"))[:-9], "cut off"),
-        (gz(finished("other")), "there is no kubeconfig"),
-        (gz(header("other") + CONFIG), "there is no kubeconfig"),
-        (gz(header(kind=tarfile.DIRTYPE, size=0) + bytes(1024)), "there is no kubeconfig"),
+        (b"", "the response is empty"),
+        (b"apiVersion: v1", "not a valid gzip archive"),
+        (gz(b""), "the response is empty"),
+        (gz(CONFIG), "not a tar archive"),
+        (gz(header()[:300]), "truncated"),
+        (gz(header() + CONFIG[:700]), f"truncated after 700 of {len(CONFIG)} bytes"),
+        (gz(finished("kubeconfig"))[:-9], "the gzip archive is truncated"),
+        (gz(finished("other")), "does not contain a kubeconfig"),
+        (gz(header("other") + CONFIG), "does not contain a kubeconfig"),
+        (gz(header(kind=tarfile.DIRTYPE, size=0) + bytes(1024)), "does not contain a kubeconfig"),
     ],
 )
 def test_what_is_no_such_archive_is_named(packed: bytes, says: str) -> None:

@@ -64,15 +64,15 @@ def test_only_context_needs_no_name() -> None:
 @pytest.mark.parametrize(
     ("text", "says"),
     [
-        ("{", "is not YAML"),
+        ("{", "is not valid YAML"),
         ("a: 1", "has no contexts"),
-        (talosconfig(prod=context(auth={"siderov1": {"identity": "me@example.org"}})), "belongs to Omni"),
+        (talosconfig(prod=context(auth={"siderov1": {"identity": "me@example.org"}})), "uses Omni authentication"),
         (talosconfig(prod=context(auth={"basic": {"username": "u", "password": "p"}})), "password"),
         (talosconfig(prod=context(**{"proxy-url": "socks5://x"})), "proxy-url"),
         (talosconfig(prod=context(key="")), "has no key"),
-        (talosconfig(prod=context(crt="!!!")), "crt of context 'prod' is not base64 of PEM"),
+        (talosconfig(prod=context(crt="!!!")), "the crt field of context 'prod' is not base64-encoded PEM"),
         (yaml.safe_dump({"context": "gone", "contexts": {"prod": context()}}), "has no context 'gone'"),
-        (yaml.safe_dump({"contexts": {"a": context(), "b": context()}}), "names no current context"),
+        (yaml.safe_dump({"contexts": {"a": context(), "b": context()}}), "has no current context"),
     ],
 )
 def test_unusable_file_says_why_and_shows_no_key(text: str, says: str) -> None:
@@ -111,7 +111,7 @@ def test_user_without_a_home_directory_has_what_is_mounted(monkeypatch: pytest.M
     with pytest.raises(ConfigError) as raised:
         find_talosconfig({})
 
-    assert raised.value.message.endswith(f"looked for {IN_CLUSTER_FILE}")
+    assert raised.value.message.endswith(f"(searched: {IN_CLUSTER_FILE})")
 
 
 def test_none_at_all_names_the_places(tmp_path: Path) -> None:

@@ -208,7 +208,7 @@ def test_file_that_shrinks_while_it_is_read_is_an_error(store: DirectoryObjectSt
     with store.read("v1/a") as chunks:
         next(chunks)
         os.truncate(root / "v1" / "a", 1024 * 1024)
-        with pytest.raises(StoreError, match="ended 2097152 bytes early"):
+        with pytest.raises(StoreError, match=r"truncated .*2097152 bytes missing"):
             list(chunks)
 
 

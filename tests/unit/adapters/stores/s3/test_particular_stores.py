@@ -236,5 +236,5 @@ def test_encryption_that_the_bucket_wants_otherwise_is_named(bucket: ServedBucke
         save_snapshot(bucket.open(habits.wants_encryption_header))
     save_snapshot(bucket.open(sse="AES256"))
 
-    assert "sse: AES256 instead" in own_key.value.next_step
-    assert "set sse: AES256" in none.value.next_step
+    assert "`sse: AES256` instead" in own_key.value.next_step
+    assert "Set `sse: AES256` or" in none.value.next_step

@@ -14,6 +14,7 @@ from etcd_dr.adapters.stores.s3.bucket import S3Bucket
 from etcd_dr.adapters.stores.s3.client import FileCredentials, open_session, uses_files
 from etcd_dr.config.stores import S3Section
 from etcd_dr.errors import ConfigError, StoreMisconfigured
+from etcd_dr.hints import hint_commands
 from fakes.clock import MORNING, CountingTokens, FakeClock
 from real.store_settings import ServedBucket
 from rows import rows
@@ -233,6 +234,7 @@ def test_aws_file_from_windows_is_mended(environment: pytest.MonkeyPatch, variab
 
     with pytest.raises(StoreMisconfigured, match=file) as raised:
         opened(region="eu-1", endpoint=None)
-    subprocess.run(["sh", "-c", raised.value.next_step.partition(": ")[2]], check=True)
+    [command] = hint_commands(raised.value.next_step)
+    subprocess.run(["sh", "-c", command], check=True)
 
     assert opened(region="eu-1", endpoint=None)._client._get_credentials().access_key == "A"

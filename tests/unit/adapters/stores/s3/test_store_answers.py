@@ -151,7 +151,7 @@ def test_download_that_stalls_or_ends_early_is_resumed_where_ranges_count(bucket
     with talking(bucket, *(("get_object", *answer) for answer in answers)) as store:
         with store.read("v1/a") as chunks:
             assert b"".join(chunks) == b"abcdef"
-        with pytest.raises(StoreError, match="cannot resume"), store.read("v1/a") as chunks:
+        with pytest.raises(StoreError, match="does not support resuming"), store.read("v1/a") as chunks:
             list(chunks)
 
 
