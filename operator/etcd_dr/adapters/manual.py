@@ -28,7 +28,9 @@ from pathlib import Path
 
 import etcd_dr
 from etcd_dr.errors import FileUnreadable, UsageError
+from etcd_dr.hints import ShellCommand, hint
 
+_LIST_PAGES = hint("To list all pages, run:", ShellCommand("etcd-dr docs"))
 _HEADING = re.compile(r"^(?P<marks>#{1,4}) (?P<title>.+)$")
 _WORD = re.compile(r"[a-z0-9]*[a-z][a-z0-9]*")
 _SIGN = re.compile(r"--?[a-z][\w-]*|\w*[a-z]\w*(?:[._/]\w+)+|\w*_\w+|(?:[A-Z]+[a-z]+){2,}[A-Z]*[a-z]*")
@@ -63,7 +65,7 @@ NAMED_SECTIONS = {
     "talos-recovery": ("talos", "Recovery"),
 }
 """Sections that can be asked for by a name of their own: the page, and how the heading begins."""
-_OTHERS = "Everything else"
+_OTHERS = "Other topics"
 _MOST = 6
 _FEW = 3
 """So many sections that explain a code are shown together."""
@@ -186,7 +188,7 @@ def _stem(word: str) -> str:
 
 
 PURPOSES: Mapping[str, Mapping[str, str]] = {
-    "Bring back what was lost": {
+    "Restore and recovery": {
         "restore": "dry-run bucket",
         "recovery": "restore disaster rebuild rescue majority gone dead",
         "control-planes": "ssh login kubeadm nodes",
@@ -197,7 +199,7 @@ PURPOSES: Mapping[str, Mapping[str, str]] = {
         "break-glass-kit": "emergency stick",
         "talos": "talosctl",
     },
-    "Keep snapshots that can be trusted": {
+    "Backups and maintenance": {
         "install": "systemd container docker offline airgap air gapped",
         "snapshots": "backup",
         "retention": "keep kept long prune delete old full bucket store",
@@ -211,7 +213,7 @@ PURPOSES: Mapping[str, Mapping[str, str]] = {
         "security": "permissions iam policy least privilege encrypt encryption rbac stolen compromised read secrets",
         "watching": "k3s rke2 openshift velero cron etcdctl",
     },
-    "Know how it stands": {
+    "Monitoring": {
         "health": "nagios quorum",
         "status-page": "browser dashboard readiness ui",
         "objectives": "rpo rto slo",
@@ -221,12 +223,12 @@ PURPOSES: Mapping[str, Mapping[str, str]] = {
         "dashboards": "grafana",
         "notifications": "slack teams pagerduty email webhook",
     },
-    "Run it in Kubernetes, and upgrade etcd": {
+    "Kubernetes and etcd upgrades": {
         "kubernetes": "kubectl crd custom resource",
         "high-availability": "replicas leader election",
         "upgrades": "downgrade rollback roll back version",
     },
-    "Look up a command, a setting or a code": {
+    "Reference": {
         "reference/cli": "flags arguments",
         "reference/configuration": "yaml settings options",
         "reference/exit-statuses": "exit code",
@@ -236,7 +238,7 @@ PURPOSES: Mapping[str, Mapping[str, str]] = {
         "reference/metrics": "scrape",
         "reference/stored-records": "manifest",
     },
-    "Know how it works": {
+    "Internals": {
         "architecture": "",
         "how-it-works": "flow",
         "decisions": "refused",
@@ -244,7 +246,7 @@ PURPOSES: Mapping[str, Mapping[str, str]] = {
         "benchmarks": "performance speed",
         "releasing": "release publish verify signature checksum sha256sum sbom",
     },
-    "An alert has fired": {
+    "Alert runbooks": {
         "runbooks": "",
         "reference/alerts": "",
         "runbooks/space": "nospace compact full quota exceeded",
@@ -289,9 +291,9 @@ class Manual:
         manual = cls(_pages_of(package))
         if not manual.pages:
             raise FileUnreadable(
-                "the pages of the documentation were not installed with this program",
+                "the manual is not installed",
                 subject=str(_pages_of(package)),
-                next_step="Install it from its wheel or its image, or read docs/ in its repository.",
+                next_step="Install etcd-dr from its wheel or container image, or read docs/ in the source repository.",
             )
         return manual
 
@@ -303,9 +305,9 @@ class Manual:
             return script.read_bytes()
         except OSError as error:
             raise FileUnreadable(
-                "was not installed with this program",
+                "the point-in-time recovery script is not installed",
                 subject=str(script),
-                next_step="Install etcd-dr from its wheel, its archive or its image.",
+                next_step="Install etcd-dr from its wheel, archive or container image.",
             ) from error
 
     def by_purpose(self) -> Iterator[tuple[str, Sequence[ManualPage]]]:
@@ -337,18 +339,20 @@ class Manual:
             headed[:1] or self._by_sign(question) or ([] if _NAME.fullmatch(question) else self._index.best(question))
         )
         if not found:
-            raise UsageError(
-                "there is no page about this", subject=question, next_step="See which there are: etcd-dr docs"
-            )
+            raise UsageError("no page of the manual matches this search", subject=question, next_step=_LIST_PAGES)
         return [self.page(each.name) if isinstance(each, Section) else each for each in found[:_MOST]]
+
+    def unmentioned_words(self, question: str) -> list[str]:
+        """Return the words of a question that no page contains. `find` ignores them or searches for similar words."""
+        if self._named(question) is not None:
+            return []
+        return [word for word in dict.fromkeys(_WORD.findall(question.lower())) if not self._index.knows(word)]
 
     def page(self, word: str) -> ManualPage:
         """Return the page or section of that name, or the runbook of that alert. Raises UsageError."""
         found = self._named(word)
         if found is None:
-            raise UsageError(
-                "there is no page of this name", subject=word, next_step="See which there are: etcd-dr docs"
-            )
+            raise UsageError("the manual has no page with this name", subject=word, next_step=_LIST_PAGES)
         return found
 
     def _named(self, word: str) -> ManualPage | None:
@@ -398,7 +402,7 @@ class Manual:
         for sign in [*signs(question), *([question] if _NAME.fullmatch(question) else [])]:
             rows = list(rows_about(sign, self._index.sections))
             if 0 < len({section.name for section, _ in rows}) <= _FEW:
-                parts = [f"{row}\n\nMore: `etcd-dr docs {section.name}`\n" for section, row in rows]
+                parts = [f"{row}\n\nSee also: `etcd-dr docs {section.name}`\n" for section, row in rows]
                 return [ManualPage(rows[0][0].name, "\n".join([f"# {sign}\n", *parts]), rows[0][0].page_title)]
             speaking = [section for section, _ in rows] or [each for each in self._index.sections if sign in each.text]
             if speaking and (sign == question or rows):

@@ -73,13 +73,17 @@ def docs(run: Run, options: Docs) -> None:
     if not options.words:
         run.answer({"pages": list(map(_named, manual.pages))}, lambda: _contents(manual))
         return
-    found = manual.find(" ".join(options.words))
+    question = " ".join(options.words)
+    found = manual.find(question)
     if len(found) > 1:
         rows = [(f"etcd-dr docs {each.name}", ": ".join(filter(None, (each.page_title, each.title)))) for each in found]
         run.answer({"pages": list(map(_named, found))}, table(["COMMAND", "TOPIC"], rows))
-        return
-    [page] = found
-    run.answer({**_named(page), "text": page.text}, lambda: _show(run, page))
+    else:
+        [page] = found
+        run.answer({**_named(page), "text": page.text}, lambda: _show(run, page))
+    # The note comes last, because a long page would scroll it off the screen.
+    if unmentioned := " or ".join(map(repr, manual.unmentioned_words(question))):
+        run.note(f"note: no page mentions {unmentioned}. The output shows the closest match.")
 
 
 def _named(page: ManualPage) -> dict[str, str]:

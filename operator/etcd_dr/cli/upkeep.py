@@ -11,7 +11,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 
 from etcd_dr.cli.health import StoredSnapshots
-from etcd_dr.cli.output import Output, Page, Table, draw, facts, table
+from etcd_dr.cli.output import Output, Page, Table, draw, facts, hint_cell, table
 from etcd_dr.cli.process import stopped_by_signals, whoami
 from etcd_dr.cli.run import Run, confirm, open_place
 from etcd_dr.commands import MembersDefragment
@@ -42,7 +42,8 @@ def defragment(run: Run, options: MembersDefragment) -> int:
         archive, stored, cluster = None, None, target.name or NAME_FOR_THE_FIRST
         if target.store is None:
             run.note(
-                "note: no store is named, so a recovery under way is not seen, and health will not show the result"
+                "note: no store is specified, so a recovery in progress cannot be detected and `etcd-dr health` "
+                "will not show the result"
             )
         else:
             place = opened.enter_context(open_place(run, shared, by_members=True))
@@ -57,16 +58,24 @@ def defragment(run: Run, options: MembersDefragment) -> int:
         if run.output is Output.TABLE and plan.members:
             draw(run.screen, _plan_table(plan), "")
         if obstacle is None and plan.due and plan.free_bytes is None:
-            run.note("note: the disks cannot be seen from here; each needs as much free as is in use, and 256 MiB more")
+            run.note(
+                "note: cannot check the free disk space. Each member needs free space equal to its IN USE size plus "
+                "256 MiB."
+            )
         if obstacle is None and plan.due and not options.dry_run:
-            what = f"This defragments {listing(each.member for each in plan.due)}; each answers nothing during its turn"
+            what = (
+                f"This will defragment {listing(each.member for each in plan.due)}. A member does not serve requests "
+                "while it is being defragmented"
+            )
             confirm(run, what, cluster=cluster, yes=options.yes)
             with stopped_by_signals() as switch:
                 work.ports = upkeep_ports(target, shared.stopped_by(switch), archive, stored)
                 try:
                     obstacle = work.defragment_all(show)
                 except Cancelled as error:
-                    error.next_step = f"Defragmented until then: {listing(e.member for e in work.done) or 'no member'}."
+                    error.next_step = (
+                        f"Members that were already defragmented: {listing(e.member for e in work.done) or 'none'}."
+                    )
                     raise
     if obstacle is not None:
         obstacle = replace(obstacle, next_step=run.paste.completed(obstacle.next_step))
@@ -96,11 +105,7 @@ def _plan_table(plan: UpkeepPlan) -> Table:
             each.member,
             size(each.db_size_bytes),
             size(each.db_in_use_bytes) if each.db_in_use_bytes is not None else None,
-            f"skip: {each.skipped}"
-            if each.skipped
-            else "defragment last: it leads"
-            if each.is_leader
-            else "defragment",
+            f"skip: {each.skipped}" if each.skipped else "defragment last (leader)" if each.is_leader else "defragment",
         )
         for each in plan.members
     )
@@ -111,11 +116,11 @@ def _ending(
     work: Defragmenter, plan: UpkeepPlan, obstacle: Obstacle | None, alarm: SpaceAlarm | None, freed: int
 ) -> Page:
     if obstacle is not None:
-        word = "stopped" if work.done else "not now"
-        yield facts([((word, "bad"), obstacle.summary), ("next", (obstacle.next_step, "whole"))])
+        word = "stopped" if work.done else "blocked"
+        yield facts([((word, "bad"), obstacle.summary), ("next", hint_cell(obstacle.next_step))])
     elif work.done:
         yield f"freed {size(freed)} on {count(len(work.done), 'member')}", "good"
     else:
-        yield "nothing forbids it; nothing was changed" if plan.due else "no member needs it"
+        yield "dry run: all checks passed and nothing was changed" if plan.due else "no member needs defragmentation"
     if alarm is not None:
-        yield facts([(("alarm", "bad"), alarm.summary), ("next", (alarm.next_step, "whole"))])
+        yield facts([(("alarm", "bad"), alarm.summary), ("next", hint_cell(alarm.next_step))])

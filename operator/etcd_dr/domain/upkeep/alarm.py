@@ -9,6 +9,7 @@ from etcd_dr.domain.cluster import NEARLY_FULL
 from etcd_dr.domain.health.cluster_view import raised_alarms
 from etcd_dr.domain.health.findings.rule import ClusterRound
 from etcd_dr.domain.health.report import quota_bytes
+from etcd_dr.hints import ShellCommand, hint
 
 _RUNBOOK = "etcd-dr docs runbooks/space"
 
@@ -34,18 +35,23 @@ def find_space_alarm(seen: ClusterRound, *, due_ids: Container[int]) -> SpaceAla
 
 def _next_step(seen: ClusterRound, due_ids: Container[int]) -> str:
     if any(alarm.kind != "NOSPACE" for alarm in raised_alarms(seen.view)):
-        return "Do not disarm it yet, because that also clears another active alarm. Check the cluster: etcd-dr health"
+        return hint(
+            "Do not disarm the NOSPACE alarm yet, because that would also clear another active alarm. Check the "
+            "cluster:",
+            ShellCommand("etcd-dr health"),
+        )
     statuses = seen.view.statuses
     endpoint = next((endpoint for endpoint, status in statuses if not status.is_learner), statuses[0][0]).endpoint
-    disarm = seen.commands.etcdctl(endpoint, "alarm", "disarm")
+    disarm = ShellCommand(seen.commands.etcdctl(endpoint, "alarm", "disarm"))
     if full_members := ", ".join(_full_members(seen, due_ids)):
-        return (
+        return hint(
             f"The database is still at its quota on {full_members}, so the alarm would return. Compact the history or "
-            f"delete keys, and defragment again: {_RUNBOOK}. Then disarm the alarm: {disarm}"
+            f"delete keys, and defragment again. See `{_RUNBOOK}`. Then disarm the alarm:",
+            disarm,
         )
     if any(status.member_id in due_ids for _, status in statuses):
-        return f"After all members are defragmented, disarm the alarm: {disarm}"
-    return f"Disarm the alarm: {disarm}. If it returns, free more space: {_RUNBOOK}"
+        return hint("After all members are defragmented, disarm the alarm:", disarm)
+    return hint("Disarm the alarm:", disarm, f"If the alarm returns, free more space. See `{_RUNBOOK}`.")
 
 
 def _full_members(seen: ClusterRound, due_ids: Container[int]) -> list[str]:

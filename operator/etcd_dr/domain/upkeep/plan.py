@@ -26,13 +26,16 @@ from etcd_dr.domain.text import ago, count, size, time_since
 from etcd_dr.domain.upgrades.releases import minor_of
 from etcd_dr.domain.upkeep.alarm import SpaceAlarm, find_space_alarm
 from etcd_dr.domain.upkeep.record import Defragmentation, UpkeepRecord
+from etcd_dr.hints import ShellCommand, hint
 
 _REST = timedelta(days=1)
 _WORTH_SHARE = 0.1  # of the file
 _MUCH_MORE = 1.5
 _ROOM_TO_WRITE = 256 << 20  # four files of the WAL
-SPECIFY_MEMBERS = "Specify the client URL of each member instead of a proxy or load balancer: --endpoints URL,URL,URL"
-_SEE_HEALTH = "See what is wrong: etcd-dr health"
+SPECIFY_MEMBERS = (
+    "Use --endpoints URL,URL,URL to specify the client URL of each member instead of a proxy or load balancer."
+)
+_SEE_HEALTH = hint("Check the cluster:", ShellCommand("etcd-dr health"))
 
 
 class Reason(StrEnum):
@@ -142,8 +145,12 @@ def lack_of_room(member: PlannedMember, *, free_bytes: int | None) -> Obstacle |
         return None
     return Obstacle(
         Reason.DISK,
-        f"the disk of {member.member} has {size(free_bytes)} free, and the new file and etcd's log need {size(needed)}",
-        "Make room there, never by removing etcd's own files. See the disks: etcd-dr doctor",
+        f"not enough disk space on {member.member}: {size(free_bytes)} is free, but the new database file and the "
+        f"WAL need {size(needed)}",
+        hint(
+            "Free disk space on that node. Do not delete etcd's files. To check the disk usage, run:",
+            ShellCommand("etcd-dr doctor"),
+        ),
     )
 
 
@@ -157,8 +164,8 @@ def short_liveness_probe(member: PlannedMember, *, liveness_seconds: int | None)
         Reason.LIVENESS_PROBE,
         f"defragmenting {size(copied_bytes)} on {member.member} can take {expected_seconds} s, but the kubelet restarts "
         f"the member after its liveness probe has failed for {liveness_seconds} s",
-        f"Raise failureThreshold in etcd's livenessProbe until failureThreshold times periodSeconds is at least "
-        f"{expected_seconds}. For details, see: etcd-dr docs upkeep",
+        "Increase failureThreshold in etcd's livenessProbe so that failureThreshold times periodSeconds is at least "
+        f"{expected_seconds}. See `etcd-dr docs upkeep`.",
     )
 
 
@@ -176,7 +183,7 @@ def _why_skipped(
     seen: ClusterRound, row: ListedMember, status: MemberStatus, record: UpkeepRecord, *, when_needed: bool
 ) -> str:
     if row.member.is_learner:
-        return "etcd defragments no learner"
+        return "learners cannot be defragmented"
     if not when_needed:
         return ""
     if row.seen is None or not needs_defragmentation(seen, row.seen, status):
@@ -192,7 +199,7 @@ def _why_skipped(
         status.db_size_bytes - (status.db_in_use_bytes or 0),
     )
     if last.freed_bytes < _WORTH_SHARE * last.before_bytes and free_now < _MUCH_MORE * free_then:
-        return f"it freed only {size(last.freed_bytes)} the last time"
+        return f"the last defragmentation freed only {size(last.freed_bytes)}"
     return ""
 
 
@@ -209,7 +216,10 @@ def _recent_failure(record: UpkeepRecord, now: datetime) -> Obstacle | None:
     return Obstacle(
         Reason.FAILED,
         f"defragmenting {failed.member} failed {ago(failed.begun_at, now=now)}: {failed.failure}",
-        "It is tried again a day after that. Once the cause is gone, at once: etcd-dr members defragment",
+        hint(
+            "Automatic defragmentation resumes one day after the failure. To retry now, fix the cause and run:",
+            ShellCommand("etcd-dr members defragment"),
+        ),
     )
 
 
@@ -233,24 +243,34 @@ def _obstacles(seen: ClusterRound, plan: UpkeepPlan) -> Iterator[Obstacle]:
 
 def snapshot_under_way(summary: str) -> Obstacle:
     """A member that is defragmented while it sends a snapshot stands still until the stream has ended."""
-    return Obstacle(Reason.SNAPSHOT, summary, "Try again when the snapshot is over.")
+    return Obstacle(Reason.SNAPSHOT, summary, "Try again after the snapshot has finished.")
 
 
 def _of_quorum(seen: ClusterRound, plan: UpkeepPlan) -> Iterator[Obstacle]:
     quorum, voters = seen.quorum, [row for row in seen.view.listed if not row.member.is_learner]
     if not quorum.verdict.is_held or not voters:
-        yield Obstacle(Reason.QUORUM, f"the quorum is not seen to be held: {quorum.reason}", _SEE_HEALTH)
+        yield Obstacle(Reason.QUORUM, f"cannot confirm that the cluster has quorum: {quorum.reason}", _SEE_HEALTH)
     if silent := listing(row.label for row in voters if row.status is None):
-        yield Obstacle(Reason.QUORUM, f"no answer from {silent}, and every voter must answer", _SEE_HEALTH)
+        yield Obstacle(
+            Reason.QUORUM, f"all voting members must be reachable, but there is no response from {silent}", _SEE_HEALTH
+        )
     if len(voters) < FEWEST_WITH_TOLERANCE:
-        by_hand = "; ".join(seen.commands.defragment(each.endpoint) for each in plan.due)
+        manual_commands = [ShellCommand(seen.commands.defragment(each.endpoint)) for each in plan.due]
         yield Obstacle(
             Reason.TOO_FEW_MEMBERS,
-            f"a cluster of {count(len(voters), 'voter')} has none to spare: it serves nothing while one is defragmented",
-            f"Grow it to three members, or choose a time at which it may stand still. Then: etcd-dr snapshot save; {by_hand}",
+            f"the cluster has only {count(len(voters), 'voting member')}, so it would be unavailable during "
+            "defragmentation",
+            hint(
+                "Expand the cluster to three members, or schedule downtime. For the downtime, take a snapshot and "
+                "then defragment each member manually:",
+                ShellCommand("etcd-dr snapshot save"),
+                *manual_commands,
+            ),
         )
     if not quorum.tolerance or quorum.agreeing < len(voters):
-        yield Obstacle(Reason.QUORUM, f"not every voter takes part in the quorum: {quorum.reason}", _SEE_HEALTH)
+        yield Obstacle(
+            Reason.QUORUM, f"not all voting members are participating in the quorum: {quorum.reason}", _SEE_HEALTH
+        )
     # One that is far behind may be sent the leader's database, and before 3.4.38, 3.5.23 and 3.6.5 that can corrupt a
     # member which is being defragmented (etcd #20650).
     committed = max((status.raft_index for _, status in seen.view.statuses), default=0)
@@ -259,26 +279,30 @@ def _of_quorum(seen: ClusterRound, plan: UpkeepPlan) -> Iterator[Obstacle]:
             row.status is not None
             and (lag := committed - row.status.raft_applied_index) >= seen.thresholds.applied_lag_warning
         ):
-            yield Obstacle(Reason.QUORUM, f"{row.label} is {lag} entries behind", _SEE_HEALTH)
+            yield Obstacle(Reason.QUORUM, f"{row.label} is lagging by {lag} Raft entries", _SEE_HEALTH)
 
 
 def _of_versions(seen: ClusterRound) -> Iterator[Obstacle]:
-    see = "Try again when it is over. How far it is: etcd-dr upgrade status"
+    see = hint(
+        "Try again after the upgrade has finished. To check its progress, run:", ShellCommand("etcd-dr upgrade status")
+    )
     running = sorted({status.version for _, status in seen.view.statuses})
     if len(running) > 1:
-        yield Obstacle(Reason.UPGRADE, f"an upgrade is under way: members run {listing(running)}", see)
+        yield Obstacle(Reason.UPGRADE, f"an upgrade is in progress: the members run etcd {listing(running)}", see)
     for endpoint, status in seen.view.statuses:
         told = endpoint.http.versions.value
         agreed = minor_of(told.cluster if told is not None else None)
         if agreed is not None and agreed != minor_of(status.version):
             goes_by = ".".join(map(str, agreed))
             yield Obstacle(
-                Reason.UPGRADE, f"members run {status.version}, and the cluster still goes by {goes_by}", see
+                Reason.UPGRADE,
+                f"the members run etcd {status.version}, but the cluster version is still {goes_by}",
+                see,
             )
     version = seen.view.lowest_version
     if version is not None and EtcdVersion(3, 5, 0) <= version < EtcdVersion(3, 5, 6):
         yield Obstacle(
             Reason.RELEASE,
-            f"a member of etcd {version} that crashes while it is defragmented may apply entries twice (etcd #14685)",
-            "Upgrade to the newest 3.5 first: etcd-dr docs upgrades",
+            f"etcd {version} may apply entries twice if it crashes during defragmentation (etcd issue #14685)",
+            "Upgrade to the latest 3.5 patch release first. See `etcd-dr docs upgrades`.",
         )

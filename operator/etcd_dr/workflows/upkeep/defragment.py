@@ -35,6 +35,7 @@ from etcd_dr.domain.upkeep.plan import (
 )
 from etcd_dr.domain.upkeep.record import Defragmentation, UpkeepRecord
 from etcd_dr.errors import EtcdError, MemberTimeout, StoreDenied, StoreError
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.workflows.archive import Archive
@@ -112,7 +113,10 @@ class Defragmenter:
                     return Obstacle(
                         Reason.FAILED,
                         f"defragmenting {outcome.member} failed: {outcome.failure}",
-                        "No other member was touched after it. See how it is: etcd-dr health",
+                        hint(
+                            "The remaining members were not defragmented. Check the cluster:",
+                            ShellCommand("etcd-dr health"),
+                        ),
                     )
                 rests = 0
             elif outcome is None or not outcome.reason.passes or rests == _MOST_RESTS:
@@ -151,7 +155,9 @@ class Defragmenter:
             self.ports.context.raise_if_cancelled()
             if plan.obstacle is not None or not plan.due or plan.due[0].member_id != member.member_id:
                 self._withdraw(begun)
-                return plan.obstacle or Obstacle(Reason.QUORUM, "the members have just changed", "Try again.")
+                return plan.obstacle or Obstacle(
+                    Reason.QUORUM, "the state of the members changed just before defragmentation", "Try again."
+                )
         except BaseException:
             self._withdraw(begun)
             raise
@@ -211,8 +217,12 @@ class Defragmenter:
         if archive is None:
             return
         if (lock := read_lock(archive)) is not None:
-            summary = f"{lock.by} began a recovery {ago(lock.since, now=now)} that has not ended"
-            yield Obstacle(Reason.RECOVERY, summary, "See how far it is: etcd-dr recover status")
+            summary = f"a recovery that {lock.by} started {ago(lock.since, now=now)} has not finished"
+            yield Obstacle(
+                Reason.RECOVERY,
+                summary,
+                hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
+            )
         if (other := record.running(now)) not in (None, own):
             yield self._of_another(other)
         if (claim := open_claim(archive)) is not None:
@@ -220,12 +230,21 @@ class Defragmenter:
         with suppress(StoreDenied):  # it takes a right of its own
             for upload in archive.store.unfinished_uploads(archive.layout.snapshots):
                 if abs(now - upload.begun_at) < _UPLOAD_LIVES:
-                    yield snapshot_under_way(f"a snapshot is being stored, begun {ago(upload.begun_at, now=now)}")
+                    yield snapshot_under_way(
+                        f"a snapshot upload that started {ago(upload.begun_at, now=now)} is still in progress"
+                    )
 
     def _of_another(self, other: Defragmentation) -> Obstacle:
         when = ago(other.begun_at, now=self.ports.context.clock.now())
-        summary = f"{other.by} began to defragment {other.member} {when}"
-        return Obstacle(Reason.DEFRAGMENTATION, summary, "Try again when that is over. What it brought: etcd-dr health")
+        summary = f"{other.by} started defragmenting {other.member} {when}"
+        return Obstacle(
+            Reason.DEFRAGMENTATION,
+            summary,
+            hint(
+                "Try again after that defragmentation has finished. To see its result, run:",
+                ShellCommand("etcd-dr health"),
+            ),
+        )
 
     def _withdraw(self, begun: Defragmentation) -> None:
         with suppress(StoreError):  # it runs out by itself
@@ -244,4 +263,4 @@ def _unreachable(member: PlannedMember, error: EtcdError) -> Obstacle:
     summary = f"{member.member}: {error.message}"
     if error.context.get("reason") in _ENDPOINT_REASONS:
         return Obstacle(Reason.ENDPOINT, summary, SPECIFY_MEMBERS)
-    return Obstacle(Reason.QUORUM, summary, "See what is wrong: etcd-dr health")
+    return Obstacle(Reason.QUORUM, summary, hint("Check the cluster:", ShellCommand("etcd-dr health")))
