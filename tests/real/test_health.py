@@ -200,7 +200,7 @@ def test_cause_in_the_log_of_a_silent_member_is_told_beside_its_silence(
     doctor = nodes.cli("doctor", *as_json)
 
     cause = {"cause": "log.flag_unknown", "line": "flag provided but not defined: -no-such-flag"}
-    assert told["summary"] == f"{bare['summary']}; etcd's log says that it does not accept a flag"
+    assert told["summary"] == f"{bare['summary']}; the etcd log shows that a flag is invalid"
     assert (told["severity"], told["evidence"]) == (bare["severity"], bare["evidence"] | cause)
     assert str(nodes.directory / "nodes" / "m3" / "node.json") in told["next_step"]
     assert found(doctor, "log.flag_unknown")["member"] == found(doctor, "etcd.down")["member"] == "m3"

@@ -13,7 +13,7 @@ from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
 
 SKIPPED = "--insecure-skip-tls-verify"
-NOTE = "note: the members' certificates are not checked"
+NOTE = "note: TLS certificate verification is disabled"
 
 
 def show(cluster: LocalCluster, shown: TlsFiles) -> None:

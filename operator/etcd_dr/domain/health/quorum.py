@@ -224,7 +224,8 @@ def _held(ballot: Ballot) -> Quorum:
     needed = quorum_size(ballot.voters)
     if ballot.answering < needed:
         reason = (
-            f"the members confirm quorum, but only {_out_of(ballot.answering, ballot.voters)} responded to this machine"
+            f"a linearizable read succeeded, but only {_out_of(ballot.answering, ballot.voters)} responded to this "
+            "machine"
         )
         return _counted(ballot, QuorumVerdict.HELD, reason, view_is_partial=True)
     healthy = min(ballot.voters, ballot.agreeing + ballot.refusing)

@@ -230,7 +230,7 @@ def topology_check(then: Sequence[str], now: Sequence[str]) -> KitCheck:
     """Compare the members (by their peer URLs) that the kit's page names with those of the newest snapshot."""
     gone, new = sorted(set(then) - set(now)), sorted(set(now) - set(then))
     if not gone and not new:
-        return passed("members", f"{PAGE_NAME} lists the current {count(len(now), 'member')}")
+        return passed("members", f"{PAGE_NAME} matches the newest snapshot ({count(len(now), 'member')})")
     changes = [f"{what}: {', '.join(urls)}" for what, urls in (("removed", gone), ("added", new)) if urls]
     return warned("members", f"the members have changed since the kit was created ({'; '.join(changes)})", MAKE_ANEW)
 
@@ -404,9 +404,16 @@ def _list_item(step: str) -> str:
 
 def _by_hand(facts: KitFacts) -> Iterator[str]:
     yield "\n## 4. Restore without etcd-dr"
+    own = _OWN_RESTORES.get("k3s" if facts.server is not None else facts.platform)
+    if own is None:
+        yield (
+            "\nBefore you restore, stop every kube-apiserver and move the old data directories aside. Do not delete "
+            "them."
+        )
     if facts.signers:
         yield (
-            "\nVerify the snapshot's signature first (section 5). Anyone with write access to the store can add a "
+            "\nVerify the snapshot's signature before you use it (section 5). Anyone with write access to the store "
+            "can add a "
             "snapshot to it."
         )
     yield (
@@ -420,7 +427,6 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
     server = EtcdVersion.parse(facts.server_version or "")
     program, bump = restore_by_hand(server, bump_revision=_BUMP)
     yield f"{program} snapshot status etcd.db -w table"
-    own = _OWN_RESTORES.get("k3s" if facts.server is not None else facts.platform)
     yield from own if own is not None else _on_each_member(facts, program, bump)
     if restore_tool(server) == "etcdctl":
         yield f"\n{LEFT_BY_34}."
@@ -442,10 +448,9 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
         )
     if own is None:
         yield (
-            "\nBefore you restore, stop every kube-apiserver and move the old data directories aside. Do not delete "
-            "them. After the restore,"
+            "\nAfter the restore, start all members at the same time. Then restart the API servers, controllers and "
+            "kubelets."
         )
-        yield "start all members at the same time. Then restart the API servers, controllers and kubelets."
 
 
 def _on_each_member(facts: KitFacts, program: str, bump: Sequence[str]) -> Iterator[str]:
