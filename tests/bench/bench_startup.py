@@ -7,7 +7,8 @@ command in Python gets below; etcdctl and rclone are programs in Go that people 
 Medians and the slowest of all calls, and the processor time of one call, in milliseconds; and how many times that of a
 bare Python it is, which is called in turns with each of them.
 
-`boto3 client` makes one and asks nothing: no list of a bucket is quicker. Targets: 0.15 s for the directory, 0.4 s for S3.
+`boto3 client` makes one and asks nothing: no list of a bucket is quicker. Targets: a CPU ratio of at most 6 for
+`--help`, 0.15 s for the directory, 0.4 s for S3. The package is compiled to bytecode first, as an installer does.
 
     PYTHONPATH=tests:. .venv/bin/python tests/bench/bench_startup.py [--calls 15] [--smallest]
 """
@@ -15,6 +16,7 @@ bare Python it is, which is called in turns with each of them.
 from __future__ import annotations
 
 import argparse
+import compileall
 import hashlib
 import os
 import shutil
@@ -26,6 +28,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+import etcd_dr
 from bench.processor_time import cpu_ratio
 from etcd_dr.errors import ToolMissing
 from fakes.etcd_database import EtcdDatabase
@@ -46,6 +49,7 @@ def main() -> None:
     )
     said = parser.parse_args()
     snapshots, calls = (2, 1) if said.smallest else (SNAPSHOTS, said.calls)
+    compileall.compile_dir(Path(etcd_dr.__file__).parent, quiet=1)
     print(f"| {'call':<40} | median ms | slowest ms | CPU ms | CPU ratio |")
     print(f"|{'-' * 42}|----------:|-----------:|-------:|----------:|")
     measure("python -c pass", BARE_PYTHON, calls)
@@ -53,6 +57,7 @@ def main() -> None:
         measure(name, command, calls)
     keys = "region_name='x', aws_access_key_id='x', aws_secret_access_key='x'"
     measure("boto3 client", [sys.executable, "-c", f"import boto3; boto3.client('s3', {keys})"], calls)
+    measure("import click", [sys.executable, "-c", "import click"], calls)
     measure("etcd-dr --help", [*PROGRAM, "--help"], calls)
     measure("etcd-dr snapshot --help", [*PROGRAM, "snapshot", "--help"], calls)
     measure("etcd-dr version", [*PROGRAM, "version"], calls)

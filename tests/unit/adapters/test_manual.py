@@ -192,7 +192,7 @@ def test_command_lists_pages_by_purpose_and_takes_questions_as_they_come(tmp_pat
 
     assert [purpose for purpose, _ in installed().by_purpose()] == list(PURPOSES), "a new page needs a row there"
     assert {name for pages in PURPOSES.values() for name in pages} <= {page.name for page in installed().pages}
-    assert docs().out.startswith("Bring back what was lost:\n  restore ")
+    assert docs().out.startswith("Restore and recovery:\n  restore ")
     assert docs("upgrade", "etcd").out == docs("upgrade etcd").out == docs("upgrades").out
     assert "--keep-last" in docs("--keep-last").out
     assert "--store" in docs("--store", "-o", "json").document["text"]
@@ -200,3 +200,12 @@ def test_command_lists_pages_by_purpose_and_takes_questions_as_they_come(tmp_pat
     assert (0 < len(others) < 6, f"etcd-dr docs {first}" in docs("--at").out) == (True, True)
     page = docs(first, "-o", "json").document
     assert (page["name"], page["text"]) == (first, docs(first, environment={"PAGER": "false"}).out)
+
+
+def test_command_reports_words_that_no_page_mentions(tmp_path: Path) -> None:
+    docs = partial(CommandLine(tmp_path), "docs")
+
+    assert "no page mentions 'jurnal'" in docs("jurnal").err
+    assert "no page mentions 'banana'" in docs("snapshot", "banana").err
+    assert docs("banana").status == UsageError.exit_status
+    assert [docs(question).err for question in ("adr", "lost key", "EtcdDRQuorumLost", "--keep-last")] == [""] * 4

@@ -214,7 +214,7 @@ def interrupt_a_class(*_: Any, **__: Any) -> None:
 @pytest.mark.parametrize("moment", [interrupt, interrupt_a_class])
 def test_signal_while_loading_stops(process: Process, monkeypatch: pytest.MonkeyPatch, moment: Any) -> None:
     """About one start in a hundred that was stopped at once said "this is a bug in etcd-dr"."""
-    monkeypatch.setattr(program, "read_words", moment)
+    monkeypatch.setattr(program, "parse", moment)
 
     assert program.run(["version"], process) == Cancelled.exit_status
     assert process.stderr.getvalue().startswith("error: stopped on request (SIGINT)\n")
@@ -229,7 +229,7 @@ def test_signal_that_a_library_turns_into_an_error_stops(process: Process, monke
             stop_handler(signal.SIGTERM, None)
         raise LookupError("Error building validator")
 
-    monkeypatch.setattr(program, "read_words", build)
+    monkeypatch.setattr(program, "parse", build)
 
     assert carry_out(Call(process, ["version"]), stop_handler) == Cancelled.exit_status
     assert process.stderr.getvalue().startswith("error: stopped on request (SIGTERM)\n")
@@ -243,7 +243,7 @@ def test_error_that_is_its_own_cause_is_told(process: Process, monkeypatch: pyte
         outer.__cause__, inner.__context__ = inner, outer
         raise outer
 
-    monkeypatch.setattr(program, "read_words", fail)
+    monkeypatch.setattr(program, "parse", fail)
 
     assert program.run(["version"], process) == Busy.exit_status
     assert process.stderr.getvalue().startswith("error: somebody else is at it\n")

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
 
 from etcd_dr import __version__
-from etcd_dr.cli.guide import ALIASES, HINTS, OPTION_HINTS
 from etcd_dr.cli.output import Output
+from etcd_dr.cli.usage import OPTION_HINTS
 from etcd_dr.commands import ROOT, GlobalOptions
 from etcd_dr.errors import UsageError
-from etcd_dr.grammar import read_words
+from etcd_dr.grammar import Invocation
+from etcd_dr.habits import ALIASES, COMMAND_HINTS
 from fakes.loopback import closed_port
 from scenarios.command_line import CommandLine
 
@@ -60,6 +62,18 @@ OTHER_MEANINGS = {
     "snapshot list -n kube-system": "--limit 5",
     "snapshot fetch latest x.db": "--to FILE",
     "members --endpoints http://a:1 http://b:1": "--endpoints URL,URL",
+    "snapshot fetch -o x.db": "--to FILE",
+    "snapshot fetch --target x.db": "--to FILE",
+    "snapshot delete latest -f": "--force",
+    "config check -f x.yaml": "--config FILE",
+    "snapshots --tag x": "--cluster NAME",
+    "version --client": "Omit this option",
+    "restore -n shop": "etcd-dr objects restore -n NAMESPACE --before-deletion",
+    "members -n kube-system": "--nodes IPS",
+    "members -A": "kubectl -n NAMESPACE exec deployment/etcd-dr -- etcd-dr health",
+    "recover hold --kubeconfig x": "--pods-kubeconfig FILE",
+    "-n shop objects list": "after the command name `objects list`",
+    "--limit 3 snapshots": "after the command name `snapshot list`",
     "-v snapshot list": "--log-level debug",
     "snapshots --password-file x --endpoints http://a:1": "--identity FILE",
 }
@@ -73,22 +87,48 @@ def test_what_means_something_else_elsewhere_is_answered_with_what_to_write(cli:
     assert OTHER_MEANINGS[said] in answer.err.partition("next: ")[2]
 
 
-@pytest.mark.parametrize("said", HINTS)
+@pytest.mark.parametrize("said", COMMAND_HINTS)
 def test_what_changes_something_is_answered_with_the_way_to_do_it(cli: CommandLine, said: str) -> None:
     answer = cli(*said.split(), "x.db", "--data-dir", "new")
 
     assert answer.status == UsageError.exit_status
-    assert answer.err.startswith(f"error: {said}: is not a command of etcd-dr\n  next: ")
+    assert answer.err.startswith(f"error: {said}: no such command\n  next: ")
     assert "etcd-dr " in answer.err.partition("next: ")[2]
 
 
 @pytest.mark.parametrize("said", OPTION_HINTS)
 def test_option_of_etcdctl_that_is_none_here_is_answered_with_what_to_say(cli: CommandLine, said: str) -> None:
-    for words in ((f"{said}=x", "members"), ("members", said)):
+    for words, command in (((f"{said}=x", "members"), "etcd-dr"), (("members", said), "etcd-dr members")):
         answer = cli(*words)
 
         assert answer.status == UsageError.exit_status
-        assert answer.err == f"error: {said}: is not an option of etcd-dr\n  next: {OPTION_HINTS[said]}\n"
+        assert answer.err == f"error: {said}: no such option for '{command}'\n  next: {OPTION_HINTS[said]}\n"
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "snapshot list --limit x",
+        "snapshot list -n 0",
+        "objects history deployment/web --limit x",
+        "objects show deployment/web -A",
+        "objects list --kubeconfig x",
+        "objects list -n",
+        "request snapshot -A",
+        "keygen -n x",
+        "restore --target x",
+        "recover run -f",
+        "members --client",
+        "members --tag x",
+        "members -o xml",
+        "health extra",
+        "snapshot fetch latest extra --to x.db",
+    ],
+)
+def test_hint_for_another_tool_is_not_given_where_it_does_not_apply(cli: CommandLine, words: str) -> None:
+    text = cli(*words.split()).err.partition("next: ")[2]
+
+    assert re.fullmatch(r"For usage, run:\n +etcd-dr [a-z ]+ --help\n", text)
 
 
 def test_nearest_word_wins_and_lists_add_up() -> None:
@@ -139,13 +179,14 @@ MISTYPED = {
     "snapshot lst": "Did you mean 'list'?",
     "helth": "Did you mean 'health'?",
     "snapshot": "missing command",
-    "snapshot fetch": "says not what to fetch",
+    "snapshot fetch": "no destination was specified",
     "snapshot status": "missing argument 'FILE'",
     "snapshot list --limit 0": "--limit",
     "snapshot list --limit many": "--limit",
     "snapshot list --limit \N{ARABIC-INDIC DIGIT THREE}": "valid integer",
-    "request snapshot --timeout nan": "greater than or equal to 1",
-    "members too many": "unexpected extra argument",
+    "request snapshot --timeout nan": "must be at least 1",
+    "version too many": "unexpected extra argument",
+    "members too many": "no such command 'too'",
     "members --output xml": "'xml' is not one of",
     "members --log-level loud": "'loud' is not one of",
     "members --store": "--store",
@@ -163,8 +204,7 @@ def test_mistyped_command_line_is_a_usage_error_that_names_the_help(cli: Command
 def test_file_to_write_may_be_a_link_that_leads_nowhere_yet(tmp_path: Path) -> None:
     """Only a file that is there has to be readable."""
     (tmp_path / "key").symlink_to(tmp_path / "later")
-    [keygen] = (each for each in ROOT.every() if each.words == "keygen")
 
-    values, _ = read_words(keygen, ["--to", str(tmp_path / "key")], ())
+    _, options = ROOT.parse(["keygen", "--to", str(tmp_path / "key")], Invocation())
 
-    assert list(values.values()) == [tmp_path / "key"]
+    assert options.file == tmp_path / "key"
