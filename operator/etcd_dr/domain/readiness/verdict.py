@@ -133,7 +133,7 @@ class ReadinessFacts:
 class Weight(StrEnum):
     """What a reason does to the answer, from least to most; compare with `rank`.
 
-    A `note` is worth knowing and changes nothing. A `reservation` makes it "yes, but", a `doubt` makes it unknown, an
+    A `note` is worth knowing and changes nothing. A `reservation` makes it `yes-but`, a `doubt` makes it unknown, an
     `obstacle` makes it no.
     """
 
