@@ -101,7 +101,7 @@ def test_only_address_is_tried_anew_when_its_connection_breaks(world: SnapshotWo
 
     assert [f.code for f in outcome.failed_attempts] == [MemberUnreachable.code]
     world.cluster["m2"].stream_fault = DieAfter(40_000)
-    with pytest.raises(MemberUnreachable, match="broke off"):
+    with pytest.raises(MemberUnreachable, match="connection was lost"):
         world.take(endpoint=endpoint)
 
 

@@ -223,7 +223,7 @@ def test_ledger_in_the_wording_of_an_earlier_release_gives_the_same_result(place
     place.lay("backup.log", b"done\n")
     command = ("watch", place.path, "--store", place.cli.store, "-o", "json")
     before = place.cli(*command)
-    [ledger] = place.cli.store.rglob("watched.json")
+    [ledger] = Path(place.cli.store).rglob("watched.json")
     current = ledger.read_text()
     earlier = current.replace("the file is empty", "has 0 bytes").replace("logs, text files,", "logs, texts,")
     assert ("has 0 bytes" in earlier, "logs, texts," in earlier) == (True, True)

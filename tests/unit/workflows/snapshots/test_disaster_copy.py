@@ -76,7 +76,9 @@ def test_cut_copies_are_never_kept(world: FleetWorld) -> None:
 def test_copy_that_is_here_is_kept_where_the_next_has_no_room(world: FleetWorld) -> None:
     world.fleet[SECOND].files[DATABASE_FILE] = [database(2000)]
 
-    assert world.copy(FakeScratch(world.directory, capacity_bytes=len(database(2))))[1][SECOND] == "no room is left"
+    assert (
+        world.copy(FakeScratch(world.directory, capacity_bytes=len(database(2))))[1][SECOND] == "not enough disk space"
+    )
 
 
 def test_room_is_looked_for_before_a_database_is_read(world: FleetWorld) -> None:
