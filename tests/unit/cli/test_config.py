@@ -46,9 +46,9 @@ def test_what_is_understood_is_said_in_words(cli: CommandLine) -> None:
     assert done.status == 0
     assert prod["snapshots"] == "0 */6 * * * (Europe/Berlin)"
     assert len(prod["next_runs"]) == 3
-    assert prod["kept"].startswith("the newest 3, one of each of 14 days; always the newest 1")
-    assert (lab["next_runs"], lab["reached_at"]) == ([], "Talos' machine API")
-    assert lab["kept"].startswith("everything")
+    assert prod["kept"].startswith("keep the last 3, 14 daily; always keep pinned snapshots and at least 1 verified")
+    assert (lab["next_runs"], lab["reached_at"]) == ([], "the Talos machine API")
+    assert lab["kept"].startswith("keep all snapshots")
 
 
 def bend_file(cli: CommandLine, right: str, wrong: str) -> None:
@@ -57,14 +57,14 @@ def bend_file(cli: CommandLine, right: str, wrong: str) -> None:
 
 TALOS, CHANGES = "talos: {nodes: [10.0.0.9]}", "\n    changes: {enabled: true}"
 MISTAKES = {
-    "a typo": ("keep_last", "keep_lats", "prod-1.retention.keep_lats: is not a known key (is keep_last meant?)"),
-    "letters swapped": ("cron:", "corn:", "clusters.prod-1.schedule.corn: is not a known key (is cron meant?)"),
+    "a typo": ("keep_last", "keep_lats", "prod-1.retention.keep_lats: is not a known key (did you mean keep_last?)"),
+    "letters swapped": ("cron:", "corn:", "clusters.prod-1.schedule.corn: is not a known key (did you mean cron?)"),
     "an unknown key": ("talos:", "kubeadm:", "clusters.lab.kubeadm: is not a known key"),
-    "no recipient": (RECIPIENT, "", "there is no recipient"),
+    "no recipient": (RECIPIENT, "", "no recipient is configured"),
     "a wrong recipient": (RECIPIENT, "age1nobody", "recipient"),
-    "a key twice": ("stores:", "stores: [{}]\nstores:", "stands twice"),
-    "changes from Talos": (TALOS, TALOS + CHANGES, "Talos' machine API does not have them"),
-    "changes from another tool": (TALOS, "watch: {store: main}" + CHANGES, "another tool"),
+    "a key twice": ("stores:", "stores: [{}]\nstores:", "duplicate key"),
+    "changes from Talos": (TALOS, TALOS + CHANGES, "cannot be recorded through the Talos machine API"),
+    "changes from another tool": (TALOS, "watch: {store: main}" + CHANGES, "external backups"),
     "an empty file": (FILE, "", "is empty"),
     "comments alone": (FILE, "# clusters:\n", "is empty"),
 }
@@ -105,7 +105,7 @@ def test_secret_among_the_recipients_is_not_shown(cli: CommandLine) -> None:
     """What `show` prints goes into tickets."""
     shown = cli("config", "show", environment={"ETCD_DR_ENCRYPTION__RECIPIENTS": "AGE-SECRET-KEY-1ABC"}).out
 
-    assert ("a secret key, which is not shown" in shown, "1ABC" in shown) == (True, False)
+    assert ("(private key, redacted)" in shown, "1ABC" in shown) == (True, False)
 
 
 def test_unit_may_write_where_the_configuration_says(cli: CommandLine) -> None:
@@ -140,7 +140,7 @@ def test_check_names_the_program_that_a_key_needs(cli: CommandLine, monkeypatch:
     checked = cli("config", "check")
 
     assert checked.status == 0, checked.err
-    assert "note: encryption.recipients cannot be used on this machine: age: " in checked.err
+    assert "note: cannot use encryption.recipients on this machine: age: " in checked.err
 
 
 def test_check_asks_the_store_that_is_named_and_no_other(cli: CommandLine) -> None:
@@ -153,10 +153,10 @@ def test_check_asks_the_store_that_is_named_and_no_other(cli: CommandLine) -> No
 
 
 OBJECTIVES = {
-    "shorter than the schedule": ("{rpo: 30s}", "on with one word: changes: {enabled: true}"),
+    "shorter than the schedule": ("{rpo: 30s}", "set changes: {enabled: true}"),
     "longer than the schedule": ("{rpo: 7h}", ""),
     "with changes": ("{rpo: 30s}" + CHANGES, ""),
-    "shorter than their interval": ("{rpo: 5s}" + CHANGES, "make changes.interval shorter"),
+    "shorter than their interval": ("{rpo: 5s}" + CHANGES, "Reduce changes.interval"),
 }
 
 
@@ -176,10 +176,13 @@ def test_what_will_not_do_what_it_says_is_no_mistake_and_told(cli: CommandLine) 
     done = cli("config", "check")
 
     assert done.status == 0
-    assert "no mistakes" not in done.out
-    assert "cacert is not used with http://10.0.0.1:2379; write https://10.0.0.1:2379" in done.out
-    assert "clusters.prod-1.etcd.cacert: /not/here/ca.crt is not on this machine" in done.out
-    assert "stores.main.directory.path: /not/here/either is not on this machine" in done.out
+    assert "configuration is valid" not in done.out
+    assert (
+        "cacert is ignored for http://10.0.0.1:2379. If the members use TLS, change the endpoint to "
+        "https://10.0.0.1:2379"
+    ) in done.out
+    assert "clusters.prod-1.etcd.cacert: /not/here/ca.crt does not exist on this machine" in done.out
+    assert "stores.main.directory.path: /not/here/either does not exist on this machine" in done.out
 
 
 def test_key_is_written_for_its_owner_and_never_over_another(cli: CommandLine) -> None:

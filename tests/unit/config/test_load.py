@@ -60,85 +60,97 @@ def field(config: Config, path: str) -> Any:
 
 
 REFUSED = {
-    "typo": (put("daily", "dayly"), "clusters.prod.retention.keep_dayly: is not a known key (is keep_daily meant?)"),
-    "typo in a section": (put("tion: {k", "sion: {k"), "prod.retension: is not a known key (is retention meant?)"),
+    "typo": (
+        put("daily", "dayly"),
+        "clusters.prod.retention.keep_dayly: is not a known key (did you mean keep_daily?)",
+    ),
+    "typo in a section": (put("tion: {k", "sion: {k"), "prod.retension: is not a known key (did you mean retention?)"),
     "secret in the wrong place": (WHOLE + "secret_key: hunter2\n", "secret_key: is not a known key"),
     "jitter without a unit": (put("2m}", "120}"), "clusters.prod.schedule.jitter"),
     "day that never comes": (put("@hourly", "0 0 31 2 *"), "clusters.prod.schedule.cron"),
     "four fields": (put("@hourly", "* * * *"), "clusters.prod.schedule.cron"),
     "unknown zone": (put("Berlin", "Atlantis"), "clusters.prod.schedule.time_zone"),
     "zone that is a path": (put("Europe/Berlin", "../../etc/passwd"), "clusters.prod.schedule.time_zone"),
-    "zone by its town": (put("Europe/Berlin", "berlin"), "write Europe/Berlin"),
+    "zone by its town": (put("Europe/Berlin", "berlin"), "use Europe/Berlin"),
     "name with other signs": (put("prod", "Prod!"), "clusters.0.name"),
     "name with two dots": (put("prod", "a..b"), "clusters.0.name"),
-    "unknown store": (put("store: here", "store: there"), "store 'there' is not under stores (here)"),
-    "endpoint twice": (put("0.0.2", "0.0.1"), "an endpoint is listed twice"),
-    "endpoint without a scheme": (put(SECOND, "10.0.0.2:2379"), "write it as https://10.0.0.2:2379"),
-    "endpoint with a password": (put(SECOND, "https://u:hunter2@10.0.0.2:2379"), "must not hold credentials"),
-    "certificate alone": (put(CA, "cert: /pki/c.crt"), "cert and key go together"),
-    "key alone": (put(CA, "key: /pki/c.key"), "cert and key go together"),
+    "unknown store": (put("store: here", "store: there"), "store 'there' is not defined in stores (defined: here)"),
+    "endpoint twice": (put("0.0.2", "0.0.1"), "an endpoint is listed more than once"),
+    "endpoint without a scheme": (put(SECOND, "10.0.0.2:2379"), "use https://10.0.0.2:2379"),
+    "endpoint with a password": (put(SECOND, "https://u:hunter2@10.0.0.2:2379"), "must not contain credentials"),
+    "certificate alone": (put(CA, "cert: /pki/c.crt"), "cert and key must be specified together"),
+    "key alone": (put(CA, "key: /pki/c.key"), "cert and key must be specified together"),
     "empty path": (put(CA, 'cacert: ""'), "clusters.prod.etcd.cacert"),
     "home of nobody": (put(CA, "cacert: ~nobody-of-this-name/ca"), "clusters.prod.etcd.cacert"),
-    "password of nobody": (put(CA, "password_file: /p"), "password_file is given without username"),
+    "password of nobody": (put(CA, "password_file: /p"), "password_file requires username"),
     "store of no kind": (put("directory: {path: /var/backups}", "{}"), ""),
     "prefix that climbs": (put("/backups/", "a/../b"), "stores.here.prefix"),
     "less than none": (put("last: 3", "last: -1"), "clusters.prod.retention.keep_last"),
     "list for a section": (put("encryption:", "encryption: []\nlog:"), "encryption"),
-    "cluster twice": (put("stores:", "  - {name: prod, store: here, talos: {nodes: h}}\nstores:"), "used twice"),
-    "two stores of a name": (put("encr", "  - {name: here, directory: {path: /x}}\nencr"), "name used twice"),
+    "cluster twice": (
+        put("stores:", "  - {name: prod, store: here, talos: {nodes: h}}\nstores:"),
+        "duplicate cluster name",
+    ),
+    "two stores of a name": (put("encr", "  - {name: here, directory: {path: /x}}\nencr"), "duplicate store name"),
     "unknown threshold": (cluster("health: {thresholds: {changes_per_minute: 1}}"), "changes_per_minute"),
-    "no way in": ("clusters: [{name: a, store: s}]\nstores: [{name: s, directory: {path: /s}}]", "give etcd, or talos"),
+    "no way in": (
+        "clusters: [{name: a, store: s}]\nstores: [{name: s, directory: {path: /s}}]",
+        "specify etcd, talos or both",
+    ),
     "relative companion": (cluster("companions: {files: [pki]}"), "absolute"),
     "companion that climbs": (cluster("companions: {files: [/etc/../root]}"), "absolute"),
-    "pattern on a node": (cluster("companions: {node_files: [/etc/*]}"), "one file"),
+    "pattern on a node": (cluster("companions: {node_files: [/etc/*]}"), "single file"),
     "kubeadm without nodes": (cluster("companions: {kubeadm: true}"), "control_plane"),
     "companions in clear": (
         cluster("companions: {files: [/etc/x]}").replace("recipients: [age1abc]", "enabled: false"),
         "private keys",
     ),
     "drill in no minute": (cluster("drill: {cron: 61 * * * *}"), "drill.cron"),
-    "objective of a drill": (cluster("drill: {objective: 15m}"), "as objectives.rto"),
+    "objective of a drill": (cluster("drill: {objective: 15m}"), "set objectives.rto"),
     "restore in no time": (cluster("objectives: {rto: 0s}"), "objectives.rto"),
     "more than all the time": (cluster("objectives: {rpo_share: 1.5}"), "objectives.rpo_share"),
     "fall of nothing": (cluster("tripwire: {fall_percent: 0}"), "tripwire.fall_percent"),
     # What YAML reads otherwise than it was meant.
-    "quotes of a word processor": (put('"@hourly"', "\u201c@hourly\u201d"), "line 8: \u201c is no quote to YAML"),
-    "tab": (put("    store", "\tstore"), "line 4: a tab stands where only spaces may"),
-    "colon without a space": (put("store: here", "store:here"), "line 4: it lacks a colon with a space behind it"),
-    "two documents": (WHOLE + "---\nlog: {level: debug}\n", "holds 2 documents"),
-    "name that is a number": (put("prod", "123"), "clusters.0.name: needs quotes"),
-    "label that is a number": (cluster("labels: {zone: 1}"), "labels.zone: needs quotes"),
-    "variable": (put("/var/backups", "$HOME/backups"), "variables are not filled in"),
-    "size with a unit": (WHOLE + "scratch_memory_bytes: 64 MiB\n", "write 67108864"),
-    "star": (cluster("schedule: {cron: */30 * * * *}"), "line 8: a text that begins with * needs quotes in YAML"),
-    "star before a key": (cluster("schedule: {cron: */30 * * * *, jitter: 2m}"), '; write cron: "*/30 * * * *"'),
-    "star in a block": (cluster("schedule:\n      cron: * * * * *   # always"), 'YAML; write cron: "* * * * *"'),
-    "alias": (cluster("schedule:\n      cron: *daily"), 'write cron: "*daily"'),
-    "at sign": (cluster("schedule: {cron: @daily}  # each night"), 'write cron: "@daily"'),
-    "comma": (cluster("schedule: {cron: 0,30 * * * *}"), "needs quotes around all five fields"),
+    "quotes of a word processor": (
+        put('"@hourly"', "\u201c@hourly\u201d"),
+        "line 8: YAML does not treat \u201c as a quotation mark",
+    ),
+    "tab": (put("    store", "\tstore"), "line 4: tabs are not allowed here"),
+    "colon without a space": (put("store: here", "store:here"), "line 4: expected a colon followed by a space"),
+    "two documents": (WHOLE + "---\nlog: {level: debug}\n", "expected one YAML document, but found 2"),
+    "name that is a number": (put("prod", "123"), "clusters.0.name: must be a string; quote the value"),
+    "label that is a number": (cluster("labels: {zone: 1}"), "labels.zone: must be a string; quote the value"),
+    "variable": (put("/var/backups", "$HOME/backups"), "variables are not expanded"),
+    "size with a unit": (WHOLE + "scratch_memory_bytes: 64 MiB\n", "use 67108864"),
+    "star": (cluster("schedule: {cron: */30 * * * *}"), "line 8: a YAML string that starts with * must be quoted"),
+    "star before a key": (cluster("schedule: {cron: */30 * * * *, jitter: 2m}"), '; use cron: "*/30 * * * *"'),
+    "star in a block": (cluster("schedule:\n      cron: * * * * *   # always"), 'quoted; use cron: "* * * * *"'),
+    "alias": (cluster("schedule:\n      cron: *daily"), 'use cron: "*daily"'),
+    "at sign": (cluster("schedule: {cron: @daily}  # each night"), 'use cron: "@daily"'),
+    "comma": (cluster("schedule: {cron: 0,30 * * * *}"), "the cron expression must be quoted"),
     "yes is not 1": (cluster("snapshot: {attempts: yes}"), "clusters.prod.snapshot.attempts: must be a number"),
     "on is not 1": (cluster("verify: {fraction: on}"), "clusters.prod.verify.fraction: must be a number"),
     "nor in a threshold": (cluster("health: {thresholds: {quota_warning_ratio: yes}}"), "ratio: must be a number"),
     # What one reading keeps, the other deletes.
-    "keep yes": (put(": 7", ": yes"), "daily: must be a number; yes, no, on and off are true and false to YAML"),
-    "keep an octal number": (put(": 7", ": 010"), "is 8 to YAML; write 10, or 8"),
+    "keep yes": (put(": 7", ": yes"), "daily: must be a number; YAML reads yes, no, on and off as booleans"),
+    "keep an octal number": (put(": 7", ": 010"), "YAML reads 010 as the octal number for 8; use 10 or 8"),
     "keep a time of day": (put(": 7", ": 1:30"), "must be a whole number"),
-    "keep months or minutes": (put(DAILY, "keep_within: 6m"), "write 180d or 6min"),
-    "keep less than a gap": (put(DAILY, "keep_within: 59min"), "(59min) is shorter than the 1h between two snapshots"),
+    "keep months or minutes": (put(DAILY, "keep_within: 6m"), "use 180d or 6min"),
+    "keep less than a gap": (put(DAILY, "keep_within: 59min"), "(59min) is shorter than the snapshot interval (1h)"),
     "keep without a unit": (put(DAILY, "keep_within: 30"), "has no unit"),
     # A section that was shortened is answered with the line to write.
     "changes on": (cluster("changes: true"), "changes: {enabled: true}"),
     "changes often": (cluster("changes: 10s"), "changes: {enabled: true, interval: 10s}"),
     "retention by time": (cluster("retention: 7d"), "retention: {keep_within: 7d}"),
     "retention by number": (cluster("retention: 7"), "retention: {keep_last: 7}"),
-    "retention in words": (cluster("retention: 30 days"), "write 30d"),
+    "retention in words": (cluster("retention: 30 days"), "use 30d"),
     "schedule by name": (cluster("schedule: hourly"), "schedule: {cron: hourly}"),
     "schedule on": (cluster("schedule: true"), "schedule: {cron: daily}"),
     "drill by name": (cluster("drill: weekly"), "drill: {cron: weekly}"),
-    "drill off": (cluster("drill: false"), "leave drill out"),
+    "drill off": (cluster("drill: false"), "remove drill"),
     "verify off": (cluster("verify: false"), "verify: null"),
     "objectives": (cluster("objectives: 15m"), "objectives: {rpo: 15m}"),
-    "health": (cluster("health: 30"), "write 30s, 30min"),
+    "health": (cluster("health: 30"), "use 30s, 30min"),
     "companions": (cluster("companions: true"), "companions: {kubeadm: true}"),
     "control plane": (cluster("control_plane: static-pod"), "control_plane: {platform: static-pod, …}"),
     "talos": (cluster("talos: 10.0.0.1"), "talos: {nodes: 10.0.0.1}"),
@@ -146,23 +158,30 @@ REFUSED = {
     "stores as a URL": ("stores: s3://backups/etcd", "{name: backups, prefix: etcd, s3: {bucket: backups}}"),
     "stores as a path": ("stores: [/var/backups]", "{name: backups, directory: {path: /var/backups}}"),
     "directory": ("stores: {name: a, directory: /var/backups}", "directory: {path: /var/backups}"),
-    "s3": ("stores: {name: a, s3: s3://backups/etcd}", "write bucket: backups, and beside s3 prefix: etcd"),
+    "s3": (
+        "stores: {name: a, s3: s3://backups/etcd}",
+        "use bucket: backups, and set prefix: etcd at the same level as s3",
+    ),
     "store without a name": ("stores: {s3: {bucket: backups}}", "stores.0.name: is missing"),
     "etcd": ("clusters: [{name: a, etcd: https://10.0.0.1:2379}]", "etcd: {endpoints: 'https://10.0.0.1:2379'}"),
     "etcd with a secret": ("clusters: [{name: a, etcd: 'https://root:hunter2@h:2379'}]", "etcd: {endpoints: …, …}"),
-    "bare address": ("clusters: [{name: a, etcd: {endpoints: 10.0.0.1}}]", "write it as https://10.0.0.1:2379"),
+    "bare address": ("clusters: [{name: a, etcd: {endpoints: 10.0.0.1}}]", "use https://10.0.0.1:2379"),
     "log": ("log: debug", "log: {level: debug}"),
     "kubernetes": ("kubernetes: true", "kubernetes: {}"),
     "encryption with a secret": ("encryption: AGE-SECRET-KEY-1" + "Q" * 58, "encryption: {recipients: …}"),
     # A key of another tool, or one that stands elsewhere, is answered with ours.
-    "every": (cluster("schedule: {every: 1h}"), "is cron meant?"),
-    "ttl": (cluster("retention: {ttl: 30d}"), "retention.ttl: is not a known key (is keep_within meant?)"),
-    "camel case": (cluster("retention: {keepDaily: 7}"), "(is keep_daily meant?)"),
-    "capitals": (cluster("objectives: {RPO: 1h}"), "(is rpo meant?)"),
-    "schedule of a drill": (cluster("drill: {schedule: weekly}"), "(is cron meant?)"),
-    "too deep": (cluster("schedule: {cron: daily, retention: {keep_last: 3}}"), "(it belongs beside schedule)"),
-    "too shallow": (cluster("keep_last: 7"), "(is retention.keep_last meant?)"),
-    "no value": (cluster("verify: {cron: }"), "verify.cron: is empty, and must be text"),
+    "every": (cluster("schedule: {every: 1h}"), "did you mean cron?"),
+    "ttl": (cluster("retention: {ttl: 30d}"), "retention.ttl: is not a known key (did you mean keep_within?)"),
+    "camel case": (cluster("retention: {keepDaily: 7}"), "(did you mean keep_daily?)"),
+    "capitals": (cluster("objectives: {RPO: 1h}"), "(did you mean rpo?)"),
+    "schedule of a drill": (cluster("drill: {schedule: weekly}"), "(did you mean cron?)"),
+    "too deep": (
+        cluster("schedule: {cron: daily, retention: {keep_last: 3}}"),
+        "(move it up to the same level as schedule)",
+    ),
+    "too shallow": (cluster("keep_last: 7"), "(did you mean retention.keep_last?)"),
+    "no choice": ("log: {level: }", ", but is empty"),
+    "no value": (cluster("verify: {cron: }"), "verify.cron: must be text, but is empty"),
 }
 HALF_A_BUCKET = [
     *("object_lock_mode: GOVERNANCE", "object_lock_for: 30d", "object_lock_mode: GOVERNANCE, object_lock_for: 36h"),
@@ -179,11 +198,14 @@ REFUSED |= {
     for name in ("A B", "..", "kube-system/../x", "", "-a", "a" * 64)  # it would become part of the path of every call
 }
 REFUSED |= {
-    f"listen at {said}": (f"operator: {{listen: {said}}}", 'write it as 127.0.0.1:9379, or "[::]:9379"')
+    f"listen at {said}": (f"operator: {{listen: {said}}}", 'use 127.0.0.1:9379, or "[::]:9379"')
     for said in ("9379", "http://0.0.0.0:9379", "0.0.0.0", "127.0.0.1:99999", '"::1"')
 }
 REFUSED |= {
-    f"IPv6 in {text.partition(':')[0]}": (text % "http://fd00::5:2381", "needs brackets: http://[fd00::5]:2381")
+    f"IPv6 in {text.partition(':')[0]}": (
+        text % "http://fd00::5:2381",
+        "must be enclosed in brackets: http://[fd00::5]:2381",
+    )
     for text in (
         "clusters: [{name: a, store: s, health: {http_urls: {'https://a:1': '%s'}}}]",
         "notifications: [{name: a, format: generic, url: '%s'}]",
@@ -196,11 +218,11 @@ REFUSED |= {
     f"control plane with {said}": (cluster(f"control_plane: {{platform: {said}}}"), words)
     for said, words in {
         f"docker, {NODES}": "platform",
-        "systemd": "nodes are missing",
+        "systemd": "at least one node is required",
         "local": "local.root",
-        "systemd, nodes: [{name: cp1}, {name: cp1}]": "same name",
+        "systemd, nodes: [{name: cp1}, {name: cp1}]": "names must be unique",
         "systemd, nodes: [{name: a, address: -oProxyCommand=x}]": "address",
-        "systemd, nodes: [{name: a, address: '10.0.0.4:2222'}]": "write address: 10.0.0.4, and beside nodes ssh: {port: 2222}",
+        "systemd, nodes: [{name: a, address: '10.0.0.4:2222'}]": "use address: 10.0.0.4, and set ssh: {port: 2222}",
         "systemd, nodes: [{name: ../a}]": "name",
         f"static-pod, {NODES}, static_pod: {{manifest: ../x.yaml}}": "manifests_dir",
         f"static-pod, {NODES}, static_pod: {{manifests_dir: relative}}": "manifests_dir",
@@ -224,7 +246,7 @@ def test_all_mistakes_are_named_at_once() -> None:
     """Whoever repairs a file at night should not have to start it five times."""
     told = refused(put("keep_daily", "keep_dayly").replace("2m}", "soon}")).message
 
-    assert all(words in told for words in ("2 mistakes", "keep_dayly", "clusters.prod.schedule.jitter"))
+    assert all(words in told for words in ("2 errors", "keep_dayly", "clusters.prod.schedule.jitter"))
 
 
 def test_key_that_stands_twice_is_an_error() -> None:

@@ -67,5 +67,5 @@ def test_kit_needs_a_way_to_the_cluster() -> None:
     """A store alone recovers nothing."""
     nobody = Target(name="prod", store=target().store)
 
-    with pytest.raises(ConfigError, match="reached"):
+    with pytest.raises(ConfigError, match="no connection to the cluster"):
         shareable_yaml(nobody, cluster="prod")

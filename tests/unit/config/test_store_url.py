@@ -24,13 +24,15 @@ NONSENSE = [
     *("s3://backups?endpoint=nonsense", "file://host/backups", "file:backups?x=1://", "file:///backups?x=1"),
 ]
 REFUSED = {
-    "s3://backups?sse_kms_keyid=1": "is sse_kms_key_id meant",
-    "s3://backups?part-size-bytes=1": "is part_size_bytes meant",
-    "s3://backups?secret_key=hunter2": "is secret_key_file meant",
-    "s3://backups?xyz=1": "known are region, endpoint",
+    "s3://backups?sse_kms_keyid=1": "did you mean sse_kms_key_id",
+    "s3://backups?part-size-bytes=1": "did you mean part_size_bytes",
+    "s3://backups?secret_key=hunter2": "did you mean secret_key_file",
+    "s3://backups?xyz=1": "supported parameters: region, endpoint",
     "s3://backups?tags=1": re.escape("stores[].s3.tags"),
-    "backups": "two ways",
-    **dict.fromkeys(["sftp:me@host:/backups", "b2:backups", "nas:/export", "rest:https://host/"], "no stores of kind"),
+    "backups": "is ambiguous",
+    **dict.fromkeys(
+        ["sftp:me@host:/backups", "b2:backups", "nas:/export", "rest:https://host/"], "unsupported store type"
+    ),
     **dict.fromkeys(NONSENSE, r"\w+"),
 }
 AS_OTHERS_WRITE = {
@@ -51,11 +53,11 @@ COPIED = {
     "behind a path": ("backups", "https://x.supabase.co/storage/v1/s3", "https://x.supabase.co/storage/v1/s3"),
 }
 NO_BUCKETS = {
-    "URL": ({"bucket": "s3://backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
-    "path": ({"bucket": "backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
-    "ARN": ({"bucket": "arn:aws:s3:::backups/etcd"}, "write bucket: backups, and beside s3 prefix: etcd"),
-    "blank": ({"bucket": "my backups"}, "write the name alone"),
-    "no scheme": ({"bucket": "backups", "endpoint": "s3.example.com/backups"}, "write https://s3.example.com, or http"),
+    "URL": ({"bucket": "s3://backups/etcd"}, "use bucket: backups, and set prefix: etcd"),
+    "path": ({"bucket": "backups/etcd"}, "use bucket: backups, and set prefix: etcd"),
+    "ARN": ({"bucket": "arn:aws:s3:::backups/etcd"}, "use bucket: backups, and set prefix: etcd"),
+    "blank": ({"bucket": "my backups"}, "specify only the name"),
+    "no scheme": ({"bucket": "backups", "endpoint": "s3.example.com/backups"}, "use https://s3.example.com, or http"),
 }
 
 
@@ -103,7 +105,7 @@ def test_what_is_no_store_is_refused_with_a_reason_and_no_secret(text: str, patt
 @pytest.mark.parametrize(("text", "right"), AS_OTHERS_WRITE.items())
 def test_bucket_as_others_write_it_is_refused_with_our_spelling(text: str, right: str) -> None:
     """restic's spelling once became a local directory; what is named is a store that we take."""
-    with pytest.raises(ValueError, match=f"is not how a bucket is written here.*write {re.escape(right)}"):
+    with pytest.raises(ValueError, match=f"unsupported bucket URL format; use {re.escape(right)}"):
         parse_store_url(text)
 
     assert parse_store_url(right).s3 is not None
@@ -179,10 +181,10 @@ def test_store_of_the_configuration_is_not_mixed_up_with_a_directory(here: Path)
     (here / "offsite" / "v1").mkdir()
     in_use = read_store("offsite", known=(OFFSITE,))
 
-    assert all(reading in refused.doubt for reading in ("./offsite", "of the configuration"))
+    assert all(reading in refused.doubt for reading in ("./offsite", "the configured store"))
     assert not in_use.doubt
     assert in_use.section.directory is not None
-    assert "of the configuration" in in_use.note
+    assert "the configured store" in in_use.note
     assert read_store("./offsite", known=(OFFSITE,)).note == ""
 
 
@@ -192,7 +194,7 @@ def test_directory_with_a_blank_in_its_name_stays_in_use(here: Path) -> None:
     assert parse_store_url(f"{here}/old ").directory == DirectorySection(path=here / "old ")
 
     (here / "old").mkdir()
-    assert "two ways" in read_store(f"{here}/old ").doubt
+    assert "is ambiguous" in read_store(f"{here}/old ").doubt
 
 
 def test_url_of_a_clusters_folder_leads_to_its_store(here: Path) -> None:
@@ -228,7 +230,7 @@ def test_names_in_the_configuration_end_without_what_a_template_left(ending: str
     assert StoreSection.model_validate({"name": "offsite", "s3": bucket}).s3 == OFFSITE.s3
     odd = StoreSection.model_validate({"name": "offsite", "prefix": f"prod{ending}", "s3": bucket})
     assert odd.prefix == f"prod{ending}"
-    assert odd.note.endswith("write it as 'prod'")
+    assert odd.note.endswith("change the prefix to 'prod'.")
 
 
 @given(st.text(max_size=60))

@@ -125,7 +125,7 @@ def test_target_is_what_was_said_nearest(file: str, said: str, facts: dict[str, 
     assert "hunter2" not in repr(target)
 
 
-NOT_CHECKED = "^the members' certificates are not checked:"
+NOT_CHECKED = "^TLS certificate verification is disabled"
 NOTES = {
     "nothing was left out": ("", f"endpoints=h:1 {TLS} {ROOT}", []),
     "certificates may be another's": ("", "endpoints=h:1 ENDPOINTS=m1:1 CACERT=/ca", ["_ENDPOINTS.*ETCDCTL_CACERT"]),
@@ -172,19 +172,24 @@ def test_recovery_is_as_patient_as_configured_and_never_hasty() -> None:
 
 REFUSED = {
     "one of several must be named": (TWO, "", UsageError, "2 clusters: prod, lab"),
-    "typo is no new cluster": (ONE, "cluster=prdo", UsageError, "is not in the configuration"),
+    "typo is no new cluster": (ONE, "cluster=prdo", UsageError, "no such cluster in the configuration"),
     "IPv6 without brackets": ("", "endpoints=https://fd00:10::5:2379", UsageError, r"https://\[fd00:10::5\]:2379"),
     "and without a scheme": ("", "endpoints=fd00:10::5:2379", UsageError, r"http://\[fd00:10::5\]:2379"),
     "and of loopback": ("", "endpoints=::1:2379", UsageError, r"http://\[::1\]:2379"),
     "and without a port": ("", "endpoints=https://fd00:1:2:3:4:5:6:7", UsageError, r"//\[fd00:1:2:3:4:5:6:7\]:PORT"),
-    "another set than the cluster's": (PODS, "cluster=prod STATEFULSET=b/e", ConfigError, "runs in a/e"),
+    "another set than the cluster's": (
+        PODS,
+        "cluster=prod STATEFULSET=b/e",
+        ConfigError,
+        "runs in the StatefulSet a/e",
+    ),
     "no name of a set": ("", "statefulset=a/b/c", UsageError, "NAMESPACE/NAME"),
-    "kubectl's word for a context": ("", "statefulset=a/e context=c", UsageError, "for Talos"),
+    "kubectl's word for a context": ("", "statefulset=a/e context=c", UsageError, "only to Talos"),
     "no endpoints, and no set": (
         ONE.replace("endpoints: [https://m1:1], ", ""),
         "",
         ConfigError,
-        "endpoints is missing",
+        "endpoints is required",
     ),
     "store by flag": ("", "store=ftp://x", UsageError, ""),
     "store by variable": ("", "STORE=ftp://x", ConfigError, ""),
@@ -198,9 +203,11 @@ REFUSED = {
     "variable without a unit": ("", "ENDPOINTS=h:1 DIAL_TIMEOUT=5", ConfigError, "^ETCDCTL_DIAL_TIMEOUT: "),
     "neither yes nor no": ("", "ENDPOINTS=h:1 INSECURE_SKIP_TLS_VERIFY=maybe", ConfigError, "^ETCDCTL_INSECURE_SKIP"),
 }
-REFUSED |= {name: ("", f"cluster={name}", UsageError, "not a cluster name") for name in ("Prod", "a/b", "..", "x" * 64)}
 REFUSED |= {
-    f"wait for {text}": ("", f"dial_timeout={text}", UsageError, "--dial-timeout: .*(write for example|longer than)")
+    name: ("", f"cluster={name}", UsageError, "a cluster name must") for name in ("Prod", "a/b", "..", "x" * 64)
+}
+REFUSED |= {
+    f"wait for {text}": ("", f"dial_timeout={text}", UsageError, "--dial-timeout: .*(use a value such as|too long)")
     for text in ("5", "soon", "", "-5s", "0s", "25h", "99999999999999h", "1e3s")
 }
 

@@ -25,25 +25,27 @@ SPELLINGS = {
     timedelta(weeks=2): ["2w"],
 }
 NO_DURATIONS = {
-    "5 minutes": "write 5m",
-    "2 Weeks": "write 2w",
-    "1hour 30mins": "write 1h30m",
+    "5 minutes": "use 5m",
+    "2 Weeks": "use 2w",
+    "1hour 30mins": "use 1h30m",
     "9 hrs": "9h",
-    "1 hour and 30 minutes": "write 1h30m",
+    "1 hour and 30 minutes": "use 1h30m",
     # They differ in length, and restic users write them.
-    "5M": "months or years.*write 150d or 5min$",
-    "6mo": "months or years.*write 180d$",
-    "6 months": "months or years.*write 180d$",
-    "1y": "months or years.*write 365d$",
-    "2y5m7d3h": "months or years.*write 887d3h$",
+    "5M": "months and years.*use 150d or 5min$",
+    "6mo": "months and years.*use 180d$",
+    "6 months": "months and years.*use 180d$",
+    "1y": "months and years.*use 365d$",
+    "2y5m7d3h": "months and years.*use 887d3h$",
     # Guessing a unit is how a timeout becomes a thousand times too long.
-    **dict.fromkeys(["", "30", "s", "-5m", "1h-5m", "5 moons", "1e3s", "9" * 400 + "d", "٣s"], "duration|longer"),
+    **dict.fromkeys(
+        ["", "30", "s", "-5m", "1h-5m", "5 moons", "1e3s", "9" * 400 + "d", "٣s"], "invalid duration|too long"
+    ),
 }
 LONG_MINUTES = {"6min": 6, "1h30m": 90, "1d30m": 1470, "5m30s": 5.5, "180m": 180, "7d": 10080, "0m": 0}
 TWO_READINGS = {
-    "6m": "6 months to restic and 6 minutes here; write 180d or 6min$",
-    "12m": "restic.*write 360d or 12min$",
-    "5m7d3h": "restic.*write 157d3h or 5min7d3h$",
+    "6m": "months in restic and minutes in etcd-dr; use 180d or 6min$",
+    "12m": "restic.*use 360d or 12min$",
+    "5m7d3h": "restic.*use 157d3h or 5min7d3h$",
 }
 SCHEDULES = {
     "*/30 * * * *": ["*/30 * * * *", "@every 30m"],
@@ -58,18 +60,18 @@ SCHEDULES = {
     "*/60 * * * *": ["*/60 * * * *"],  # each hour, as cron has it
 }
 NO_SCHEDULES = {
-    "CRON_TZ=Europe/Berlin 0 3 * * *": 'write cron: "0 3 * * *" and beside it time_zone: Europe/Berlin',
-    "TZ=UTC @daily": 'write cron: "@daily" and beside it time_zone: UTC',
-    **dict.fromkeys(["0 0 3 * * ?", "0 3 * * ? *", "0 3 * * * root", "03:00"], 'write "0 3 * * *"'),
-    "24:00": 'write "0 0 * * *"',
-    "0 3": "in { } it needs quotes",
-    "@every 5h": 'write "0 */4 * * *"',
-    "@every 90m": 'write "0 * * * *"',
-    "@every 7d": '"0 0 * * 0" for each week',
+    "CRON_TZ=Europe/Berlin 0 3 * * *": 'use cron: "0 3 * * *" and time_zone: Europe/Berlin',
+    "TZ=UTC @daily": 'use cron: "@daily" and time_zone: UTC',
+    **dict.fromkeys(["0 0 3 * * ?", "0 3 * * ? *", "0 3 * * * root", "03:00"], 'use "0 3 * * *"'),
+    "24:00": 'use "0 0 * * *"',
+    "0 3": "inside { }, quote the expression",
+    "@every 5h": 'use "0 */4 * * *"',
+    "@every 90m": 'use "0 * * * *"',
+    "@every 7d": '"0 0 * * 0" for weekly runs',
     "@every 10s": '"* * * * *"',
-    "@every 1 month": "write 30d",
+    "@every 1 month": "use 30d",
     **dict.fromkeys(["@reboot", ""], "must have five fields"),
-    **dict.fromkeys(["0 3 31 2 *", "61 * * * *"], "is not a cron expression"),
+    **dict.fromkeys(["0 3 31 2 *", "61 * * * *"], "invalid cron expression"),
 }
 
 
