@@ -26,17 +26,23 @@ def fires(summary: str, description: str) -> tuple[Fired]:
 
 
 NOT_RECORDED = fires(
-    "The changes of prod are not recorded.",
-    "No replica writes the log of changes into main: what is written after the last snapshot would be lost.",
+    "etcd changes are not being recorded.",
+    "No replica is writing the change log of cluster prod to store main. A restore would lose the writes since the "
+    "last snapshot.",
 )
 IS_BEHIND = fires(
-    "The log of changes of prod is behind.",
-    "Its end in main is 9m 59s old. What came later is on the operator's disk, or nowhere.",
+    "etcd change log is lagging.",
+    "The change log of cluster prod in store main is 9m 59s behind. Newer changes are either buffered on the "
+    "operator's disk or not recorded.",
 )
-IS_GAP = fires("The log of changes of prod has a gap.", "It is 8m 0s long. Of that time there are the snapshots alone.")
+IS_GAP = fires(
+    "etcd change log has a gap.",
+    "The change log of cluster prod has a gap of 8m 0s. For that period, snapshots are the only restore points.",
+)
 DIFFERS = fires(
-    "The log of changes of prod is not what its newest snapshot holds.",
-    "That part of the log in main is never used. The snapshot is as good as its proofs say.",
+    "etcd change log does not match the newest snapshot.",
+    "Part of the change log of cluster prod in store main differs from the newest snapshot and will not be used for "
+    "recovery. The snapshot's verification results are not affected.",
 )
 CHANGES = (
     STOPPED("nobody records", 6, {ENABLED: 1, RECORDING: 0}, NOT_RECORDED),

@@ -27,16 +27,18 @@ def _standing(name: str, written: Values) -> dict[str, Values]:
 
 def _failed_for(text: str) -> Fired:
     return Fired(
-        "A step of a recovery of prod failed, and nobody has gone on or back. "
-        f"{_ID} has stood still for {text}. The cluster is as the step left it.",
+        "etcd recovery step failed. "
+        f"Recovery {_ID} of cluster prod has a failed step and has made no progress for {text}. The cluster remains "
+        "in the state that the step left it in. Resume or abort the recovery.",
         PLACE,
     )
 
 
 def _stuck_for(text: str) -> Fired:
     return Fired(
-        "A recovery of prod was begun and does not go on. "
-        f"{_ID} has written nothing for {text}, and is neither finished nor aborted.",
+        "etcd recovery is not making progress. "
+        f"Recovery {_ID} of cluster prod has not written to its journal for {text}. It has neither finished nor been "
+        "aborted.",
         PLACE,
     )
 

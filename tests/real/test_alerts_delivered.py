@@ -29,21 +29,21 @@ _EMPTY_HERE = {
     "etcd-dr-members: Alarms",
     "etcd-dr-members: Findings",
     "etcd-dr-snapshots: Errors",
-    "etcd-dr-snapshots: Tasks that fail",
+    "etcd-dr-snapshots: Failing tasks",
     # The command took and drilled the snapshot, so this operator has nothing to count.
-    "etcd-dr-drills: Drills of the operator",
+    "etcd-dr-drills: Drills run by the operator",
     "etcd-dr-snapshots: Duration",
     "etcd-dr-snapshots: Retention",
     "etcd-dr-snapshots: Runs by result",
     "etcd-dr-snapshots: Throughput",
-    "etcd-dr-snapshots: Time in each phase of a run",
-    "etcd-dr-snapshots: Verified again",
+    "etcd-dr-snapshots: Duration by phase",
+    "etcd-dr-snapshots: Periodic verifications",
     # It records no changes.
     "etcd-dr-snapshots: Gaps",
-    "etcd-dr-snapshots: How old its end is",
+    "etcd-dr-snapshots: Change log lag",
     "etcd-dr-snapshots: Recorded changes",
-    "etcd-dr-snapshots: Snapshots agree with it",
-    "etcd-dr-snapshots: Waiting for the store",
+    "etcd-dr-snapshots: Change log matches snapshots",
+    "etcd-dr-snapshots: Changes buffered for upload",
 }
 
 
@@ -140,7 +140,7 @@ def test_what_goes_wrong_reaches_a_person_and_its_end_too(watched: Watched) -> N
 
     stale = watched.told("SnapshotStaleCritical")[0]
     assert (stale["labels"]["cluster"], stale["labels"]["severity"]) == ("prod", "critical")
-    assert "It was taken 4d" in stale["annotations"]["description"]
+    assert "of cluster prod was taken 4d" in stale["annotations"]["description"]
     assert stale["annotations"]["runbook_url"].endswith("/snapshots.md")
     assert "s3cr3t" not in watched.operator.log_file.read_text() + watched.operator.get("/metrics")
     assert watched.operator.stop() == 0

@@ -243,10 +243,10 @@ def test_rights_of_a_recovery_are_bound_only_when_asked_for_and_restart_no_pod(c
 @rows(
     "said, told",
     {
-        "no API": ({"config.kubernetes": None}, "say config.kubernetes: {}"),
+        "no API": ({"config.kubernetes": None}, "set config.kubernetes: {}"),
         "two replicas on one disk": ({"replicas": 2}, "ReadWriteMany"),
-        "a binding alone": ({"recovery.enabled": False, "recovery.bind": True}, "say recovery.enabled: true"),
-        "a Secret elsewhere": ({"statefulSets.secrets": ["other/tls"]}, "names other/tls"),
+        "a binding alone": ({"recovery.enabled": False, "recovery.bind": True}, "set recovery.enabled: true"),
+        "a Secret elsewhere": ({"statefulSets.secrets": ["other/tls"]}, "lists other/tls"),
         "no set": ({"config.clusters[0].control_plane.pods.statefulset": "a/b/c"}, "NAMESPACE/NAME"),
     },
 )

@@ -438,7 +438,10 @@ def test_static_pods_are_checked_for_a_release_of_kubernetes(
     assert _seen(whole) == dict.fromkeys(("m1", "m2", "m3"), PLACES)
     assert whole["not_looked_at"] == []
     assert _seen(without_one) == {"m1": PLACES, "m2": [DATABASE], "m3": PLACES}
-    assert all("its node cannot be looked at: no connection" in each["reason"] for each in without_one["not_looked_at"])
+    assert all(
+        "cannot inspect the member's node: cannot connect over ssh" in each["reason"]
+        for each in without_one["not_looked_at"]
+    )
 
 
 def test_unit_with_its_log_apart_is_read_and_rehearsed_and_stays_as_it_is(
@@ -484,8 +487,8 @@ def test_talos_is_checked_as_far_as_the_role_may_read(talos_double: Callable[...
     assert _seen(whole) == dict.fromkeys(names, PLACES)
     assert _seen(as_reader) == {name: [RAFT_SNAPSHOT, SETTINGS] for name in names}
     reasons = {each["what"]: each["reason"] for each in as_reader["not_looked_at"]}
-    assert "needs the role os:etcd:backup" in reasons[DATABASE]
-    assert "needs the role os:admin" in reasons[LOG]
+    assert "requires the role os:etcd:backup" in reasons[DATABASE]
+    assert "requires the role os:admin" in reasons[LOG]
     assert _seen(without_one)["talos-2"] == PLACES[1:]
 
 

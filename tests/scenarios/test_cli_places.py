@@ -115,8 +115,8 @@ def test_list_that_is_empty_names_clusters_nearby_with_a_command_that_lists_them
 
     done = cli("snapshot", "list", "--store", cli.directory / place, "--cluster", "lab")
     document = cli("snapshot", "list", "--store", cli.directory / place, "--cluster", "lab", "-o", "json").document
-    empty, found = done.out.splitlines()
-    [_, *words] = shlex.split(found.partition(": ")[2])
+    empty, _, command = done.out.splitlines()
+    [_, *words] = shlex.split(command)
 
     assert empty.startswith("no snapshots of lab in ")
     assert len(cli(*words, "-o", "json").document["snapshots"]) == 1
@@ -133,8 +133,8 @@ def test_other_clusters_of_a_configured_store_are_listed_with_its_settings(cli: 
         f"stores: [{{name: here, prefix: ectd, directory: {{path: {cli.directory}/bucket}}}}]\n"
     )
 
-    found = cli("--config", config, "snapshot", "list").out.splitlines()[1]
-    [_, *words] = shlex.split(found.partition(": ")[2])
+    _, _, command = cli("--config", config, "snapshot", "list").out.splitlines()
+    [_, *words] = shlex.split(command)
 
     assert "--config" in words
     assert len(cli(*words, "-o", "json").document["snapshots"]) == 1
@@ -156,7 +156,7 @@ def test_snapshot_without_the_table_of_what_fills_it_says_how_to_get_it(cli: Com
     manifest.write_text(json.dumps({k: v for k, v in json.loads(manifest.read_text()).items() if k != "usage"}))
 
     older = cli("snapshot", "show").out
-    command = older.partition("Count it now: etcd-dr ")[2].splitlines()[0]
+    command = older.partition("Calculate it now:\n")[2].splitlines()[0].strip().removeprefix("etcd-dr ")
 
     assert ("OLD REVISIONS" in shown.out, "OLD REVISIONS" in older) == (True, False)
     assert cli(*command.split(), "-o", "json").document["status"]["usage"] == usage

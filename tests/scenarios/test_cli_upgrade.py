@@ -25,7 +25,8 @@ from scenarios.world import World
 
 NEW, HELD = ("3.6.17", "3.6.0"), ("3.6.17", "3.5.0")
 """A release, and the version of a member's storage, by which the cluster is known to go."""
-_COMMAND = re.compile(r"\betcd-dr ([a-z]+[^;()\"\n]*?)(?=\.?\s*$|\.?[;()\"\n]|\. [A-Z])")
+_COMMAND = re.compile(r"(?:^ {2,}|`)etcd-dr ([a-z][^`\"\n]*)", re.MULTILINE)
+"""A command on an indented line of a hint, or in backticks."""
 
 
 class Shell(World):
@@ -63,7 +64,8 @@ class Shell(World):
     def alone(self, *words: object) -> Done:
         done = self.cli("upgrade", *words)
         assert not re.search("Traceback|this is a bug", done.out + done.err)
-        for command in _COMMAND.findall(done.out + done.err):  # --help is answered once command and options are known
+        # A JSON document has its line breaks escaped. --help succeeds only if the command and its options are valid.
+        for command in _COMMAND.findall((done.out + done.err).replace("\\n", "\n")):
             if command not in self._tried:
                 self._tried.add(command)
                 assert self.cli(*shlex.split(re.sub(r"--to \S+", "--to 3.6", command)), "--help").status == 0, command
@@ -112,7 +114,7 @@ def test_way_back_is_kept_before_an_upgrade_and_found_after_it(shell: Shell) -> 
 
     shell.cluster["m2"].hangs = True
     last = shell("back").out
-    assert ("last resort" in last, "USE THIS" in last) == (True, False), "a snapshot loses what was written since"
+    assert ("last resort" in last, "RECOMMENDED" in last) == (True, False), "a snapshot loses what was written since"
 
 
 def test_downgrade_is_marked_as_the_best_way_unless_etcd_refuses_it(shell: Shell) -> None:
@@ -121,7 +123,7 @@ def test_downgrade_is_marked_as_the_best_way_unless_etcd_refuses_it(shell: Shell
     status, ways, check = shell("status"), shell("back", "--to", "3.5"), shell("check", "--to", "3.7")
 
     assert (status.status, ways.status, check.status) == (0, 0, 3)
-    assert ways.out.count("USE THIS") == 1
+    assert ways.out.count("RECOMMENDED") == 1
     assert "from etcd 3.6.17 to etcd 3.7" in check.out
 
     for member in shell.cluster.members:
@@ -147,7 +149,7 @@ def test_nobody_answers(shell: Shell) -> None:
 
 def test_first_member_that_does_not_come_back_gets_the_old_release_again(shell: Shell) -> None:
     """The way back that was kept tells which release that is. Nothing says to let that snapshot go."""
-    assert "kept for the way back" in shell("check", "--to", "3.6", "--keep", "--no-encryption").out
+    assert "rollback snapshot: " in shell("check", "--to", "3.6", "--keep", "--no-encryption").out
     begun = shell("status")
     shell.cluster["m1"].hangs = True
 
@@ -156,7 +158,7 @@ def test_first_member_that_does_not_come_back_gets_the_old_release_again(shell: 
     assert "unpin" not in begun.out + status.out
     assert (ways.document["back_to"], open_ways(ways)) == ("3.5", ["old-program", "snapshot"])
     unkept = shell("back", "-o", "json", has_store=False).error
-    assert (unkept["code"], "--to 3.5." in unkept["next_step"]) == ("usage", True)
+    assert (unkept["code"], "--to 3.5\n" in unkept["next_step"]) == ("usage", True)
 
     for member in shell.cluster.members:  # a restore gives them ids that the snapshot from before does not know
         member.id += 1
@@ -226,7 +228,7 @@ def test_database_without_room_here_is_not_fetched(shell: Shell) -> None:
     done = shell("check", "--to", "3.6", "-o", "json", has_store=False)
 
     [why] = {each["reason"] for each in done.document["not_looked_at"] if each["what"] == "database"}
-    assert "does not fit" in why
+    assert "exceeds the in-memory limit" in why
 
 
 @pytest.fixture
@@ -292,7 +294,7 @@ def test_snapshot_that_does_not_exist(shell: Shell, said: str) -> None:
         ("rehearse", 64, "--to"),
         ("rehearse --to 1.34", 64, "--to 1.34"),
         ("rehearse --to 3.6 --timeout 0s", 64, "--timeout"),
-        ("rehearse --to 3.6", 69, "no etcd 3.6 was found"),
+        ("rehearse --to 3.6", 69, "etcd 3.6 was not found"),
         ("status --to 3.6", 64, "--to"),
         ("now", 64, "now"),
     ],

@@ -609,5 +609,5 @@ def _way(way: Way, *, is_best: bool) -> Table:
         word = "RECOMMENDED", "good"
     rows: list[tuple[Cell, Cell]] = [(word, _NAMES[way.name]), ("", hint_cell(way.why))]
     if way.is_open:
-        rows.append(("", f"Data loss: {way.loses}."))
+        rows.append(("", f"Discards {way.loses}." if way.name is WayName.SNAPSHOT else "No data is lost."))
     return facts([*rows, *(("", hint_cell(f"{number}. {step}")) for number, step in enumerate(way.steps, 1))])

@@ -202,10 +202,18 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
         told = told_mistakes(error, document)
         beside = f" These environment variables override the file: {', '.join(overrides)}." if overrides else ""
         raise ConfigError(
-            f"invalid configuration{'' if len(told) == 1 else f' ({len(told)} errors)'}: {'; '.join(told)}",
+            _describe_errors(told),
             subject=subject,
             next_step=f"For all keys, see `etcd-dr docs configuration`.{beside}",
         ) from error
+
+
+def _describe_errors(errors: Sequence[str]) -> str:
+    """Return one line for all errors. Several errors are numbered, because an error can contain a semicolon."""
+    if len(errors) == 1:
+        return f"invalid configuration: {errors[0]}"
+    numbered = "; ".join(f"[{number}] {error}" for number, error in enumerate(errors, start=1))
+    return f"invalid configuration ({len(errors)} errors): {numbered}"
 
 
 def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) -> list[str]:

@@ -134,7 +134,7 @@ REFUSED = {
     # What one reading keeps, the other deletes.
     "keep yes": (put(": 7", ": yes"), "daily: must be a number; YAML reads yes, no, on and off as booleans"),
     "keep an octal number": (put(": 7", ": 010"), "YAML reads 010 as the octal number for 8; use 10 or 8"),
-    "keep a time of day": (put(": 7", ": 1:30"), "must be a whole number"),
+    "keep a time of day": (put(": 7", ": 1:30"), "must be an integer"),
     "keep months or minutes": (put(DAILY, "keep_within: 6m"), "use 180d or 6min"),
     "keep less than a gap": (put(DAILY, "keep_within: 59min"), "(59min) is shorter than the snapshot interval (1h)"),
     "keep without a unit": (put(DAILY, "keep_within: 30"), "has no unit"),
@@ -246,7 +246,7 @@ def test_all_mistakes_are_named_at_once() -> None:
     """Whoever repairs a file at night should not have to start it five times."""
     told = refused(put("keep_daily", "keep_dayly").replace("2m}", "soon}")).message
 
-    assert all(words in told for words in ("2 errors", "keep_dayly", "clusters.prod.schedule.jitter"))
+    assert all(words in told for words in ("2 errors", "keep_dayly", "[1] clusters.prod.schedule.jitter"))
 
 
 def test_key_that_stands_twice_is_an_error() -> None:

@@ -104,8 +104,8 @@ def test_release_that_does_not_tell_its_etcd_asks_for_it(text: str, platform: st
 
 
 def test_releases_that_bring_an_etcd_are_named() -> None:
-    assert that_bring(EtcdVersion(3, 5, 26), "k3s") == "1.32.12 and newer patches, 1.33.8 to 1.33.10"
-    assert that_bring(EtcdVersion(3, 5, 26), "Talos") == "1.10.9 and newer patches"
+    assert that_bring(EtcdVersion(3, 5, 26), "k3s") == "1.32.12 and later patches, 1.33.8 to 1.33.10"
+    assert that_bring(EtcdVersion(3, 5, 26), "Talos") == "1.10.9 and later patches"
     assert that_bring(EtcdVersion(3, 5, 32), "k3s") == ""
 
 

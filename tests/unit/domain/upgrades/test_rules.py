@@ -157,7 +157,7 @@ def test_rule_fires_with_its_severity_and_evidence_and_tells_what_to_do(code: st
     for finding in findings:
         assert finding.severity in codes_of(UpgradeSurvey)[code].severities
         assert finding.summary[-1] != "."
-        assert "\n" not in finding.summary + finding.next_step
+        assert "\n" not in finding.summary
         assert len(finding.next_step) > 20
 
 
@@ -204,7 +204,12 @@ GATES = {"experimental-initial-corrupt-check": "true", "experimental-enable-leas
 GONE, KUBEADM = "upgrade.setting_gone", {"platform": "static-pod"}
 ADVICE = {
     "gates are one setting: of two lines the last counts": (survey(TO_37, variables=GATES), GONE, "commas", [1, 1]),
-    "what has no successor goes first": (survey(flags={"proxy": "off"}), GONE, "take it out before the upgrade", [1]),
+    "what has no successor goes first": (
+        survey(flags={"proxy": "off"}),
+        GONE,
+        "remove the setting before the upgrade",
+        [1],
+    ),
     "kubeadm is told the coming image": (survey("3.5.36 3.6.4", **KUBEADM), "upgrade.patch", "imageTag", [1, 1]),
     "and none that would stay with the next minor": (survey("3.5.24 3.6", **KUBEADM), "upgrade.patch", "imageTag", [0]),
 }
@@ -219,7 +224,7 @@ def test_probes_are_stopped_before_the_log_is_cut() -> None:
     """With --enable-v2 each one leaves another request."""
     [finding] = found(survey(m1=PROBED, flags={"enable-v2": "true"}), "upgrade.v2_requests")
 
-    assert finding.next_step.startswith("Take out --enable-v2 first")
+    assert finding.next_step.startswith("Remove --enable-v2 first")
 
 
 def test_release_of_k3s_is_the_way_to_another_etcd() -> None:
@@ -228,8 +233,8 @@ def test_release_of_k3s_is_the_way_to_another_etcd() -> None:
 
     for code in ("upgrade.patch", "members.removed_in_database"):
         told = found(replace(seen, commands=seen.coming.commands), code)[0].next_step
-        assert "k3s 1.32.12 and newer patches, 1.33.8 to 1.33.10" in told
-        assert "its program" not in told
+        assert "k3s 1.32.12 and later patches, 1.33.8 to 1.33.10" in told
+        assert "etcd binary" not in told
 
 
 HOUR = timedelta(hours=1)

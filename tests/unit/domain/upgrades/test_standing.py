@@ -145,7 +145,7 @@ def test_removed_members_are_never_to_be_removed_again() -> None:
     advice = advise(Progress.of(ClusterRound(running(HELD, OLD))), {"m1": (row("m9"),)})
 
     assert "m9" in advice.said
-    assert "remove none" in advice.next_step
+    assert "Do not remove these members yet" in advice.next_step
 
 
 def taken(hour: int, version: str | None = "3.5.30", labels: dict[str, str] | None = None, **how: Any) -> Snapshot:
