@@ -46,7 +46,7 @@ ARG VERSION=0.1.0
 ARG REVISION=unknown
 ARG BASE
 LABEL org.opencontainers.image.title="etcd-dr" \
-      org.opencontainers.image.description="Proven etcd snapshots on a schedule, a watch over quorum, and a way back" \
+      org.opencontainers.image.description="Scheduled and verified etcd snapshots, quorum monitoring, and disaster recovery" \
       org.opencontainers.image.licenses="Apache-2.0" \
       org.opencontainers.image.source="https://github.com/etcd-dr/etcd-dr" \
       org.opencontainers.image.documentation="https://github.com/etcd-dr/etcd-dr/blob/main/docs/install.md" \

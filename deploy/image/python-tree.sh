@@ -11,7 +11,7 @@ set -eu
 [ $# -eq 1 ] || { echo "usage: sh python-tree.sh TREE" >&2; exit 2; }
 here=$(cd "$(dirname "$0")" && pwd)
 tree=$1
-[ ! -e "$tree" ] || { echo "python-tree.sh: $tree is already there; remove it, or name another" >&2; exit 1; }
+[ ! -e "$tree" ] || { echo "python-tree.sh: $tree already exists; remove it, or specify another directory" >&2; exit 1; }
 
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
@@ -42,7 +42,7 @@ find "$site" \( -name '*.pyi' -o -name '*.pyx' -o -name '*.pxd' -o -name '*.h' -
 if command -v strip >/dev/null 2>&1; then
   find "$site" -name 'numpy*' -prune -o -name '*.so' -exec strip --strip-unneeded {} +
 else
-  echo "python-tree.sh: strip is not installed (binutils): symbols for debuggers stay, 20 MB" >&2
+  echo "python-tree.sh: strip is not installed (binutils), so 20 MB of debug symbols are kept" >&2
 fi
 # -f: pip has loaded some of it already, and what Python keeps by itself names this place and hangs on file times.
 "$tree/bin/python" -m compileall -q -f -j 0 --invalidation-mode unchecked-hash -s "$tree" "$tree/lib"

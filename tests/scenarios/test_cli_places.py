@@ -118,7 +118,7 @@ def test_list_that_is_empty_names_clusters_nearby_with_a_command_that_lists_them
     empty, _, command = done.out.splitlines()
     [_, *words] = shlex.split(command)
 
-    assert empty.startswith("no snapshots of lab in ")
+    assert empty.startswith("no snapshots found for cluster lab in ")
     assert len(cli(*words, "-o", "json").document["snapshots"]) == 1
     assert document["elsewhere"] == [{"cluster": "prod", "store": f"file://{cli.store}/v1/prod/"}]
 
