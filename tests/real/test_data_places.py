@@ -235,7 +235,7 @@ def test_disk_that_is_full_is_said_with_the_bytes_needed_and_free(etcd: Path, bu
     os.truncate(built / DB, 64 << 20)
     directory = FarShell(*mounting(f'mount -t tmpfs -o size=8m tmpfs "{etcd}"')).directory(etcd / "data")
 
-    with pytest.raises(NodeFault, match="no space") as raised:
+    with pytest.raises(NodeFault, match="not enough disk space") as raised:
         directory.put(built)
 
     assert raised.value.context["reason"] == "disk-full"
@@ -294,7 +294,7 @@ def test_files_tell_what_etcd_said_while_it_ran_and_zeros_at_their_heads_are_dam
             damage = node.look(deadline=60).data.damage
             os.pwrite(opened.fileno(), head, 0)
         assert word in damage
-        assert "cannot be read" in damage
+        assert "cannot read the directory" in damage
 
 
 FIRST_STARTS = {

@@ -52,7 +52,7 @@ def test_evidence_of_a_node_in_trouble(node: NodeOfFiles) -> None:
     assert seen.data_paths[0].mode == 0o750
     assert seen.data.set_aside == (str(node.directory / "etcd.etcd-dr-r1"),)
     assert seen.data.database_bytes == 8192
-    assert "WAL file 0000000000000000-0000000000000000.wal cannot be read" in seen.data.damage
+    assert "cannot read the WAL file 0000000000000000-0000000000000000.wal" in seen.data.damage
     assert seen.disk.free_bytes > 0
     assert (seen.disk.total_inodes or 0) >= (seen.disk.free_inodes or 0)
     assert seen.disk.filesystem

@@ -54,7 +54,7 @@ def test_two_corrupt_members_of_three_come_back_from_a_snapshot(rig: RecoveryRig
 def test_recovery_that_fails_is_taken_back_on_every_node(rig: RecoveryRig, plane: Plane) -> None:
     before = bend(rig, "fill 20; take_snapshot").ids()
     plan = expecting_another_cluster(rig.restore_plan())
-    with pytest.raises(StepFailed, match="expected beef"):
+    with pytest.raises(StepFailed, match="cluster beef was expected"):
         rig.run(plan)
 
     assert rig.abort(plan).state is RecoveryState.ABORTED

@@ -78,7 +78,7 @@ def test_config_file_in_the_data_directory_stays_there(alone: RecoveryRig) -> No
     alone.start_with_config_file("m1", config)
     failing = expecting_another_cluster(alone.restore_plan())
 
-    with pytest.raises(StepFailed, match="expected beef"):
+    with pytest.raises(StepFailed, match="cluster beef was expected"):
         alone.run(failing)
     assert alone.abort(failing).state is RecoveryState.ABORTED
     alone.cluster.wait_until_healthy()
@@ -110,7 +110,7 @@ def test_stopped_survivor_is_read_from_its_node_and_again_after_new_data_took_it
         in_the_way.parent.mkdir(exist_ok=True)
         in_the_way.touch()
 
-    with pytest.raises(StepFailed, match="in the way"):
+    with pytest.raises(StepFailed, match="other etcd data already exists"):
         rig.run(plan, on_entry=when_done("set-data-aside-m3", stand_in_the_way))
     in_the_way.unlink()
     rig.forget_state()

@@ -353,7 +353,7 @@ def test_full_database_gets_room_as_far_as_role_and_certificates_reach(
     refused = site.resume()
     assert refused.error["context"]["quota_bytes"] == 2_000_000
     assert "would raise the alarm again" in refused.err
-    assert "etcd's certificates" in refused.err
+    assert "etcd.cacert" in refused.err
     assert site("recover", "abort", "--yes").status == 0
 
     site.add_etcd()

@@ -184,9 +184,10 @@ def test_new_key_for_tokens_is_told_with_both_readings(world: KubernetesNodes, o
 def test_one_rebuilt_node_is_told_from_the_others(world: KubernetesNodes) -> None:
     tokens, authority = bend(world, "save; new_key cp2; new_authority cp2").compare()
 
-    assert tokens.summary.startswith("cp2 has another key for service accounts than the snapshot")
-    assert "cp1 and cp3 have the same" in tokens.summary
-    assert (authority.code, authority.summary[:7]) == ("authority.changed", "cp2 has")
+    assert tokens.summary.startswith("the service account key on cp2 (")
+    assert "differs from the key in the snapshot" in tokens.summary
+    assert "the key on cp1 and cp3 matches" in tokens.summary
+    assert (authority.code, authority.summary[:15]) == ("authority.changed", "the CA on cp2 (")
 
 
 def test_what_cannot_be_read_is_not_claimed(world: KubernetesNodes) -> None:
@@ -196,7 +197,7 @@ def test_what_cannot_be_read_is_not_claimed(world: KubernetesNodes) -> None:
 
     [found] = world.compare()
 
-    assert found.summary.startswith("cp3 has another key")
+    assert found.summary.startswith("the service account key on cp3 (")
 
 
 def test_encryption_key_is_missed_where_another_one_has_its_name_and_is_not_in_the_manifest(
