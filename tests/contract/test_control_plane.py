@@ -461,7 +461,7 @@ def opened(section: dict[str, Any] | None, switch: CancellationSwitch | None = N
 
 
 def test_configuration_that_describes_no_nodes_is_said() -> None:
-    with pytest.raises(ConfigError, match="the nodes that run etcd are unknown"):
+    with pytest.raises(ConfigError, match="the nodes that run etcd are not configured"):
         opened(None)
 
 

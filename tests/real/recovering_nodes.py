@@ -54,8 +54,8 @@ class Conversation(pexpect.spawn):  # type: ignore[type-arg]  # a class is no ge
 
     def confirmation(self) -> str:
         """Skip the details of the plan, and return what is to be typed to begin."""
-        self.answer("the undo of each step", "")
-        self.expect(r"to begin \(([^)]*)\): ")
+        self.answer("to show every step", "")
+        self.expect(r"the plan digest \(([^)]*)\): ")
         return str(self.match.group(1))
 
     def status_after(self, last_words: str) -> int | None:

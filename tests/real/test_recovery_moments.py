@@ -80,7 +80,7 @@ def test_last_seconds_survive_the_loss_of_all_members_and_a_mistake_is_taken_bac
     lost, restored = nodes.recover()
 
     assert lost["chosen"]["moment"]["revision"] == named["chosen"]["moment"]["revision"] == last
-    assert "everything until" in lost["chosen"]["loss"]["text"]
+    assert "All writes up to" in lost["chosen"]["loss"]["text"]
     [built] = nodes.facts_of(parse_plan_file(json.dumps(lost).encode(), subject="plan"), "fetch-snapshot")
     assert built["hash"] == then
     assert restored["report"]["verification"]["is_as_predicted"] is True
@@ -92,9 +92,9 @@ def test_last_seconds_survive_the_loss_of_all_members_and_a_mistake_is_taken_bac
     nodes.next_second()
     nodes.write_keys("mistake")
     child = nodes.spawn("recover", "run", "--at", f"{before:%Y-%m-%dT%H:%M:%SZ}")
-    child.answer("Which way", "")
-    child.answer("Do you confirm: --roll-back", "yes")
-    child.expect(r"configmaps in shop: 1 made since, gone again\s+\(mistake\)")
+    child.answer("Choose a method", "")
+    child.answer("Continue with --roll-back", "yes")
+    child.expect(r"configmaps in shop: 1 will be deleted\s+\(mistake\)")
     child.sendline(child.confirmation())
 
     assert child.status_after("prod is recovered and verified") == 0

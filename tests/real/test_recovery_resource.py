@@ -48,7 +48,7 @@ def test_person_corrects_approves_and_resumes_with_kubectl(site: KubeSite, tmp_p
     body = {"apiVersion": "etcd-dr.io/v1alpha1", "kind": "EtcdRecovery", "metadata": {"name": "night"}}
     site.admin.create(site.path("etcdrecoveries"), body | {"spec": {"cluster": "prod", "way": "magic"}})
 
-    assert bend(world, "settle").request.failure.message.startswith("spec.way: it is one of: ")
+    assert bend(world, "settle").request.failure.message.startswith("spec.way: must be one of: ")
     assert bend(world, "say way=None hold=True; settle").stands == "AwaitingApproval"
     with pytest.raises(ApiDenied):
         site.account.merge(site.path("etcdrecoveries", "night"), {"spec": {"approved": world.answer.plan.digest}})

@@ -36,7 +36,7 @@ def test_kubeadm_cluster_is_restored_with_one_command(make_site, stock_program, 
 
     assert result.status == 0, result.output
     assert len(result.prompts) <= 3
-    assert "a new pod ran on" in result.output
+    assert "a test pod ran on" in result.output
     assert site.cluster.ask("configmap", "kept")["data"] == {"word": "before"}
     site.cluster.wait_until_it_works()
 
@@ -115,7 +115,7 @@ def test_restore_does_not_start_if_it_could_not_verify_the_members(systemd_site)
     result = user.run_in_terminal(f"{restore} --roll-back")
 
     assert (result.status, result.prompts) == (69, ["addresses"]), result.output
-    assert "ssh does not forward connections" in result.output
+    assert "either directly or through ssh port forwarding" in " ".join(result.output.split())
 
 
 def test_restore_does_not_start_while_an_inaccessible_member_is_running(systemd_site):
@@ -125,7 +125,7 @@ def test_restore_does_not_start_while_an_inaccessible_member_is_running(systemd_
     result = user.run_in_terminal(f"{restore} --roll-back")
 
     assert (result.status, result.prompts) == (69, ["addresses"]), result.output
-    assert "cannot be stopped there (etcd1: " in result.output
+    assert "cannot stop etcd on nodes that are not accessible (etcd1: " in result.output
 
 
 def test_surviving_member_is_offered_before_the_snapshot(systemd_site):

@@ -75,7 +75,7 @@ def test_three_nodes_come_back_from_a_snapshot(
             bare.setenv(name, "")
         for refused in (site("recover", "plan"), site("recover", "plan", "--way", "restore")):
             assert refused.status != 0
-            assert "there is no etcdutl of etcd 3." in refused.err
+            assert "cannot find etcdutl 3." in refused.err
             assert "https://github.com/etcd-io/etcd/releases" in refused.err
             assert "--lost" not in refused.err
 
@@ -109,7 +109,7 @@ def test_etcds_certificates_beside_talos_bring_back_any_moment(talos_double: Mak
     plan = site.plan("--revision", wanted)
     done = site.run()
 
-    assert "a cluster that serves is not wiped from here" in refused.err
+    assert "does not wipe the nodes of a running Talos cluster" in refused.err
     assert plan["chosen"]["moment"]["revision"] == wanted
     assert done.status == 0, done.err
     assert site.has_the_treasure()
@@ -141,7 +141,7 @@ def test_cluster_that_serves_is_never_wiped_and_a_restore_outlasts_what_goes_wro
     site.save()
     by_wish = site("recover", "plan", "--way", "restore", "--roll-back")
     assert by_wish.status != 0
-    assert "cannot be taken back" in by_wish.err
+    assert "a wipe cannot be undone" in by_wish.err
     assert candidates(site)["nothing"]["is_recommended"]
     del site.cluster["health"]  # from here on nobody answers
 
@@ -193,8 +193,8 @@ def test_survivor_is_copied_wiped_and_rebuilt_from(talos_double: MakeDouble, tmp
     boot = survivor.boot_id
 
     declined = site("recover", "run", stdin="\ngo\nno\n")
-    assert "WIPED, which cannot be undone" in declined.err
-    assert "Nothing is deleted" not in declined.err
+    assert "This recovery WIPES nodes. A wipe cannot be undone." in declined.err
+    assert "No data directory is deleted" not in declined.err
     assert declined.status != 0
     assert survivor.boot_id == boot
 
@@ -202,7 +202,7 @@ def test_survivor_is_copied_wiped_and_rebuilt_from(talos_double: MakeDouble, tmp
     done = site.run()
     assert plan["chosen"]["way"] == "rebuild"
     assert steps_of(plan, "talos-wipe", "labels") == [["EPHEMERAL", "ETCD"]]
-    assert any("cannot be taken back" in each["effect"] for each in plan["chosen"]["effects"])
+    assert any("permanently deletes" in each["effect"] for each in plan["chosen"]["effects"])
     assert done.status == 0, done.err
     assert site.has_the_treasure()
     assert double.get(b"/newer") == b"than the snapshot"
@@ -347,7 +347,7 @@ def test_full_database_gets_room_as_far_as_role_and_certificates_reach(
 
     site.act_as(READER, ETCD_BACKUP)
     site.plan()
-    assert "EtcdDefragment needs the role os:operator" in site.run().err
+    assert "EtcdDefragment request is not authorized: it requires the role os:operator" in site.run().err
 
     site.act_as(OPERATOR, READER, ETCD_BACKUP)
     refused = site.resume()

@@ -110,7 +110,7 @@ def test_only_what_differs_is_sent_and_a_resume_goes_on_with_the_job(claim: Clai
 FAILURES = {
     "the store refuses": ("bucket.objects.clear", "returned HTTP 404 NoSuchKey"),
     "the store is not reached": ("bucket.stop", "cannot download from the store at 127.0.0.1:.*refused"),
-    "the object is cut": ("holds b\\'x\\' 1", "age envelope is broken"),
+    "the object is cut": ("holds b\\'x\\' 1", "the age data is damaged"),
     "another release": ("format=2", "the image contains etcd-dr .*, which cannot download snapshots for"),
 }
 
@@ -139,7 +139,7 @@ def test_keys_that_open_other_snapshots_are_never_passed_on(claim: Claim, tmp_pa
     (tmp_path / "sse").write_bytes(bytes(32))
     with pytest.raises(StoreError, match="SSE-C"):
         claim.bucket.open(sse="customer", sse_customer_key_file=tmp_path / "sse").presign("data", seconds=1)
-    with pytest.raises(UnsupportedFormat, match="plug-in"):
+    with pytest.raises(UnsupportedFormat, match="plugin key"):
         EnvelopeDecoder([AgeIdentity("", object())]).file_key(claim.bucket.objects["data"][0], subject="")
 
 

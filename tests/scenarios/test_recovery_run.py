@@ -99,7 +99,8 @@ def test_recovery_leaves_a_report_and_no_database_in_clear(world: RecoveryWorld)
     assert report["real_loss_revisions"] == 500
     assert report["recovery_seconds"] == outcome.report.recovery_seconds
     assert report["recovery_seconds"] > 0
-    assert all(line in page for line in ("500 revisions", *plan.afterwards))
+    advice = [line.strip() for text in plan.afterwards for line in text.splitlines()]
+    assert all(line in page for line in ("500 revisions", *advice))
     assert [path.name for path in (kept_here(world) / "work").rglob("*") if path.is_file()] == [".held"]
     assert {f"{folder}{name}" for name in ("plan.json", "report.md", "journal/000001.json")} <= set(world.store.keys)
     marker = read_marker(world.archive)
@@ -392,7 +393,7 @@ def test_two_people_cannot_recover_one_cluster(world: RecoveryWorld) -> None:
 
 
 def test_lock_whose_run_was_killed_before_it_kept_its_plan_can_be_released(world: RecoveryWorld) -> None:
-    with pytest.raises(RecoveryError, match="not known"):
+    with pytest.raises(RecoveryError, match="recovery not found"):
         world.abort()
     acquire_lock(world.archive, RecoveryLock(recovery_id="killed", by=BOB, place="/gone", since=world.clock.now()))
 

@@ -27,6 +27,7 @@ from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryState, parse_plan_file
 from etcd_dr.domain.recovery.plan import Plan, SourceChoice
+from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
 from etcd_dr.errors import (
     EtcdDrError,
     EtcdError,
@@ -41,7 +42,6 @@ from etcd_dr.workflows.recovery.cluster_steps import await_members
 from etcd_dr.workflows.recovery.journal import Recorder
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
 from etcd_dr.workflows.recovery.status import read_recovery
-from etcd_dr.workflows.recovery.talos_steps import RECREATE_CONTAINER
 from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts, Work
 from fakes.etcd import FakeCluster, FakeMember
 from fakes.etcd_admin import FakeAdminConnector
@@ -245,8 +245,11 @@ READINESS: dict[str, tuple[str, Told]] = {
     "it waits for a cluster": ("", {"nodes": 1, "seconds": 0}),
     "it serves": ("cp1.serve", late("etcd is Running")),
     "it has failed with data": ("cp1.serve; cp1.stop_etcd Failed no", late("/var/lib/etcd is not empty")),
-    "it is not settled": ("publish cp1 MACHINE_STATUS machine stage=resetting", late("the machine is resetting")),
-    "Talos would refuse the bootstrap": ("publish cp1 TIME_STATUS node synced=False", late("time is not in sync")),
+    "it is not settled": ("publish cp1 MACHINE_STATUS machine stage=resetting", late("the node is in stage resetting")),
+    "Talos would refuse the bootstrap": (
+        "publish cp1 TIME_STATUS node synced=False",
+        late("clock is not synchronized"),
+    ),
 }
 
 
@@ -279,7 +282,7 @@ BOOTSTRAPS: dict[str, tuple[str, Told]] = {
         fault("no space", service_state="Failed"),
     ),
     "its remains are wiped": (REMAINS, {"uploads": 1, "wiped_again": 1}),
-    "but not in a container": (f"{REMAINS}; cp1.mode=container", fault("leftover data", next_step=RECREATE_CONTAINER)),
+    "but not in a container": (f"{REMAINS}; cp1.mode=container", fault("leftover data", next_step=REPLACE_CONTAINER)),
     "another node has data": ("cp3.serve", fault("cannot bootstrap another node")),
     "another member serves": (
         "status cp1 member_id=7",
@@ -315,7 +318,10 @@ JOINS: dict[str, tuple[str, Told]] = {
         "publish cp2 VOLUME_STATUSES ETCD type=partition",
         STUCK | {"next_step": RESET},
     ),
-    "but not a container": ("cp2.mode=container", STUCK | {"next_step": f"a1\n{RECREATE_CONTAINER}\nThen resume"}),
+    "but not a container": (
+        "cp2.mode=container",
+        STUCK | {"next_step": f"a1\nThen {REPLACE_CONTAINER}.\nFinally, resume"},
+    ),
     "a node that gave up is told at once": ("cp2.stop_etcd Failed 'no cluster'", fault("no cluster", seconds=0)),
 }
 

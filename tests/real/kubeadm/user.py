@@ -13,10 +13,10 @@ from real.kubeadm.machines import Machine, Network
 from real.readme_room import INSTALL
 
 _PROMPTS = {
-    "addresses": r"Connect to these nodes over ssh \(",
+    "addresses": r"Connect to these nodes over SSH\? \(",
     "method": r"Choose a method \(",
-    "condition": r"Do you confirm: ",
-    "plan": r"to begin \((.+?)\): ",
+    "condition": r"Continue with .+\? \(",
+    "plan": r"the plan digest \((.+?)\): ",
 }
 
 
@@ -34,7 +34,7 @@ def answer_prompts(command, *, method=""):
     answers = {"addresses": "yes", "method": method, "condition": "yes"}
     prompts, output = [], ""
     with pexpect.spawn(command[0], command[1:], encoding="utf-8", timeout=600, dimensions=(50, 200)) as child:
-        while (index := child.expect([pexpect.EOF, r"q to stop\): ", _PROMPTS["plan"]])) != 0:
+        while (index := child.expect([pexpect.EOF, r"q to quit\): ", _PROMPTS["plan"]])) != 0:
             shown = child.before + child.after
             output += shown
             last_line = shown.splitlines()[-1]

@@ -342,9 +342,7 @@ def compare_left(left: KubernetesLeft, machines: Sequence[Machine], *, removes_a
             code="kubernetes.gone_nodes",
             summary="the snapshot contains control-plane nodes that are not among the current nodes: "
             f"{', '.join(names)}",
-            after=hint(
-                "If these machines are permanently gone, delete their Node objects:", ShellCommand(delete_nodes(names))
-            ),
+            after=hint("If these machines are permanently gone, delete their Node objects:", delete_nodes(names)),
             hinders=False,
         )
     if left.webhooks:
@@ -378,7 +376,7 @@ def closed_webhooks(webhooks: Sequence[ClosedWebhook]) -> Difference:
         after=hint(
             "If writes are rejected, set failurePolicy to Ignore until the webhooks are running again. The previous "
             "value was Fail:",
-            ShellCommand(switch_off(webhooks)),
+            switch_off(webhooks),
         ),
         hinders=False,
     )

@@ -22,6 +22,7 @@ from etcd_dr.domain.health.cluster_view import place_of
 from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.journal import Facts
+from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
 from etcd_dr.domain.text import for_count
 from etcd_dr.errors import (
@@ -38,7 +39,7 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.member_steps import PASSES, member_at
 from etcd_dr.workflows.recovery.node_steps import has_ended, look_if_ended
 from etcd_dr.workflows.recovery.source_data import old_passwords, predicted_hash, save_snapshot
-from etcd_dr.workflows.recovery.talos_steps import RECREATE_CONTAINER, look_at_node
+from etcd_dr.workflows.recovery.talos_steps import look_at_node
 from etcd_dr.workflows.recovery.work import Answer, NotYet, Work
 from etcd_dr.workflows.snapshots.claim import claim_prefix
 from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
@@ -239,7 +240,7 @@ def _stuck(member: Member, step: steps.TalosAwaitMembers, work: Work) -> NodeFau
             "Remove the member:",
             ShellCommand(talosctl(step.via, "etcd", "remove-member", member_id)),
             _emptied(node or "NODE_ADDRESS", work, like=node or step.via),
-            "Then resume the recovery. The node joins the cluster again.",
+            "Finally, resume the recovery. The node joins the cluster again.",
         ),
         context={"member": member.name, "member_id": member_id, "reason": "learner-stuck"},
     )
@@ -250,10 +251,10 @@ def _emptied(name: str, work: Work, *, like: str) -> str:
     try:
         talos = look_at_node(work, like)
     except EtcdError:
-        return hint("Wipe the etcd data on its node:", ShellCommand(wipe_etcd(name)))
+        return hint("Then wipe the member's node:", ShellCommand(wipe_etcd(name)))
     if talos.release.is_container:
-        return RECREATE_CONTAINER
-    return hint("Wipe the etcd data on its node:", ShellCommand(wipe_etcd(name, talos.wipe_labels)))
+        return f"Then {REPLACE_CONTAINER}."
+    return hint("Then wipe the member's node:", ShellCommand(wipe_etcd(name, talos.wipe_labels)))
 
 
 def _check_ids(step: steps.AwaitCluster, statuses: Mapping[str, MemberStatus]) -> None:

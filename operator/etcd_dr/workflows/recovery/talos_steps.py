@@ -43,6 +43,7 @@ from etcd_dr.domain.recovery.estimates import shortages
 from etcd_dr.domain.recovery.journal import Facts
 from etcd_dr.domain.recovery.talos import (
     IN_CONTAINER,
+    REPLACE_CONTAINER,
     SAVE_AND_REPLACE_CONTAINERS,
     restart_containers,
 )
@@ -64,7 +65,6 @@ from etcd_dr.workflows.recovery.source_data import built_directory, save_talos_f
 from etcd_dr.workflows.recovery.work import NotYet, Work
 
 PLATFORM = "talos"
-RECREATE_CONTAINER = "Recreate the node's container with the same address and machine configuration."
 _ASKED = (
     "version",
     "machine_type",
@@ -425,7 +425,7 @@ def _refuse_container(name: str, work: Work) -> None:
         raise NodeFault(
             "the node has leftover data from a failed restore, and Talos cannot wipe a node that runs in a container",
             subject=name,
-            next_step=f"{RECREATE_CONTAINER} Then resume the recovery.",
+            next_step=f"To remove the data, {REPLACE_CONTAINER}. Then resume the recovery.",
         )
 
 
