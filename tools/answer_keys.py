@@ -343,7 +343,7 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
     "upgrade check": {
         "findings": "in the order in which to fix them",
         "running": "only the minor version if the patch version cannot be determined from a file",
-        "not_looked_at": "the checks that could not run and are required for the verdict sound",
+        "not_looked_at": "the checks that could not run and are required for the verdict READY",
         "not_looked_at.member": "null if the check applies to the cluster",
         "way_back": "the pinned snapshot: `snapshot`, `taken_at`, `etcd`",
     },
