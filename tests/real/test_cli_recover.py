@@ -55,10 +55,10 @@ def lead_to_the_confirmation(child: Conversation) -> str:
         ("run --yes", "requires --plan"),
         ("run --snapshot ab12 --roll-back", "recover plan --snapshot ab12 --roll-back -o json > plan.json"),
         ("run --plan missing.json --yes", "cannot read the plan file"),
-        ("run --way start --snapshot latest", "restores no snapshot"),
+        ("run --way start --snapshot latest", "cannot be combined with a snapshot"),
         ("run --lost m1 --intact m1", "both lost and intact"),
         ("plan --lost nobody", "nobody"),
-        ("resume", "no recovery is known"),
+        ("resume", "no recoveries found"),
         ("abort 20260820T030000Z-0123456789ab --yes", "is not known"),
     ],
 )

@@ -187,7 +187,7 @@ def test_kit_check_does_not_promise_a_recovery_unless_it_checked_the_nodes(make_
 
     checked, unchecked = (nodes.cli("kit", "check", tmp_path / kit) for kit in ("with-nodes", "without-nodes"))
 
-    assert "a recovery could begin" in checked.out, checked.out
+    assert "for a recovery" in checked.out, checked.out
     assert unchecked.status == 1, unchecked.out
     assert "node access was not checked" in unchecked.out
-    assert "could begin" not in unchecked.out
+    assert "for a recovery" not in unchecked.out

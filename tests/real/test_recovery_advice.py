@@ -21,6 +21,7 @@ from etcd_dr.domain.recovery.assessment import Statement
 from etcd_dr.domain.recovery.candidate import PlanOptions, Way
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.errors import HandsNeeded, NothingPossible
+from etcd_dr.hints import hint
 from real.full_database import has_room
 from real.member_log import change_member, wait_until_ended
 from real.peers.etcd_tools import StockTools
@@ -50,9 +51,11 @@ class Disasters(RecoveryRig):
         assert self.advised_plan().way == way
 
     def is_refused(self, because: str | None = None) -> str:
-        with pytest.raises(NothingPossible, match=because) as raised:
+        with pytest.raises(NothingPossible) as raised:
             self.advised_plan()
-        return raised.value.message
+        text = hint(raised.value.message, raised.value.next_step)
+        assert because is None or because in text
+        return text
 
     def ask(self, way: str, member: str) -> None:
         self.options = PlanOptions(way=Way(way), member=member)

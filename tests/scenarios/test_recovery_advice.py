@@ -11,6 +11,7 @@ from datetime import timedelta
 from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.plan import facts_of
+from etcd_dr.hints import hint_commands
 from fakes.clock import MORNING
 from rows import bend, rows
 from scenarios.assessment_rows import Lacks, Look, Row
@@ -338,7 +339,7 @@ HIDDEN_DATA = {
         "delete_wal cp3", "held, cp3 healthy (files-gone): replace cp3", {"cp3.evidence.-1": "...WAL..."}
     ),
     "data that was moved is not given up for an older snapshot": Row(
-        "save; move_data all", ALL_IN_DOUBT, {"refusal": PUT_BACK}
+        "save; move_data all", ALL_IN_DOUBT, {"refusal.next_step": PUT_BACK}
     ),
     "moved data is given up on a word": Row("save; move_data all; ask restore", more={"chosen": "restore S1"}),
     "it holds up nothing while the others serve": Row(
@@ -348,10 +349,10 @@ HIDDEN_DATA = {
         f"member all revision=1; directory_shows all has_wal=True cluster_id={CLUSTER_ID} member_id=1 "
         f"""database_bytes=20480 set_aside='("{MOVED}",)'""",
         DISPUTE,
-        {"refusal": PUT_BACK},
+        {"refusal.next_step": PUT_BACK},
     ),
     "a recovery that was cut off is resumed and not begun anew": Row(
-        f"{SET_ASIDE}-{CUT_OFF}", ALL_IN_DOUBT, {"refusal": f"...etcd-dr recover resume {CUT_OFF}..."}
+        f"{SET_ASIDE}-{CUT_OFF}", ALL_IN_DOUBT, {"refusal.next_step": f"...etcd-dr recover resume {CUT_OFF}..."}
     ),
     "one that snapshots followed has ended": Row(
         f"{SET_ASIDE}-20200101T000000Z-0123456789ab", "lost, all wiped: restore S1"
@@ -458,11 +459,14 @@ def test_plan_outlives_a_start_on_an_empty_disk() -> None:
     assert facts_of(begun, snapshot_id="") == facts_of(wiped, snapshot_id="")
 
 
-def test_refusal_has_a_line_for_each_way_that_is_open() -> None:
+def test_refusal_has_a_command_for_each_way_that_is_open() -> None:
     refusal = Look(bend(AssessmentWorld(), "save; lose_node cp1 cp2")).refusal
 
     assert [way["way"] for way in refusal.ways if way["command"]] == ["start", "rebuild", "restore"]
-    assert len(refusal.next_step.splitlines()) == 3 + 1
+    assert hint_commands(refusal.next_step) == [
+        "etcd-dr recover assess --cluster prod",
+        *(way["command"] for way in refusal.ways if way["command"]),
+    ]
 
 
 def test_word_that_also_names_the_way_is_said_once() -> None:

@@ -73,7 +73,7 @@ def test_starting_an_emptied_cluster_is_listed_last_with_an_unknown_loss(revisio
 
     assert (restore.way, start.way) == (Way.RESTORE, Way.START)
     assert start.loss.revisions is None
-    assert not any("from before" in reason for reason in restore.reasons)
+    assert not any("from before" in reason or "is newer than" in reason for reason in restore.reasons)
 
 
 def test_repair_of_an_emptied_cluster_does_not_claim_to_lose_nothing() -> None:
@@ -134,7 +134,7 @@ def test_single_voter_is_not_plural(is_running: bool) -> None:
     if not is_running:
         world.stop("cp1")
 
-    assert "voters" not in world.assess().assessment.reason
+    assert "voting members" not in world.assess().assessment.reason
 
 
 @pytest.mark.parametrize(

@@ -163,8 +163,8 @@ def test_damaged_log_is_used_up_to_the_damage_and_said_so(world: RecordedDisaste
     restore = world.restore()
 
     assert (restore.moment and restore.moment.revision) == world.last - 1
-    assert any("can be read until" in reason for reason in restore.reasons)
-    assert "at least 1 revision;" in restore.loss.text
+    assert any("is readable only up to" in reason for reason in restore.reasons)
+    assert "at least 1 revision" in restore.loss.text
 
 
 def test_log_that_no_key_opens_leaves_the_snapshot_alone_and_says_so(world: RecordedDisaster) -> None:
@@ -249,8 +249,8 @@ def test_moment_behind_the_log_takes_the_last_one_before_it_and_a_time_to_come_i
     restore = world.restore(world.back_to(45))
 
     assert (restore.moment and restore.moment.revision) == world.last
-    assert any("is taken, 5" in reason for reason in restore.reasons)
-    with pytest.raises(UsageError, match="still to come"):
+    assert any(re.search(r"Using \S+, which is 5", reason) for reason in restore.reasons)
+    with pytest.raises(UsageError, match="in the future"):
         world.restore(world.back_to(3600))
 
 
@@ -329,5 +329,5 @@ def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: Recor
 
     assert asked[-1].roll_back
     assert asked[-1].selector == AtTime(world.began + 20 * SECOND)
-    assert "is not a time" in shown.getvalue()
+    assert "'never': invalid time format" in shown.getvalue()
     assert "The restore undoes these later changes" in shown.getvalue()

@@ -107,7 +107,7 @@ START = {
     "it costs no new cluster where others can be started": Row(
         "add_elsewhere cp4; stop cp3",
         "may-return, <cp4> never-started, cp3 down: start cp3",
-        {"start.manual_steps.0": "...--lost <cp4>...", "start.manual_steps": Lacks("new cluster")},
+        {"start.manual_steps.0": "...--lost <cp4>...", "start.manual_steps": Lacks("rebuilds")},
     ),
     "once it is given up the others are started": Row(
         "add_elsewhere cp4; stop cp3; say lost <cp4>", "may-return, <cp4> said-lost, cp3 down: start cp3"
@@ -349,7 +349,7 @@ REBUILD = {
             "compact-history.why": "...NOSPACE...",
             "defragment-member.member": ALL,
             "defragment-member.why": "...NOSPACE" * 3 + "...",
-            "rebuild.effects.0.effect": Lacks("set aside"),
+            "rebuild.effects.0.effect": Lacks("aside"),
             "rebuild.effects.2.effect": "...move the old data aside...",
         },
     ),
@@ -613,7 +613,7 @@ def test_each_machine_that_is_left_out_is_named_once() -> None:
 def test_nodes_that_are_not_configured_are_asked_for_with_the_line_to_write() -> None:
     restore = look_at("nodes; save; silence all; say lost cp1 cp2 cp3").at("restore")
 
-    section = restore.manual_steps[0].partition("control_plane: ")[2].partition(" (")[0]
+    section = restore.manual_steps[0].partition("control_plane: ")[2].partition("`")[0]
 
     assert "nodes that run etcd are not configured" in restore.obstacle
     assert [node["name"] for node in yaml.safe_load(section)["nodes"]] == ["cp1", "cp2", "cp3"]

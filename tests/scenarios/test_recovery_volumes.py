@@ -245,9 +245,13 @@ UNFIT = {
     "empty": ("lose 1; volume pv-1 is_unused=True", "pv-1", "has no data"),
     "damaged": ("lose 1; volume pv-1 has_wal=False", "pv-1", "is damaged"),
     "of another cluster": ("lose 1; volume pv-1 cluster_id=0xDD", "pv-1", "from etcd cluster dd"),
-    "of a member that was replaced": ("lose 1; volume pv-1 member_id=0xEE", "pv-1", "member ee, which was removed"),
+    "of a member that was replaced": (
+        "lose 1; volume pv-1 member_id=0xEE",
+        "pv-1",
+        "member ee, which has since been removed",
+    ),
     "of an earlier installation": ("lose 1; volume pv-1 revision=7000", "pv-1", "the running cluster is only at"),
-    "behind the store": ("save revision=5000; lose 0 1 2", "pv-0 pv-1 pv-2", "the store has 5000"),
+    "behind the store": ("save revision=5000; lose 0 1 2", "pv-0 pv-1 pv-2", "the store has revision 5000"),
 }
 
 

@@ -22,18 +22,27 @@ from etcd_dr.cli.recovery.pages import (
     merged,
     outcome_page,
     past_page,
+    present_lines,
     status_document,
+    status_page,
+    with_options,
 )
 from etcd_dr.cli.recovery.run import said_again
+from etcd_dr.cli.recovery.wizard import Questions
 from etcd_dr.commands import PlanChoice
 from etcd_dr.domain.recovery.assessment import Present, QuorumStatus, Setback
 from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
+from etcd_dr.domain.recovery.status import RecoveryStatus
+from etcd_dr.domain.recovery.steps import ByHand
 from etcd_dr.errors import PlanStale
+from etcd_dr.paste import Paste
 from etcd_dr.wiring.session import parse_plan_choice
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, past_recovery
 from etcd_dr.workflows.recovery.status import read_recovery
+from rows import bend
+from scenarios.assessment_world import AssessmentWorld
 from scenarios.documented_json import examples
 from scenarios.recovery_world import RecoveryWorld
 
@@ -195,3 +204,63 @@ def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
     assert said_again(parse_plan_choice(PlanChoice()), rebuilds) == ""
     for choice in (PlanChoice(roll_back=True), PlanChoice(roll_back=True, snapshot="latest-verified")):
         assert said_again(parse_plan_choice(choice), restores) == f" --snapshot {restores.target} --roll-back"
+
+
+@pytest.mark.parametrize(
+    ("setup", "headline"),
+    [
+        ("save", "the cluster has quorum"),
+        ("wipe cp3", "the cluster has quorum, but cp3 needs attention"),
+        ("save revision=5000", "DATA LOSS: the cluster is running without its earlier data"),
+        (
+            "save revision=5000; stop all",
+            "DATA LOSS: quorum is lost, and the members would restart without the cluster's earlier data",
+        ),
+        ("stop cp2; data cp2 revision=5000", "POSSIBLE DATA LOSS: the running cluster may be missing the data on cp2"),
+        ("wipe cp1 cp2", "quorum is permanently lost"),
+    ],
+)
+def test_assessment_starts_with_the_most_important_fact(setup: str, headline: str) -> None:
+    assessment = bend(AssessmentWorld(), setup).assess().assessment
+
+    assert shown(assessment_page(assessment)).splitlines()[0] == f"prod: {headline}"
+
+
+@pytest.mark.parametrize("setup", ["save revision=5000", "stop cp2; data cp2 revision=5000"])
+def test_current_status_starts_with_missing_data(setup: str) -> None:
+    present = Present.of(bend(AssessmentWorld(), setup).assess().assessment)
+
+    assert "DATA LOSS" in shown(present_lines("prod", present)).splitlines()[0]
+
+
+def test_commands_in_the_assessment_get_the_options_of_the_run() -> None:
+    assessment = bend(AssessmentWorld(), "lose_node cp1 cp2").assess().assessment
+
+    page = shown(with_options(assessment_page(assessment), Paste({"config": "dr.yaml"}).completed))
+
+    assert "etcd-dr doctor --config dr.yaml\n" in page
+
+
+def test_texts_without_a_name_are_not_merged() -> None:
+    steps = ["Stop k3s:\n  systemctl stop k3s", "Start k3s:\n  systemctl start k3s"]
+
+    assert [*merged(steps)] == steps
+
+
+def test_manual_step_of_an_earlier_release_keeps_its_command_on_one_line(world: RecoveryWorld) -> None:
+    instruction = "start etcd: systemctl start --no-block etcd || systemctl restart --no-block kubelet"
+    step = ByHand(id="01-by-hand-cp1", phase=0, node="cp1", title="by hand on cp1: start etcd", instruction=instruction)
+    plan = world.plan.model_copy(update={"steps": (step,)})
+    started = JournalEntry(
+        recovery_id=plan.recovery_id, number=1, at=plan.made_at, kind=EntryKind.INTENT, step=step.id, detail=step.title
+    )
+    prompt = io.StringIO()
+    questions = Questions(
+        io.StringIO("done\n"), Screen(prompt, columns=40), subject="prod", cancellation=world.cancellation
+    )
+
+    assert questions.has_done(step)
+    assert instruction in prompt.getvalue()
+    assert "Waiting for a manual step on cp1" in shown(
+        status_page(RecoveryStatus.of(plan, [started]), now=plan.made_at)
+    )

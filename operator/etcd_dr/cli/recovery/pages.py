@@ -587,7 +587,10 @@ def present_lines(cluster: str, present: Present | None) -> Page:
         yield f"current status of {cluster}: not checked, because no members or nodes are configured"
         return
     words, style = STANDING_WORDS[present.quorum]
-    yield f"current status of {cluster}: {present.data_warning or words}", style if present.is_well else "bad"
+    yield (
+        f"current status of {cluster}: {present.data_warning or words}",
+        style if present.is_well and not present.data_warning else "bad",
+    )
     yield present.reason
     if present.next_step:
         action = "Start an interactive recovery:" if present.is_down else "Assess the cluster:"

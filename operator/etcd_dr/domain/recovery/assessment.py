@@ -634,7 +634,7 @@ class Present:
         seen_at, quorum, reason = assessment.assessed_at, assessment.quorum, assessment.reason
         problem = assessment.setback.finding if assessment.setback else problem_summary(assessment.dispute)
         if quorum is QuorumStatus.HELD and not problem:
-            return cls(seen_at, quorum, reason)
+            return cls(seen_at, quorum, reason, data_warning=assessment.data_warning)
         if quorum is QuorumStatus.CANNOT_TELL:
             return cls(seen_at, quorum, reason, "etcd-dr recover assess")
         return cls(seen_at, quorum, combine_problems([problem, reason]), "etcd-dr recover run", assessment.data_warning)

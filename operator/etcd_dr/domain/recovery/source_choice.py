@@ -372,7 +372,7 @@ def _choose_snapshot(
         )
         return SnapshotChoice(None, (), Terms(obstacle))
     unreadable = [f"skipped {entry.name}: {entry.reason}" for entry in catalogue.unreadable]
-    lost = [f"snapshot {each} has disappeared from the store" for each in sorted(catalogue.lost_ids, reverse=True)]
+    lost = [f"snapshot {each} is missing" for each in sorted(catalogue.lost_ids, reverse=True)]
     why = combine_problems(_name_first([*skipped, *unreadable, *lost]))
     return SnapshotChoice(
         None, (), Terms(f"the store has no verified snapshot of this cluster{f': {why}' if why else ''}")

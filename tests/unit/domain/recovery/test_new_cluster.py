@@ -54,12 +54,16 @@ def planned(
     return steps
 
 
-@pytest.mark.parametrize(("revision", "told"), [(51, "by 2000000"), (None, "to 2000000, and by 1000000 at least")])
+@pytest.mark.parametrize(
+    ("revision", "told"),
+    [(51, "The revision is bumped by 2000000"), (None, "bumps the revision to 2000000, or by at least 1000000")],
+)
 def test_plan_says_how_far_revisions_move_up(revision: int | None, told: str) -> None:
     """Talos tells no revision of a survivor: then the plan has the one to reach, which is no distance."""
     steps = planned(build_members, SourceChoice(kind="survivor", name="m", revision=revision))
 
-    assert steps[0].why == f"with the official etcdutl, for a new cluster; its revision moves up {told}"
+    assert steps[0].why.startswith("the official etcdutl creates the data for a new cluster")
+    assert steps[0].why.endswith(told)
 
 
 @pytest.mark.parametrize(

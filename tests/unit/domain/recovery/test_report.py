@@ -18,6 +18,7 @@ from etcd_dr.domain.recovery.steps import (
     TalosCopyData,
     VerifyCluster,
 )
+from etcd_dr.hints import ShellCommand, hint
 from scenarios.recovery_world import made_plan
 
 _NOON = datetime(2026, 8, 20, 12, 0, tzinfo=UTC)
@@ -154,3 +155,11 @@ def test_safety_snapshot_that_was_skipped_is_not_reported() -> None:
 
     assert report.safety_snapshot == {}
     assert "snapshot fetch" not in report_markdown(report)
+
+
+def test_commands_of_a_manual_step_are_a_code_block() -> None:
+    step = hint("Restart the kubelet:", ShellCommand("systemctl restart kubelet"), "Then check the pods.")
+    report = compose_report(PLAN.model_copy(update={"afterwards": (step,)}), [])
+
+    expected = "- Restart the kubelet:\n  ```sh\n  systemctl restart kubelet\n  ```\n  Then check the pods.\n"
+    assert expected in report_markdown(report)

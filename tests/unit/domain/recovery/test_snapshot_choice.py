@@ -62,7 +62,7 @@ def test_newer_snapshot_that_vanished_is_named_before_an_older_one_is_restored()
 
     assert choice.snapshot == older
     assert f"{newer.id} is missing" in choice.reasons[0]
-    assert f"{newer.id} vanished" in none.terms.obstacle
+    assert f"{newer.id} is missing" in none.terms.obstacle
 
 
 def test_signed_snapshots_are_not_restored_in_silence_where_no_signer_is_named() -> None:

@@ -142,7 +142,7 @@ OBSTACLES: dict[str, tuple[Assessment, Way, tuple[str, ...]]] = {
     "but for images": (
         seen(down(1, free=LITTLE, size=(2 << 30) + (64 << 20)), node(2, free=LITTLE)),
         Way.REBUILD,
-        ("10.0.0.1 has 67 MB", "10.0.0.2 has 1.0 MB"),
+        ("10.0.0.1 (67 MB free", "10.0.0.2 (1.0 MB free"),
     ),
     "/var takes the upload only": (seen(node(1, free=LITTLE, etcd_free=1 << 30)), Way.RESTORE, ()),
     "etcd's own partition the rest": (
@@ -155,7 +155,7 @@ OBSTACLES: dict[str, tuple[Assessment, Way, tuple[str, ...]]] = {
     "on 1.10.4": (seen(node(1, tag="v1.10.4", advertised=2)), Way.RESTORE, ("talos#11257",)),
     "on 1.10.5": (seen(node(1, tag="v1.10.5", advertised=2)), Way.RESTORE, ()),
     "CORRUPT must not go with another": (serving(alarms=("CORRUPT", "NOSPACE")), Way.REPAIR, ("all alarms at once",)),
-    "there is no alarm": (serving(), Way.REPAIR, ("no alarm",)),
+    "there is no alarm": (serving(), Way.REPAIR, ("no active alarm",)),
     "empty containers are restored": (seen(node(1, **BOX), node(2, **BOX)), Way.RESTORE, ()),
     "and replaced": (serving(*WHOLE, node(3, **BOX)), Way.REPLACE, ()),
 }
