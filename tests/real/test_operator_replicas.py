@@ -229,7 +229,7 @@ def ask_for_a_snapshot(rig: Rig, operator: OperatorUnderTest) -> str:
     operator.wait_for(lambda: reasons() == ["Completed", "Started"], "events")
     site.kubectl("wait", "--for=jsonpath={.status.phase}=Completed", "esnap/before-upgrade")
     site.kubectl("wait", "--for=condition=Proven", "esnap/before-upgrade")
-    assert "carried out by" in site.kubectl("describe", "esnap", "before-upgrade")
+    assert "accepted by" in site.kubectl("describe", "esnap", "before-upgrade")
     return status["snapshotID"]
 
 

@@ -169,8 +169,8 @@ def test_a_screen_reader_finds_its_way(browser: Chromium, client: PageClient) ->
     headings = [name for role, name in roles if role == "heading"]
     assert headings[0].startswith("prod")
     assert "Recoverable now: yes" in headings[0]
-    first = ["Findings", "Members", "Vanished objects", "Restore points"]
-    assert headings[1:] == [*first, "What fills etcd", "Drills", "Schedule and store"]
+    first = ["Findings", "Members", "Deleted objects", "Restore points"]
+    assert headings[1:] == [*first, "Database usage", "Drills", "Schedule and store"]
     assert [name for role, name in roles if role in ("link", "button", "img", "image") and not name.strip()] == []
 
 
@@ -187,7 +187,7 @@ def test_the_keyboard_reaches_what_can_be_followed(browser: Chromium, client: Pa
     renewed(tab)
     tab.wait_for("document.querySelector('#to-prod').closest('tr').classList.contains('unknown')")
 
-    assert first == "Skip to the verdict"
+    assert first == "Skip to main content"
     assert reached == "to-edge-berlin"
     assert tab.value("document.activeElement.id") == reached
     tab.press("Enter")
@@ -211,7 +211,7 @@ def test_a_person_signs_in_and_out(browser: Chromium, tmp_path: Path) -> None:
     token_file.write_text(TOKEN)
     with served(token_file=token_file) as client:
         tab = browser.open(address(client, "/clusters/prod"))
-        assert tab.value("document.querySelector('h1').textContent") == "Who is there?"
+        assert tab.value("document.querySelector('h1').textContent") == "Sign in to etcd-dr"
 
         tab.value(f"document.getElementById('token').value = {TOKEN!r}; document.forms[0].submit()")
         tab.wait_for("document.getElementById('clusters') !== null")

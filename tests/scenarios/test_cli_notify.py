@@ -31,7 +31,7 @@ def test_message_arrives_everywhere_or_where_it_is_said_and_a_refusal_is_the_sta
         done, refused, named, unknown = (notify(tmp_path, both, *words.split()) for words in asked)
 
     assert [each.status for each in (done, refused, named, unknown)] == [0, NotificationRefused.exit_status, 0, 64]
-    assert ["nothing is wrong" in posted.body["text"] for posted in chat.posted] == [True] * 2
+    assert ["no action is required" in posted.body["text"] for posted in chat.posted] == [True] * 2
     assert [posted.body["status"] for posted in program.posted] == ["test"] * 3
     assert [row["is_delivered"] for row in refused.document["receivers"]] == [False, True]
     assert list(differences(examples()["notify test"], refused.document)) == []

@@ -178,7 +178,7 @@ def test_survival_mode_begins_when_no_lease_can_be_had_and_what_can_wait_waits(w
         assert each.leadership.mode is LeadershipMode.SURVIVAL
         assert scrape(each.scope, ["survival_mode"]) == {"survival_mode": 1}
         assert each.looks
-        assert "no answer" in each.leadership.silence
+        assert "timed out" in each.leadership.silence
     assert world.catalogue.snapshots == (saved,)
 
 

@@ -305,4 +305,4 @@ def test_drill_says_what_it_found(world: RequestWorld, orders: str, drilled: lis
     assert (status.phase, status.answer.result) == (RequestPhase.COMPLETED, "passed")
     assert (world.drilled, len(stored), status.answer.snapshot_id) == (drilled, snapshots, str(stored[-1].id))
     assert status.answer.rto_seconds is not None or drilled == [ProofOrigin.SCRATCH]
-    assert any("not recorded" in each.message for each in status.conditions) is not bool(drilled)
+    assert any("could not be saved in the store" in each.message for each in status.conditions) is not bool(drilled)

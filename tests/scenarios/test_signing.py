@@ -74,10 +74,10 @@ def test_key_pair_is_written_beside_what_to_paste_and_never_over_another(cli: Co
 
 
 MISSING = {
-    "": "whoever can write to the store can put a snapshot there",
-    "signing_key: ours": "trust.signers names nobody",
-    "signers_files: [ours.pub]": "what is saved on schedule is not signed",
-    "signers_files: [theirs.pub], signing_key: ours": "signed by a key that trust.signers does not name",
+    "": "anyone with write access to the store can add a snapshot",
+    "signing_key: ours": "trust.signers is empty",
+    "signers_files: [ours.pub]": "scheduled snapshots are not signed",
+    "signers_files: [theirs.pub], signing_key: ours": "the signing key is not listed in trust.signers",
     "signers_files: [ours.pub, theirs.pub], signing_key: ours": "",
     "signers_files: [ours.pub], signing_key: elsewhere": "",
 }
@@ -178,7 +178,7 @@ def test_signing_all_goes_on_after_a_damaged_one_and_counts_both(cli: CommandLin
     assert [each["id"][:16] for each in after["snapshots"]] == [IDS[2], IDS[0]]
     assert {each["signature"]["signer"] for each in after["snapshots"]} == {"owner"}
     chosen = cli("snapshot", "fetch", "--to", cli.directory / "plain.db", "-o", "json")
-    assert (chosen.document["snapshot"]["id"][:16], "passed over" in chosen.err) == (IDS[2], True)
+    assert (chosen.document["snapshot"]["id"][:16], "skipped" in chosen.err) == (IDS[2], True)
 
 
 def test_what_an_older_release_removed_is_no_loss_once_all_is_signed(cli: CommandLine, owner: Person) -> None:
@@ -250,9 +250,9 @@ def test_rotated_key_is_named_where_it_is_not_at_hand_and_never_called_lost_othe
 
     for command in ("snapshot list", f"snapshot show {IDS[0]}", "readiness"):
         alone = cli(*command.split(), "--identity", new).out
-        assert f"need the key of {of_old}, which is not at hand" in alone.replace("needs", "need")
-        assert "not at hand" not in cli(*command.split(), "--identity", new, "--identity", old).out
-    assert "not that of the newest one" in cli("snapshot", "list").out
+        assert f"the private key for {of_old}, which is not available" in alone
+        assert "not available" not in cli(*command.split(), "--identity", new, "--identity", old).out
+    assert "the key of the newest snapshot" in cli("snapshot", "list").out
     assert of_old not in cli("snapshot", "show").out
     for command in ("snapshot list", "snapshot show"):
         document = cli(*command.split(), "--identity", old, "-o", "json").document

@@ -9,7 +9,6 @@ import shlex
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache
-from itertools import pairwise
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
@@ -29,7 +28,6 @@ from etcd_dr.domain.health.findings.evaluation import codes_of
 from etcd_dr.domain.records import mistakes
 from etcd_dr.errors import UsageError
 from etcd_dr.grammar import Group
-from etcd_dr.paste import split_commands
 from rows import rows
 from scenarios.command_line import Stream
 from scenarios.documented_json import examples
@@ -127,6 +125,8 @@ SOURCES = sorted(PACKAGE.rglob("*.py"))
 TELLERS = [*PAGES, RULES, *SOURCES]
 
 CALL = re.compile(r"(?:(?P<sure>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE)
+COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(PROGRAM.subcommands)})\b")
+NO_COMMAND_LINES = {"etcd-dr request"}
 READ = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
 OPTION = re.compile(r"--[a-z][a-z-]*")
 METRIC = re.compile(r"\betcd_dr_[a-z_]+[a-z]\b")
@@ -213,14 +213,30 @@ def test_every_command_to_paste_is_taken_by_the_parser() -> None:
     """With all that it asks for: who pastes it at 3 a.m. must not read that an option is missing."""
     assert refusal_of("etcd-dr upgrade check") == "Missing option '--to'."
     found = {
-        (path.name, command): refusal_of(command)
+        (path.name, text): refusal_of(text)
         for path in SOURCES
         if "etcd-dr " in path.read_text()
         for text in texts_of(path)
-        for before, (command, is_command) in pairwise([("", False), *split_commands(text)])
-        if is_command and before[0].rstrip()[-1:] in ("", *":(;`")
+        if COMMAND_LINE.match(text) and text not in NO_COMMAND_LINES
     }
+    assert len(found) > 100
     assert {place: refusal for place, refusal in found.items() if refusal} == {}
+
+
+def test_commands_are_not_embedded_in_sentences() -> None:
+    """Only a `ShellCommand` gets the options of the run and a separate line. A mere mention belongs in backticks."""
+    embedded = re.compile(rf"[:;(] ?{COMMAND_LINE.pattern}")
+    assert embedded.search("Check the cluster: etcd-dr health")
+
+    found = [
+        (path.name, text)
+        for path in SOURCES
+        if "etcd-dr " in path.read_text()
+        for text in texts_of(path)
+        if embedded.search(re.sub("`[^`]*`", "", text))
+    ]
+
+    assert found == []
 
 
 def test_every_command_that_is_named_exists_with_its_options() -> None:

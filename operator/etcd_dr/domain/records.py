@@ -202,7 +202,7 @@ class Digest(StoredRecord):
         """Return the digest that `text` names. Raises ValueError for another algorithm or a malformed value."""
         algorithm, separator, digits = text.partition(":")
         if not separator or algorithm != "sha256" or not _HEX_SHA256.fullmatch(digits):
-            raise ValueError(f"invalid SHA-256 digest: {text[:80]!r}")
+            raise ValueError(f"is not a valid SHA-256 digest: {text[:80]!r}")
         return cls(hex=digits)
 
     @classmethod

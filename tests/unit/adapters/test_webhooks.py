@@ -98,9 +98,9 @@ def test_port_that_refuses_and_one_that_says_nothing_are_trouble() -> None:
         port.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{port.getsockname()[1]}/s3cr3t"
 
-        assert failure_of(webhook(url=url), NotificationFailed).message == "it cannot be reached, 4 times"
+        assert failure_of(webhook(url=url), NotificationFailed).message == "cannot connect to the receiver (4 attempts)"
         port.listen()
-        assert "in time" in failure_of(webhook(url=url, timeout="200ms", attempts=1), NotificationFailed).message
+        assert "timed out" in failure_of(webhook(url=url, timeout="200ms", attempts=1), NotificationFailed).message
 
 
 def test_refusal_quotes_the_answer_without_the_address_and_no_redirect_is_followed(receiver: WebhookReceiver) -> None:
@@ -206,7 +206,7 @@ def test_outage_of_all_members_fits_into_a_message_of_discord() -> None:
     assert conditions[0].endswith("quorum.lost: quorum is lost")
     assert all("control-plane" in line for line in conditions[2:12:2]), "the worst come first"
     assert all(line.endswith("|runbook>") for line in conditions[1::2]), "a condition is whole or not there"
-    assert last == f"… and {15 - len(conditions) // 2} more: `etcd-dr health`"
+    assert last == f"… and {15 - len(conditions) // 2} more. Run `etcd-dr health` to see all of them."
     assert re.findall("code.11|more: ", slack_body(many(12, "short"))["text"]) == ["code.11"], "what fits is said whole"
 
 
@@ -219,12 +219,15 @@ def test_message_fits_whatever_is_said(word: str) -> None:
     lines, _ = card_of(told := many(60, word * 2500))
 
     shown = sum(line.startswith("code.") for line in lines)
-    assert (shown > 2, lines[-1]) == (True, f"… and {60 - shown} more: etcd-dr health")
+    assert (shown > 2, lines[-1]) == (True, f"… and {60 - shown} more. Run `etcd-dr health` to see all of them.")
     assert webhook_receiver.teams(teams_body(told)).status == 202
 
 
 def test_what_is_over_and_what_is_a_test_are_told_so() -> None:
-    over, nothing = message(LOST, change=ConditionChange.RESOLVED), "etcd-dr: this is a test message, nothing is wrong"
+    over, nothing = (
+        message(LOST, change=ConditionChange.RESOLVED),
+        "etcd-dr: this is a test notification, no action is required",
+    )
 
     assert slack_body(over)["text"].startswith("*RESOLVED prod: quorum is lost*")
     assert (generic_body(over)["status"], generic_body(over)["severity"]) == ("resolved", "ok")

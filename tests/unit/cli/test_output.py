@@ -29,6 +29,7 @@ from etcd_dr.cli.output import (
     document_text,
     draw,
     facts,
+    hint_block,
     long_document_text,
     long_table,
     progress_on,
@@ -53,6 +54,7 @@ from etcd_dr.errors import (
     MemberTimeout,
     StoreDenied,
 )
+from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import FakeClock
 from rows import rows
 from scenarios.command_line import Stream
@@ -157,18 +159,17 @@ def test_every_judgement_has_its_colour(words: Iterable[str]) -> None:
 
 ID, DETAIL = "20260820T030000Z-9f2c41d07b6a", "126081 bytes read back with the digest"
 FOLDED = f"{DETAIL.removesuffix(' digest')}\n        digest"
-COMMANDS = [
-    "see all: etcd-dr snapshot list --store s3://bucket/prefix",
-    "  next: Compare the clocks: timedatectl --all",
-    "next (store): See who may read it: ls -l /var/lib/store",
-]
+COMMAND = "etcd-dr snapshot list --store s3://bucket/prefix"
 RECORDS = table(("ID", "AGE", ""), [(ID, "4h", ""), (ID, "3h", "pinned")])
 DRAWINGS = {
     "records instead of columns": (RECORDS, f"ID   {ID}\nAGE  4h\n\nID   {ID}\nAGE  3h\n     pinned"),
     "cells are folded": (table(("PROOF", "DETAIL"), [("stored", DETAIL)]), f"PROOF   DETAIL\nstored  {FOLDED}"),
     "values are folded": (facts([("detail", DETAIL), ("id", "x")]), f"detail  {FOLDED}\nid      x"),
     "lines are folded": ([f"{DETAIL} again"], f"{DETAIL}\nagain"),
-    "commands are not, so that they can be pasted": (COMMANDS, "\n".join(COMMANDS)),
+    "commands are not, so that they can be pasted": (
+        hint_block(hint("Run:", ShellCommand(COMMAND))),
+        f"next: Run:\n        {COMMAND}",
+    ),
     "wide letters take two columns": (table(("A", "B"), [("ö 日本", 1), ("b", 2)]), "A       B\nö 日本  1\nb       2"),
 }
 
@@ -281,7 +282,7 @@ def test_what_nobody_expected_is_called_a_bug() -> None:
     status, text = told(bug(ValueError("first line\nsecond line")))
 
     assert status == 70
-    assert text.startswith("error: this is a bug in etcd-dr")
+    assert text.startswith("error: unexpected error (this is probably a bug in etcd-dr)")
     assert "ValueError: first line\\nsecond line" in text
     assert "--log-level debug" in text
 

@@ -12,6 +12,7 @@ from etcd_dr import boltdb
 from etcd_dr.domain.left_behind import KeptNode, KubernetesLeft, address_of, switch_off
 from etcd_dr.domain.nodes.surroundings import Machine, compare_left
 from etcd_dr.domain.objects.inventory import WORDS, find_left
+from etcd_dr.hints import hint_commands
 from fakes.etcd_database import EtcdDatabase
 from fakes.stored_objects import key_of, stored
 
@@ -128,4 +129,4 @@ def test_node_is_called_gone_only_where_that_is_sure(machines: list[Machine], go
     found = [*compare_left(NODES, machines, removes_addresses=True)]
 
     assert [each.code for each in found] == ["kubernetes.gone_nodes"] * bool(gone)
-    assert all(f" --kubeconfig FILE delete node {gone} (" in each.after for each in found)
+    assert all(hint_commands(each.after) == [f"kubectl --kubeconfig FILE delete node {gone}"] for each in found)

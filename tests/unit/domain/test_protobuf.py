@@ -83,7 +83,7 @@ def test_what_is_not_changed_keeps_its_bytes() -> None:
 
 
 def test_a_number_on_the_way_is_no_message() -> None:
-    with pytest.raises(Malformed, match="no message"):
+    with pytest.raises(Malformed, match="not a message"):
         rewritten(encoded_field(1, 5), [1, 2], lambda _: None)
 
 

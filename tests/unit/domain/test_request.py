@@ -49,7 +49,7 @@ def test_a_refusal_names_the_clusters_that_there_are() -> None:
     decision = decide(replace(LEFT, cluster="prdo"), now=MORNING, clusters={"prod", "edge"}, me="me", held=(), ttl=HOUR)
 
     assert decision.reason == "UnknownCluster"
-    assert decision.message == "this operator protects: edge, prod"
+    assert decision.message == "unknown cluster; this operator manages: edge, prod"
 
 
 def test_only_what_is_finished_has_a_time_to_go() -> None:

@@ -50,15 +50,15 @@ def test_what_was_written_is_read_without_pydantic() -> None:
 @pytest.mark.parametrize(
     ("place", "value", "words"),
     [
-        ("database.revision", "many", "database.revision must be a whole number"),
+        ("database.revision", "many", "database.revision must be an integer"),
         ("database.revision", ..., "database.revision is missing"),
         ("database", [], "database must be a mapping"),
-        ("taken_at", "2026-08-20T03:00:00", "taken_at needs a time zone, such as Z"),
+        ("taken_at", "2026-08-20T03:00:00", "taken_at must include a time zone, such as Z"),
         ("taken_at", "0001-01-01T00:00:00Z", "taken_at cannot be of the year 1"),
         ("finished_at", "9999-12-31T23:59:59Z", "finished_at cannot be of the year 9999"),
         ("taken_by", 5, "taken_by must be text"),
         ("commit", "perhaps", "commit must be 'conditional' or 'unconditional'"),
-        ("stored_digest", "md5:00", "stored_digest not a sha256 digest: 'md5:00'"),
+        ("stored_digest", "md5:00", "stored_digest is not a valid SHA-256 digest: 'md5:00'"),
         ("id", "../../etc", "id is not a snapshot id: '../../etc'"),
         ("key_files", [{"name": "a", "tried": -1, "opened": 0}], "key_files.0.tried must be at least 0"),
     ],
@@ -68,7 +68,7 @@ def test_damaged_record_is_refused_with_its_place(place: str, value: Any, words:
     with pytest.raises(ManifestInvalid) as raised:
         parse_record(Manifest, changed(place, value), subject="s3://backups/manifest.json")
 
-    assert raised.value.message == f"does not parse: {words}"
+    assert raised.value.message == f"cannot parse the record: {words}"
 
 
 @pytest.mark.parametrize(

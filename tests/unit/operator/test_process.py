@@ -136,7 +136,7 @@ def test_error_at_a_stop_leaves_no_job_running_and_is_no_clean_end(
 def test_port_has_metrics_and_probes_with_their_reasons_and_nothing_else() -> None:
     registry = CollectorRegistry()
     Gauge("etcd_dr_example", "An example", registry=registry).set(3)
-    well, unready = HealthAnswer(True, ("scheduler: running",)), HealthAnswer(False, ("prod: not looked at yet",))
+    well, unready = HealthAnswer(True, ("scheduler: running",)), HealthAnswer(False, ("prod: not checked yet",))
     server = HttpServer(
         build_app(registry=registry, healthz=lambda: well, readyz=lambda: unready, storez=lambda: well), "127.0.0.1:0"
     )
@@ -148,7 +148,7 @@ def test_port_has_metrics_and_probes_with_their_reasons_and_nothing_else() -> No
     server.stop()  # shutdown code runs on more than one path
     assert [each.status for each in answers] == [200, 200, 503, 404]
     assert "etcd_dr_example 3.0" in answers[0].body
-    assert [each.body for each in answers[1:3]] == ["scheduler: running\n", "prod: not looked at yet\n"]
+    assert [each.body for each in answers[1:3]] == ["scheduler: running\n", "prod: not checked yet\n"]
 
 
 @pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
@@ -222,7 +222,7 @@ def test_one_misconfigured_store_keeps_a_pod_with_several_clusters_unready(tmp_p
     assert (stores.ok, readiness.ok) == (False, False)
     assert stores.lines[0] == "prod: snapshots can be stored in store main"
     assert stores.lines[1] in readiness.lines
-    assert "the directory does not exist" in stores.lines[1]
+    assert "the store directory does not exist" in stores.lines[1]
 
 
 def test_directory_in_which_snapshots_cannot_be_created_is_not_usable(process: OperatorProcess, tmp_path: Path) -> None:

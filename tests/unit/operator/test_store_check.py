@@ -128,4 +128,4 @@ def test_unreachable_etcd_is_reported(world: OperatorWorld) -> None:
 
     world.controller.check_health()
 
-    assert find_snapshot_problem(world.scope.state, now=world.clock.now()).message == "no etcd member responds"
+    assert find_snapshot_problem(world.scope.state, now=world.clock.now()).message == "no etcd member is responding"

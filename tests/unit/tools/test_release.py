@@ -72,7 +72,7 @@ def test_version_that_was_released_is_not_made_of_another_commit(checkout: Path)
     (checkout / "later.py").touch()
     _commit(checkout, "second")
 
-    with pytest.raises(NotServed, match="released already"):
+    with pytest.raises(NotServed, match="already released"):
         read_release(checkout, registry="r")
 
 
@@ -93,7 +93,7 @@ def test_files_come_together_and_are_never_replaced(tmp_path: Path) -> None:
 
     lay_out(RELEASE, dist, scratch=scratch, parts=(_pretend_image,))
     (dist / "SHA256SUMS").write_text("kept")
-    with pytest.raises(NotServed, match="already"):
+    with pytest.raises(NotServed, match="is not empty"):
         lay_out(RELEASE, dist, scratch=scratch, parts=(_pretend_image,))
 
     assert (dist / "SHA256SUMS").read_text() == "kept"

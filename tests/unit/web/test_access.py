@@ -67,7 +67,7 @@ def test_browser_signs_in_and_out(guarded: PageClient) -> None:
 def test_wrong_token_is_told_and_logged_and_a_large_form_is_refused(guarded: PageClient) -> None:
     answer = guarded.sign_in("wrong-wrong-wrong-wrong")
 
-    assert (answer.status, "That is not the token." in answer.body) == (401, True)
+    assert (answer.status, "The token is incorrect." in answer.body) == (401, True)
     assert guarded.events.of("page.login_refused")[0].fields == {"address": "127.0.0.1"}
     assert guarded.sign_in("x" * 100_000).status == 413
 
@@ -133,7 +133,7 @@ def test_trusted_proxy_vouches_and_the_header_of_anybody_else_counts_for_nothing
     with served(proxy={"trusted_addresses": ["127.0.0.1"], "user_header": "X-Forwarded-User"}) as client:
         answer = client.ask("/", X_Forwarded_User="<ann@example.net>")
 
-        assert (answer.status, "seen by &lt;ann@example.net&gt;" in answer.body) == (200, True)
+        assert (answer.status, "Signed in as &lt;ann@example.net&gt;" in answer.body) == (200, True)
         assert (client.ask("/").status, client.ask("/", X_Forwarded_User=" ").status) == (401, 401)
     with served(proxy={"trusted_addresses": ["10.0.0.7"]}) as client:
         for more in ({}, {"X_Forwarded_For": "10.0.0.7"}, {"Forwarded": "for=10.0.0.7"}):

@@ -98,7 +98,7 @@ def test_what_fills_etcd_comes_from_the_manifest_and_its_names_from_memory(clien
     newer = catalogue_of(replace(older, manifest=older.manifest.but(usage=kinds)))
     counted = SnapshotObjects(str(older.id), older.taken_at, {}, usage=names.table)
 
-    assert "was not counted when it was taken" in page_with(client, catalogue=catalogue_of(older), objects=None)
+    assert "usage was not recorded for this snapshot" in page_with(client, catalogue=catalogue_of(older), objects=None)
     assert document(client, "prod")["usage"] is None
     page = text_of(page_with(client, catalogue=newer, objects=replace(counted, snapshot_id="another")))
     assert "pods (all) 7 9.0 kB 2 1.0 kB 100 %" in page
@@ -145,7 +145,7 @@ def test_the_verdict_is_the_first_thing_that_is_said(client: PageClient) -> None
 
     assert page.index('class="verdict yes-but"') < page.index('class="figures"') < page.index('id="members"')
     assert "<dd>12m 40s</dd>" in page
-    assert '<dd class="note">1h ' in page
+    assert '<dd class="note">up to 1h ' in page
     assert "etcd-dr drill run --cluster staging" in page
 
 
@@ -220,7 +220,7 @@ def test_recovery_is_told_where_drills_are() -> None:
         page = page_with(client)
 
     assert f"The cluster was recovered from {taken.manifest.id} 60m ago" in text_of(page)
-    assert "no snapshot was ever restored" not in page
+    assert "no drill has passed" not in page
 
 
 def test_snapshot_of_a_time_still_to_come_has_no_age(client: PageClient) -> None:
@@ -256,12 +256,12 @@ def test_what_vanished_is_told_with_the_command_that_brings_it_back(client: Page
 
 
 CARDS = {
-    "nothing vanished": (objects(), "None between the snapshots of", "taken elsewhere"),
-    "nothing was counted yet": (None, "Known after the next two snapshots", "None between"),
-    "one was": (replace(objects(), since=None), "Known after the next snapshot", "None between"),
-    "one could not be": (replace(objects(), since=None, counts=None), "objects.not_counted", "None between"),
-    "a newer one was not": (replace(objects(), taken_at=NOW - 2 * HOUR), "taken elsewhere", "Known after"),
-    "etcd without Kubernetes": (replace(objects(), counts={}), " hidden>\n", "Known after"),
+    "nothing vanished": (objects(), "No objects were deleted between the snapshots", "taken by another process"),
+    "nothing was counted yet": (None, "shown after the operator has taken two snapshots", "No objects were deleted"),
+    "one was": (replace(objects(), since=None), "shown after the next snapshot", "No objects were deleted"),
+    "one could not be": (replace(objects(), since=None, counts=None), "objects.not_counted", "No objects were deleted"),
+    "a newer one was not": (replace(objects(), taken_at=NOW - 2 * HOUR), "taken by another process", "are shown after"),
+    "etcd without Kubernetes": (replace(objects(), counts={}), " hidden>\n", "are shown after"),
     "a name that is no namespace is in no command": (objects(Vanished("a; id", (("Secret", 1),))), "a; id", "etcd-dr"),
 }
 
@@ -329,7 +329,7 @@ def test_next_version_is_told_with_the_command_that_looks_at_all_and_with_what_i
     calm = page_with(client).partition('<div id="next-version"')[2].partition('<section id="vanished"')[0]
     page, said = page_with(client, outlook=outlook(**{"enable-v2": "false"})), document(client, "prod")["next_version"]
 
-    assert ("<b>unproven</b>" in calm, 'class="findings"' in calm) == (True, False)
+    assert ("<b>unverified</b>" in calm, 'class="findings"' in calm) == (True, False)
     assert '<code class="command">etcd-dr upgrade check --cluster prod --to 3.6</code>' in calm
     assert '<span class="code">upgrade.setting_gone</span>' in page
     assert (said["etcd"], said["running"], said["verdict"]) == ("3.6", "3.5.30", "unsound")
@@ -388,12 +388,14 @@ def test_error_of_ours_is_told_and_ends_with_the_request() -> None:
 
 LEADERS = {
     "": FakeLeadership(),
-    "this replica leads, term 7": FakeLeadership(LeadershipMode.LEASES, held=(LeadershipStatus("prod", True, 7, "a"),)),
-    "b leads; this replica watches": FakeLeadership(
+    "this replica is the leader, term 7": FakeLeadership(
+        LeadershipMode.LEASES, held=(LeadershipStatus("prod", True, 7, "a"),)
+    ),
+    "b is the leader; this replica is on standby": FakeLeadership(
         LeadershipMode.LEASES, held=(LeadershipStatus("prod", False, 7, "b"),)
     ),
-    "no replica leads just now": FakeLeadership(LeadershipMode.LEASES),
-    "survival mode: no API; scheduled snapshots go on": FakeLeadership(LeadershipMode.SURVIVAL, "no API"),
+    "no replica is currently the leader": FakeLeadership(LeadershipMode.LEASES),
+    "survival mode: no API. Scheduled snapshots continue": FakeLeadership(LeadershipMode.SURVIVAL, "no API"),
 }
 
 

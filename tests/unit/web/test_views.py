@@ -7,6 +7,7 @@ from datetime import timedelta
 import pytest
 
 from etcd_dr.domain.changes.change_log import ChangeLog
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.web.rendering import commands, length, number
 from etcd_dr.web.views import RANGES, timeline_of
 from fakes.catalogue import snapshot
@@ -14,25 +15,26 @@ from fakes.change_log import changes_known, segment
 from fakes.clock import MORNING
 
 HOUR = timedelta(hours=1)
-SENTENCES = [
-    "Take one now: `etcd-dr snapshot save --cluster prod`; then see: `etcd-dr snapshot list --cluster prod`",
-    "Where the key is kept: `etcd-dr snapshot verify --cluster prod --identity KEYFILE`",
-    "Start it there: `timeout 60 systemctl restart kubelet`; `journalctl -u kubelet -n 50`",
-    "See why it stopped: `journalctl -u etcd --since -15min` (kubeadm: `crictl ps -a --name etcd`; `crictl logs ID`)",
-    "Ask it: `etcdctl endpoint status --cluster -w table`. Then wait.",
-    "Wait; etcd-dr says more in its log.",
-    "etcdctl's own words are the same",
-    "",
-]
 
 
-@pytest.mark.parametrize("marked", SENTENCES)
-def test_commands_stand_apart_and_are_complete(marked: str) -> None:
-    """The sentence comes without the marks and without the cluster; nothing of it is lost."""
-    pieces = commands(marked.replace("`", "").replace(" --cluster prod", ""), "prod")
+def test_commands_are_separate_from_sentences_and_get_the_cluster() -> None:
+    text = hint(
+        "Take a snapshot:",
+        ShellCommand("etcd-dr snapshot save"),
+        "Then restart the kubelet (see `etcd-dr doctor`):",
+        ShellCommand("timeout 60 systemctl restart kubelet; journalctl -u kubelet -n 50"),
+    )
 
-    assert "".join(f"`{piece}`" if kind else piece for piece, kind in pieces).strip() == marked
-    assert all(kind == ("command" if piece.startswith("etcd-dr") else "stock") for piece, kind in pieces if kind)
+    assert commands(text, "prod") == [
+        ("Take a snapshot: ", ""),
+        ("etcd-dr snapshot save --cluster prod", "command"),
+        ("Then restart the kubelet (see `etcd-dr doctor`): ", ""),
+        ("timeout 60 systemctl restart kubelet; journalctl -u kubelet -n 50", "command"),
+    ]
+
+
+def test_empty_hint_has_no_parts() -> None:
+    assert commands("", "prod") == []
 
 
 def test_what_is_not_known_is_a_dash() -> None:

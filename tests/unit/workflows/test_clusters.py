@@ -58,7 +58,7 @@ def test_of_several_clusters_the_endpoints_decide() -> None:
 @pytest.mark.parametrize("ids", [("aa",), (OURS,)], ids=["none", "two"])
 def test_person_is_asked_where_not_one_cluster_is_that_of_the_members(ids: tuple[str, ...]) -> None:
     """A snapshot must not land among those of another cluster."""
-    with pytest.raises(UsageError, match="holds 2 clusters: dev, lab"):
+    with pytest.raises(UsageError, match="contains 2 clusters: dev, lab"):
         chosen(store_of(dev=ids, lab=ids), FakeCluster.of_three())
 
 
@@ -67,7 +67,7 @@ def test_person_is_asked_where_no_member_answers() -> None:
     for name in ("m1", "m2", "m3"):
         cluster[name].stop()
 
-    with pytest.raises(UsageError, match="no member says which one is meant"):
+    with pytest.raises(UsageError, match="no etcd member responded"):
         chosen(store_of(dev=("aa",), lab=(OURS,)), cluster)
 
 
@@ -91,5 +91,5 @@ def test_folder_of_a_cluster_names_store_and_cluster_unless_it_holds_clusters(*,
 
 def test_folder_of_another_cluster_is_refused() -> None:
     """Either of the two names may be the mistake."""
-    with pytest.raises(UsageError, match="is the folder of cluster prod, and this is about cluster lab"):
+    with pytest.raises(UsageError, match="is the folder of cluster prod, but the selected cluster is lab"):
         choose_store(target_of("s3://backups/etcd/v1/prod", name="lab"), open_store=lambda _: FakeObjectStore())
