@@ -399,7 +399,7 @@ def test_lock_whose_run_was_killed_before_it_kept_its_plan_can_be_released(world
 
     with pytest.raises(RecoveryLocked):
         world.run()
-    with pytest.raises(RecoveryError, match="not known"):
+    with pytest.raises(RecoveryError, match="recovery not found"):
         abort_recovery("killed", world.recovery_ports(), by=ALICE)
     world.run()
 

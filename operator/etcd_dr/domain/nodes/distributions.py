@@ -183,9 +183,9 @@ class Server:
         there = "" if node else " on the server that you are restoring"
         settings = f"$(ls {own.settings} {own.settings}.d/*.yaml 2>/dev/null)"
         yield hint(
-            "Download the snapshot with a revision bump, then copy the file to "
-            f"{node or 'the server that you want to restore'}:",
+            "Download the snapshot with a revision bump:",
             ShellCommand(f"{fetch} --to {file}"),
+            f"Copy the file to the same path on {node or 'the server that you want to restore'}.",
         )
         yield hint(f"Stop {own.name} and its etcd on every server:", ShellCommand(own.stop))
         if self.joins != "":
