@@ -29,6 +29,7 @@ from etcd_dr.errors import (
     ToolFailed,
     UsageError,
 )
+from etcd_dr.hints import ShellCommand, hint, hint_commands
 from etcd_dr.ports.object_store import Encoder
 from etcd_dr.workflows import Toolset
 from etcd_dr.workflows.clusters import read_marker
@@ -346,6 +347,26 @@ def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: Rec
 
     assert command("resume", world) in raised.value.next_step
     assert world.is_recovered()
+
+
+@pytest.mark.parametrize(
+    ("instruction", "task", "commands"),
+    [
+        (hint("Stop k3s:", ShellCommand("systemctl stop k3s")), "Stop k3s", ["systemctl stop k3s"]),
+        ("stop k3s: systemctl stop k3s", "stop k3s: systemctl stop k3s", []),
+    ],
+    ids=["hint", "earlier release"],
+)
+def test_manual_step_shows_its_task_and_command(
+    world: RecoveryWorld, instruction: str, task: str, commands: list[str]
+) -> None:
+    manual_step = ByHand(id="00-by-hand", phase=-1, title="manual step", instruction=instruction)
+
+    with pytest.raises(HandsNeeded) as raised:
+        world.run(world.plan.model_copy(update={"steps": (manual_step, *world.plan.steps)}))
+
+    assert raised.value.message == f"manual step required: {task}"
+    assert hint_commands(raised.value.next_step) == [*commands, f"etcd-dr recover resume {world.plan.recovery_id}"]
 
 
 # Somebody else

@@ -13,10 +13,11 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.kubernetes import stream
 from etcd_dr.adapters.platforms import keeper
-from etcd_dr.adapters.platforms.pods import PodNode, Pods
+from etcd_dr.adapters.platforms.pods import Gate, PodNode, Pods
 from etcd_dr.adapters.platforms.selinux import Levels
 from etcd_dr.config.connections import PodsSection
-from etcd_dr.errors import NodeDenied, NodeError
+from etcd_dr.errors import NodeDenied, NodeError, NodeFault
+from etcd_dr.hints import hint_commands
 from fakes.pod_api import PodApi
 
 DEADLINE = 120
@@ -259,3 +260,14 @@ def test_inspection_reports_the_liveness_probe_of_the_running_pod(api, node):
     api.documents.pods["etcd-1"]["spec"]["containers"][0]["livenessProbe"] = probe
 
     assert node.look(deadline=DEADLINE).etcd.liveness_seconds == 50
+
+
+def test_force_deletion_is_suggested_for_a_pod_that_does_not_terminate(api: PodApi) -> None:
+    api.documents.hold()
+    api.documents.pods["etcd-1"]["metadata"]["deletionTimestamp"] = "2026-08-20T03:00:00Z"
+
+    with closing(api.client()) as client, pytest.raises(NodeFault) as raised:
+        Gate(client, CancellationSwitch()).stop("etcd-1", until=0)
+
+    assert raised.value.context["reason"] == "deadline"
+    assert hint_commands(raised.value.next_step) == ["kubectl -n shop delete pod etcd-1 --force"]
