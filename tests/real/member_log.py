@@ -80,7 +80,7 @@ def wait_until_read(member: EtcdProcess, code: str) -> None:
 
 
 def wait_until_ended(member: EtcdProcess) -> None:
-    with pytest.raises(MemberUnreachable, match="ended with"):
+    with pytest.raises(MemberUnreachable, match="exited with status"):
         member.wait_until(lambda: False, deadline_seconds=60)
 
 
