@@ -150,7 +150,7 @@ REPAIR = {
     "a full cluster that is started again gets room": Row(
         "stop all; log nospace all",
         "may-return, all down (no-space): start all",
-        {"defragment-member.member": ALL, "loss.text": "...discards old revisions..."},
+        {"defragment-member.member": ALL, "loss.text": "only old revisions..."},
     ),
     "an alarm waits for the quorum": Row(
         "alarm cp2 NOSPACE; stop cp1 cp3", "may-return, cp1 cp3 down, cp2 answers (no-space): start cp1,cp3"
@@ -403,7 +403,7 @@ RESTORE = {
         "wipe all", REFUSED, {"ways.way": "nothing start repair replace rebuild restore", "possible": []}
     ),
     "a store that is unreachable is the obstacle": Row(
-        "wipe all; store_fails store.unreachable list", REFUSED, {"restore.obstacle": "...store.unreachable..."}
+        "wipe all; store_fails store.unreachable list", REFUSED, {"restore.obstacle": "cannot read the store: no"}
     ),
     "a disk that is too small is the obstacle": Row(
         "save size_bytes=1000000000; wipe all; node cp2 free_bytes=500000000",

@@ -21,6 +21,7 @@ from urllib.parse import urlsplit
 from etcd_dr.cli.output import STYLE_OF, Cell, HintBlock, Page, Part, Screen, Table, facts, hint_block, hint_cell, table
 from etcd_dr.domain.cluster import id_text
 from etcd_dr.domain.documents import chosen_document
+from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.owners import to_pause
 from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.recovery.assessment import (
@@ -135,7 +136,7 @@ def standing_lines(assessment: Assessment, lock: RecoveryLock | None = None, *, 
     yield from (hint_block(urgent, label="URGENT: ", style="bad") for urgent in assessment.urgent)
     dispute = "" if setback is not None and assessment.dispute == setback.reason else assessment.dispute
     yield _warnings([dispute, history_text(assessment)])
-    yield f"Quorum status: {assessment.reason}" if assessment.data_warning else assessment.reason
+    yield f"note: {assessment.reason}" if assessment.data_warning else assessment.reason
     if unpaused := to_pause(assessment.owners):
         yield _listed("Pause the following before you start a recovery:", unpaused, style="doubtful")
     if lock is not None:
@@ -293,9 +294,15 @@ def _method_names(candidates: Sequence[Candidate]) -> str:
     """Return each kind of method once, with its targets."""
     names = []
     for way in dict.fromkeys(candidate.way for candidate in candidates):
-        targets = ", ".join(each.target for each in candidates if each.way is way and each.target)
+        targets = ", ".join(_target_label(each) for each in candidates if each.way is way and each.target)
         names.append(f"{WAY_WORDS[way]} ({targets})" if targets else WAY_WORDS[way])
     return ", ".join(names)
+
+
+def _target_label(candidate: Candidate) -> str:
+    if candidate.way is Way.REPAIR and candidate.target in tuple(Cause):
+        return cause_label(Cause(candidate.target))
+    return candidate.target.replace(",", ", ")
 
 
 def candidate_block(
@@ -448,7 +455,7 @@ def plan_page(plan: Plan, *, known: Collection[str] = (), in_full: bool = False)
     yield _listed("Discarded writes:", _discarded_writes_lines(plan))
     yield _listed("Environment differences since the snapshot:", [*map(_difference_hint, plan.surroundings)])
     if in_full:
-        yield ["", facts(_step_rows(plan.steps))]
+        yield ["", _step_rows(plan.steps)]
     yield _listed("Manual steps after the recovery:", plan.afterwards)
 
 
@@ -494,15 +501,15 @@ def _source_rows(plan: Plan) -> Iterator[tuple[str, str]]:
         yield "new member IDs", ", ".join(f"{member.name} {member.id}" for member in plan.expected.members)
 
 
-def _step_rows(steps: Sequence[Step]) -> Iterator[tuple[Cell, Cell]]:
+def _step_rows(steps: Sequence[Step]) -> Iterator[HintBlock]:
     """Yield the steps in order; those of one phase run at the same time and share its number."""
     phases = [[*together] for _, together in groupby(steps, key=lambda step: step.phase)]
+    width = len(str(len(phases)))
     for number, together in enumerate(phases, start=1):
         for place, step in enumerate(together):
-            yield "" if place else f"{number:>{len(str(len(phases)))}}", _step_words(step)
+            yield hint_block(_step_words(step), label=f"{'' if place else number:>{width}}  ")
             for name, text in (("why", step.why), ("check", step.check), ("undo", step.undo)):
-                if text:
-                    yield "", (f"  {name}: {text}", "weak")
+                yield hint_block(text, label=f"{'':{width}}    {name}: ", style="weak")
 
 
 def _step_words(step: Step) -> str:

@@ -583,7 +583,10 @@ def _disputed(view: ClusterView, table: MemberTable, members: Sequence[MemberAss
 
 def _log_notes(gathered: Gathered) -> Iterator[str]:
     if gathered.log.failure is not None:
-        yield f"point-in-time recovery is unavailable because the change log cannot be listed: {gathered.log.failure}"
+        yield (
+            "point-in-time recovery is unavailable because the change log cannot be listed: "
+            f"{gathered.log.failure.message}"
+        )
     if gathered.log.value is None or gathered.catalogue.value is None:
         return
     if covered := gathered.log.value.covered(gathered.catalogue.value.snapshots):
@@ -601,7 +604,7 @@ def _notes(gathered: Gathered, table: MemberTable, members: Sequence[MemberAsses
     if doubt:
         yield f"{doubt}. The cluster may have been recovered outside etcd-dr"
     if gathered.catalogue.failure is not None:
-        yield f"cannot read the store: {gathered.catalogue.failure}"
+        yield f"cannot read the store: {gathered.catalogue.failure.message}"
     else:
         yield from _log_notes(gathered)
     if gathered.catalogue.value is not None and (unsigned := len(gathered.catalogue.value.unsigned)):

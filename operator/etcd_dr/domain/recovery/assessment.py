@@ -567,7 +567,7 @@ def judge_voters(
 def _not_seen(blinded: str) -> QuorumFinding:
     return QuorumFinding(
         QuorumStatus.CANNOT_TELL,
-        f"the cluster may have quorum, but it cannot be checked from this machine: {problem_summary(blinded)}",
+        f"the cluster may have quorum, but it cannot be checked from this machine. Cause: {problem_summary(blinded)}",
         (
             hint(
                 problem_advice(blinded),
@@ -589,7 +589,7 @@ def _would_tell(member: MemberAssessment) -> str:
     intact = f"If its data is intact, specify --intact {name}."
     if state is not None:
         return hint(
-            f"{name}: Fix the problem on node {member.node}: {state.problem or 'no etcd manifest or unit was found'}.",
+            f"{name}: Fix the problem on the member's node: {state.problem or 'no etcd manifest or unit was found'}.",
             "Diagnose the node, then run the assessment again:",
             ShellCommand("etcd-dr doctor"),
             ShellCommand("etcd-dr recover assess"),
@@ -598,7 +598,7 @@ def _would_tell(member: MemberAssessment) -> str:
     if not member.node:
         return hint(f"{name}: Add the member's node to the configuration so that it can be inspected.", lost, intact)
     return hint(
-        f"{name}: Make node {member.node} reachable so that it can be inspected. To diagnose the connection, run:",
+        f"{name}: Make the member's node reachable so that it can be inspected. To diagnose the connection, run:",
         ShellCommand("etcd-dr doctor"),
         lost,
         intact,

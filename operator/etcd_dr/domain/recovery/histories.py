@@ -142,7 +142,7 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
         )
     if member not in assessment.rivals:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
-        text = f"none of the majority's data. The divergent data on {member.name} is kept as a copy"
+        text = f"no data that the majority has. The divergent data on {member.name} is moved aside, not deleted"
         return Loss(seconds=0.0, revisions=0, text=text) if differs else NO_LOSS
     revision = f" (revision {member.revision})" if member.revision is not None else ""
     return Loss(

@@ -126,10 +126,10 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
         )
     missing = []
     if len(assessment.voters) > 1:
-        missing.append(f"the last acknowledged writes, if {survivor.name} had not yet applied them")
+        missing.append(f"recently acknowledged writes that {survivor.name} had not yet applied")
     if not survivor.verdict.answers:
         missing.append("writes that etcd had not yet flushed from its WAL to its database (usually the last 0.1 s)")
-    return Loss(text=f"none known. You could lose {', and '.join(missing)}") if missing else NO_LOSS
+    return Loss(text=f"none known. You could lose {'. You could also lose '.join(missing)}") if missing else NO_LOSS
 
 
 def loss_behind_log(assessment: Assessment, later: LaterWrites, *, at: datetime, pause: timedelta | None) -> Loss:

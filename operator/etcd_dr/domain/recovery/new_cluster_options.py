@@ -155,8 +155,8 @@ def new_cluster_options(case: Situation) -> NewClusterOptions:
     """Return the options. Raises SnapshotNotFound, SnapshotAmbiguous where a snapshot is named that is not there."""
     assessment, options, catalogue = case.assessment, case.options, case.catalogue
     if catalogue.value is None:
-        why = str(catalogue.failure) if catalogue.failure else "no store is configured"
-        choice = SnapshotChoice(None, terms=Terms(f"cannot read the store: {why}"))
+        why = f"cannot read the store: {catalogue.failure.message}" if catalogue.failure else "no store is configured"
+        choice = SnapshotChoice(None, terms=Terms(why))
     else:
         known = assessment.known_cluster_ids
         choice = choose_snapshot(catalogue.value, known_cluster_ids=known, options=options, logged=case.logged)
@@ -394,7 +394,7 @@ def _old_cluster_terms(assessment: Assessment, *, roll_back: bool, goes_back: bo
         case QuorumStatus.MAY_RETURN:
             return Terms("a majority of the members still have their data. Start them to recover without data loss")
         case _:
-            reason = f"cannot determine whether quorum is permanently lost ({assessment.reason})"
+            reason = f"it is unknown whether quorum is permanently lost; {assessment.reason}"
             unseen = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
             return (
                 Terms(needs=tuple(f"--lost {m.name}" for m in unseen), because=(reason,)) if unseen else Terms(reason)

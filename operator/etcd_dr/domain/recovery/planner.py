@@ -168,16 +168,14 @@ def refusal_of(
     if is_asked_for:
         problem = combine_problems(map(_why_not_ready, candidates))
     elif not any(c.command for c in candidates):
-        problem = f"no recovery method is possible: {_why_nothing(assessment)}"
+        problem = f"no recovery method is possible: {_why_nothing(assessment, candidates)}"
     else:
-        problem = f"cannot choose a recovery method automatically: {_why_nothing(assessment)}"
+        problem = f"cannot choose a recovery method automatically: {_why_nothing(assessment, candidates)}"
     possible = [_offer(c, stated=problem) for c in candidates if c.command]
     closed = dict.fromkeys(
-        f"Recovery is needed: {c.obstacle}"
-        if c.way is Way.NOTHING
-        else f"The {c.way} method is not possible: {c.obstacle}"
+        f"The {c.way} method is not possible: {c.obstacle}"
         for c in candidates
-        if c.obstacle and assessment.reason not in c.obstacle
+        if c.obstacle and c.way is not Way.NOTHING and c.obstacle not in problem and assessment.reason not in c.obstacle
     )
     manual_steps = dict.fromkeys(step for c in candidates for step in c.manual_steps)
     next_step = hint(
@@ -224,12 +222,19 @@ def _name(candidate: Candidate) -> str:
     return f"{candidate.way} method ({candidate.target})" if candidate.target else f"{candidate.way} method"
 
 
-def _why_nothing(assessment: Assessment) -> str:
+def _why_nothing(assessment: Assessment, candidates: Sequence[Candidate]) -> str:
     if assessment.blinded or assessment.dispute:
         return assessment.blinded or assessment.dispute
     if assessment.quorum is QuorumStatus.CANNOT_TELL:
-        return f"cannot determine whether quorum is permanently lost ({assessment.reason})"
-    return history_text(assessment) or assessment.reason
+        return f"it is unknown whether quorum is permanently lost; {assessment.reason}"
+    if histories := history_text(assessment):
+        return histories
+    if not assessment.is_held:
+        return f"quorum is lost; {assessment.reason}"
+    leave_alone = _first(candidates, Way.NOTHING)
+    if leave_alone is not None and leave_alone.obstacle:
+        return f"the cluster has quorum, but {leave_alone.obstacle}"
+    return f"the cluster has quorum; {assessment.reason}"
 
 
 def _refuse_unfit_member(candidates: Sequence[Candidate], way: Way | None, member: str, *, cluster: str) -> None:

@@ -32,7 +32,7 @@ from etcd_dr.domain.recovery.histories import history_text
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.plan import WHY_NO_PAUSE, StepList, api_nodes
 from etcd_dr.domain.recovery.problems import combine_problems
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import count, for_count
 from etcd_dr.hints import ShellCommand, hint
 
 WHY_FALSE_ALARM = "the member's hash matches the majority, so the alarm is false (etcd-io/etcd#18274)"
@@ -43,18 +43,21 @@ _ONLY_HISTORY = Loss(
     seconds=0.0,
     revisions=0,
     keys=0,
-    text="no current data. Compaction discards old revisions, which clients may still be watching",
+    text="only old revisions, which clients may still be watching. Current values are kept",
 )
 
 
 def nothing(assessment: Assessment) -> Candidate:
     """Return the option of leaving the cluster alone."""
     serves = assessment.is_held
+    affected: dict[str, list[MemberAssessment]] = {}
+    for member in assessment.members:
+        is_running_well = member.verdict in (MemberVerdict.HEALTHY, MemberVerdict.LEARNER)
+        if not is_running_well or member.cause not in (Cause.NONE, Cause.LEARNER_BEHIND):
+            affected.setdefault(cause_label(member.cause) or member.verdict.label, []).append(member)
     flaws = [
-        f"{m.name} needs attention ({cause_label(m.cause) if m.cause else m.verdict.label})"
-        for m in assessment.members
-        if m.verdict not in (MemberVerdict.HEALTHY, MemberVerdict.LEARNER)
-        or m.cause not in (Cause.NONE, Cause.LEARNER_BEHIND)
+        f"{_names(members)} {for_count(len(members), 'needs', 'need')} attention ({problem})"
+        for problem, members in affected.items()
     ]
     flaws += [f"the {kind} alarm is active" for kind in assessment.alarms]
     return Candidate(
@@ -62,7 +65,7 @@ def nothing(assessment: Assessment) -> Candidate:
         summary="do nothing, because the cluster is available",
         reasons=(assessment.reason,),
         obstacle=assessment.two_clusters  # each of them may serve
-        or ("" if serves else assessment.blinded or f"the cluster does not have quorum ({assessment.reason})")
+        or ("" if serves else assessment.blinded or f"the cluster does not have quorum; {assessment.reason}")
         or assessment.dispute
         or "; ".join(flaws),
         loss=NO_LOSS,

@@ -98,7 +98,7 @@ def _start(assessment: Assessment) -> Candidate:
     if not members:
         obstacle = obstacle or "no reachable node has a stopped member with usable data"
     elif not assessment.is_held and not returns:
-        obstacle = obstacle or f"rebooting would not restore quorum ({assessment.reason})"
+        obstacle = obstacle or f"rebooting would not restore quorum; {assessment.reason}"
     terms = Terms(obstacle) + _cannot_reboot(members)
     nodes = ", ".join(m.node for m in members)
     return Candidate(

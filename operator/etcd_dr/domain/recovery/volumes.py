@@ -227,11 +227,15 @@ class Reservation:
         later = claimed_at or max(each.released_at or at for each in self.taken)
         if begun is not None and at < begun:
             what = f"the PVCs of {_names(self.kept)} were" if oldest else f"{report} was"
-            yield f"{old} was released before {what} created. The volume may contain data from an earlier installation"
+            yield (
+                f"{old.name} was released at {moment(at)}, before {what} created. The volume may contain data from "
+                "an earlier installation"
+            )
         elif later - at > _MADE_ANEW_WITHIN and not old.was_bound_again:
             what = f"the current PVC of {old.pod} was created" if claimed_at else "the other volumes"
             yield (
-                f"{old} was released long before {what}. Either the member has been down since then, or it used "
+                f"{old.name} was released at {moment(at)}, long before {what}. Either the member has been down since "
+                "then, or it used "
                 "another volume in between"
             )
 
