@@ -105,7 +105,7 @@ def test_full_disk_gets_room_by_retention(fresh_cluster: Callable[..., LocalClus
         operator.wait_for(lambda: operator.of("snapshot.committed"), "snapshot", seconds=240)
         assert operator.stop() == 0
 
-    assert "no room is left" in (tmp_path / "imports").read_text()
+    assert "not enough disk space" in (tmp_path / "imports").read_text()
     assert operator.of("retention.removed")
     assert not operator.of("snapshot.failed")
 

@@ -236,7 +236,7 @@ def test_key_can_be_made_before_the_configuration_that_names_it(tmp_path: Path) 
 
     made = cli("keygen", "--to", tmp_path / "backup.key")
 
-    assert (made.status, made.err.startswith("The private key is in")) == (0, True)
+    assert (made.status, made.err.startswith("Wrote the private key to")) == (0, True)
     assert made.out.strip() in (tmp_path / "backup.key").read_text()
 
 

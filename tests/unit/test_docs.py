@@ -125,7 +125,7 @@ SOURCES = sorted(PACKAGE.rglob("*.py"))
 TELLERS = [*PAGES, RULES, *SOURCES]
 
 CALL = re.compile(r"(?:(?P<sure>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE)
-COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(PROGRAM.subcommands)})\b")
+COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(PROGRAM.subcommands)})(?![\w:])")
 NO_COMMAND_LINES = {"etcd-dr request"}
 READ = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
 OPTION = re.compile(r"--[a-z][a-z-]*")
