@@ -127,13 +127,16 @@ def test_what_happens_is_on_the_page_without_a_reload_and_so_is_a_lost_connectio
         client.board.update("prod", catalogue=kept(newest="stored"))
         renewed(tab).wait_for("document.querySelector('#verdict.yes-but') !== null")
         tab.value("window.letGo(), new Promise((go) => setTimeout(go, 100))")
-        assert tab.value("document.querySelector('#verdict.yes-but') && document.title").startswith("yes, but: prod")
+        assert tab.value("document.querySelector('#verdict.yes-but') && document.title").startswith(
+            "yes, with warnings: prod"
+        )
 
         client.board.update("prod", report=report_of(without_quorum(silent(healthy(3), "m2", "m3")), "prod"))
         renewed(tab).wait_for("document.querySelector('#verdict .quorum.no') !== null")
         assert tab.value("typeof window.letGo") == "function", "the page was not loaded anew"
         assert (
-            tab.value("document.getElementById('said').textContent") == "prod, recoverable now: yes, but; quorum lost"
+            tab.value("document.getElementById('said').textContent")
+            == "prod, recoverable now: yes, with warnings; quorum: lost"
         )
         assert "etcd-dr recover assess --cluster prod" in tab.value("document.querySelector('#verdict').innerText")
 
@@ -153,7 +156,7 @@ def test_without_scripts_everything_is_there(browser: Chromium, client: PageClie
 
     told = " ".join(name for _, name in tab.roles())
 
-    assert "yes, but" in told
+    assert "yes, with warnings" in told
     assert "etcd-dr drill run --cluster staging" in told
     assert tab.complaints == []
 

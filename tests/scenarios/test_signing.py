@@ -174,7 +174,7 @@ def test_signing_all_goes_on_after_a_damaged_one_and_counts_both(cli: CommandLin
     assert (looked.status, done.status, len(before["snapshots"]), len(before["unsigned"])) == (1, 1, 0, 3)
     assert [each["snapshot"]["id"][:16] for each in looked.document["snapshots"]] == list(IDS)
     assert [bool(each["problem"]) for each in looked.document["snapshots"]] == [False, True, False]
-    assert done.out.index("DAMAGED") < done.out.index("2 snapshots are signed; 1 not")  # shown before the yes
+    assert done.out.index("DAMAGED") < done.out.index("2 snapshots were signed, 1 not signed")  # shown before the yes
     assert [each["id"][:16] for each in after["snapshots"]] == [IDS[2], IDS[0]]
     assert {each["signature"]["signer"] for each in after["snapshots"]} == {"owner"}
     chosen = cli("snapshot", "fetch", "--to", cli.directory / "plain.db", "-o", "json")

@@ -126,7 +126,8 @@ TELLERS = [*PAGES, RULES, *SOURCES]
 
 CALL = re.compile(r"(?:(?P<sure>`|\$ )|: |, |\(|^)(?:kubectl )?etcd-dr (?P<words>[^`\n;|()\"\\]+)", re.MULTILINE)
 COMMAND_LINE = re.compile(rf"etcd-dr (?:{'|'.join(PROGRAM.subcommands)})(?![\w:])")
-NO_COMMAND_LINES = {"etcd-dr request"}
+NO_COMMAND_LINES = {"etcd-dr request", "etcd-dr recover \0 \0", r"etcd-dr recover (resume|abort) [\w-]+"}
+"""A client name, a command with a variable subcommand, and a pattern."""
 READ = re.compile(r"etcd-dr docs (?![A-Z]+\b)([\w/-]+)(?=[\"`,.);{]| \|)")
 OPTION = re.compile(r"--[a-z][a-z-]*")
 METRIC = re.compile(r"\betcd_dr_[a-z_]+[a-z]\b")
@@ -179,7 +180,7 @@ def texts_of(path: Path) -> Iterator[str]:
 @cache
 def refusal_of(command: str) -> str:
     """Return what the parser of the program says against a command that can be pasted; empty: it takes it."""
-    call = re.split(r" [>#] |  ", command)[0]
+    call = re.split(r" [>#|] |  |; | && ", command)[0]
     refusals = [_parsed(shlex.split(call.replace("\0", value))[1:]) for value in ("1", " 1", "")]
     return "" if "" in refusals else refusals[0]
 
@@ -225,7 +226,7 @@ def test_every_command_to_paste_is_taken_by_the_parser() -> None:
 
 def test_commands_are_not_embedded_in_sentences() -> None:
     """Only a `ShellCommand` gets the options of the run and a separate line. A mere mention belongs in backticks."""
-    embedded = re.compile(rf"[:;(] ?{COMMAND_LINE.pattern}")
+    embedded = re.compile(rf"(?:[:(]|[a-z];) ?{COMMAND_LINE.pattern}")
     assert embedded.search("Check the cluster: etcd-dr health")
 
     found = [

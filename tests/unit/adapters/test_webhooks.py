@@ -13,8 +13,9 @@ import pytest
 from etcd_dr.adapters.webhooks import PAGERDUTY_URL, Webhook, generic_body, pagerduty_events, slack_body, teams_body
 from etcd_dr.config.model import NotificationSection
 from etcd_dr.domain.health.report import Severity
-from etcd_dr.domain.notifications import ConditionChange, Notification
+from etcd_dr.domain.notifications import ConditionChange, Item, Notification
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, FileUnreadable, NotificationFailed, NotificationRefused
+from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import MORNING
 from fakes.conditions import condition, message
 from fakes.etcd_section import authority_in
@@ -310,3 +311,21 @@ def test_refused_event_does_not_keep_the_others_and_an_outage_does(receiver: Web
 def test_usual_address_of_pagerduty_need_not_be_known() -> None:
     """Nothing is sent there: only the address is looked at."""
     assert webhook(format="pagerduty", routing_key_file="/unread")._url() == PAGERDUTY_URL
+
+
+def test_commands_have_their_own_lines_and_are_never_truncated() -> None:
+    long_command = f"rm -r /var/lib/etcd/{'x' * 1000}"
+    next_step = hint("Check it:", ShellCommand("cat a > b"), "Then remove it:", ShellCommand(long_command))
+    item = Item(ConditionChange.RAISED, replace(LOST, next_step=next_step), MORNING)
+    notification = Notification("prod", MORNING, (item,))
+
+    slack_lines = [line.strip() for line in slack_body(notification)["text"].splitlines()]
+    teams_blocks = teams_body(notification)["attachments"][0]["content"]["body"]
+
+    assert slack_lines[2:] == ["Check it:", "`cat a &gt; b`", "Then remove it:", "…"]
+    assert [block["inlines"][0]["text"] for block in teams_blocks[-4:]] == [
+        "Check it:",
+        "cat a > b",
+        "Then remove it:",
+        long_command,
+    ]

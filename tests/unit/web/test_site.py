@@ -22,6 +22,7 @@ from etcd_dr.domain.snapshots.catalogue import Catalogue, RecoveredSnapshot
 from etcd_dr.domain.snapshots.proof import ProofResult
 from etcd_dr.domain.snapshots.usage import StoredUsage
 from etcd_dr.errors import Failure
+from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.operator import LeadershipMode, LeadershipStatus
 from fakes.catalogue import catalogue_of, snapshot
@@ -163,13 +164,34 @@ def test_change_on_the_board_is_on_the_page(client: PageClient) -> None:
     assert "<title>unknown: prod" in page_with(client, store_failure=Failure("store.unreachable", "connection refused"))
 
 
+def test_data_loss_comes_before_the_quorum_of_a_cluster_that_restarted_empty(client: PageClient) -> None:
+    restore = hint("Restore the cluster:", ShellCommand("etcd-dr restore"))
+    loss = Finding("data.older_than_snapshot", Severity.CRITICAL, "data loss: the cluster is empty", restore)
+    report = replace(report_of(healthy(3), "prod"), findings=(loss,))
+
+    page = page_with(client, report=report)
+    overview = client.ask("/").body
+
+    assert "<title>data loss: prod" in page
+    assert page.index(f"prod: {loss.summary}") < page.index("etcd-dr restore --cluster prod") < page.index("Quorum:")
+    assert "quorum lost" not in page
+    assert "<b>1</b> with data loss" in overview
+    assert re.findall(r'id="to-([a-z-]+)"', overview).index("prod") < 2
+
+
 def test_hostile_names_are_harmless(client: PageClient) -> None:
     """Names of a bucket or a member are text on the page, and control characters are seen as what they are."""
-    report, failure = report_of(healthy(3), "prod"), Failure(HOSTILE, HOSTILE, f"See: etcd-dr snapshot list; {HOSTILE}")
+    report, failure = report_of(healthy(3), "prod"), Failure(HOSTILE, HOSTILE, hint(HOSTILE, ShellCommand(HOSTILE)))
     member = MemberHealth(
         HOSTILE, role=MemberRole.VOTER, answers=False, failure=HOSTILE, version=HOSTILE, alarms=(HOSTILE,)
     )
-    finding = Finding(HOSTILE, Severity.CRITICAL, HOSTILE, f"Run: etcd-dr snapshot show {HOSTILE}", member=HOSTILE)
+    finding = Finding(
+        HOSTILE,
+        Severity.CRITICAL,
+        HOSTILE,
+        hint("Run:", ShellCommand(f"etcd-dr snapshot show {HOSTILE}")),
+        member=HOSTILE,
+    )
     quorum = replace(report.quorum, reason=HOSTILE, would_tell=HOSTILE)
     damaged = snapshot("2026-08-20 03:00", state="damaged", cluster=HOSTILE)
     proofs = tuple(p.but(detail=HOSTILE, result=ProofResult.FAILED) for p in damaged.proofs)
