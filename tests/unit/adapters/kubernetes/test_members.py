@@ -140,7 +140,7 @@ def test_commands_need_the_name_alone_and_a_way_that_is_denied_is_no_lost_quorum
 
     assert [(each["endpoint"], each["answers"]) for each in members] == [(URL.replace("0", n), True) for n in "012"]
     assert all(said in denied.out for said in ("cannot", "pods/portforward", "health --statefulset shop/etcd"))
-    assert (wrong.status, "there are: shop/etcd." in wrong.err) == (ConfigError.exit_status, True)
+    assert (wrong.status, "StatefulSets in this cluster: shop/etcd\n" in wrong.err) == (ConfigError.exit_status, True)
 
 
 BACKEND = "refuse portforward 500 'error dialing backend'"
