@@ -102,13 +102,13 @@ def test_operator_that_was_told_its_format_keeps_to_it(spawn: Spawn, refusing: s
 def test_question_that_is_left_unanswered_ends_its_line(spawn: Spawn, refusing: str) -> None:
     """Ctrl-D instead of a password; what happened stands on a line of its own."""
     child = spawn("--endpoints", refusing, "--user", "root", "members")
-    child.expect_exact("Password of etcd user root: ")
+    child.expect_exact("Password for etcd user root: ")
     child.sendeof()
 
     status, said = ended(child)
 
     assert status == 130
-    assert said.startswith("\r\nerror: the question was left unanswered")
+    assert said.startswith("\r\nerror: the input ended before the prompt was answered")
 
 
 PAGERS = {
@@ -206,9 +206,9 @@ def demo(etcd_binaries: EtcdBinaries, tmp_path: Path) -> Iterator[psutil.Popen]:
 def test_demo_tells_the_whole_story_in_80_columns(demo: psutil.Popen, tmp_path: Path) -> None:
     out, errors = demo.communicate()
 
-    before = ("quorum held (3 of 3", "consistent", "passed", "failed", "held-without-tolerance", "lost for good")
-    recovery = ("<- recommended", "as predicted from the file", "recovery time", "from before that change")
-    after = ("changed a second before the disaster", "from the store to a serving etcd", "as promised")
+    before = ("has quorum (3 of 3", "consistent", "passed", "failed", "no fault tolerance", "permanently lost")
+    recovery = ("<- recommended", "matches the plan", "recovery time", "taken before the change")
+    after = ("changed a second before the disaster", "time to restore the snapshot", "All checks passed")
     assert (demo.returncode, errors, list(tmp_path.iterdir())) == (0, "", []), out
     assert [words for words in (*before, *recovery, *after) if words not in out] == []
     assert (max(map(len, out.splitlines())) <= 80, out.count("\n") >= 60, "\x1b" in out) == (True, True, False)
@@ -224,6 +224,6 @@ def test_stopped_demo_leaves_neither_members_nor_files(demo: psutil.Popen, tmp_p
     demo.send_signal(number)
     out, errors = demo.communicate()
 
-    assert (demo.returncode, "Traceback" in errors, "as promised" in out) == (130, False, False), errors
-    assert "processes and files are gone" in errors
+    assert (demo.returncode, "Traceback" in errors, "All checks passed" in out) == (130, False, False), errors
+    assert "its processes were stopped and its files were removed" in errors
     assert (members(), list(tmp_path.iterdir())) == ([], [])

@@ -119,7 +119,7 @@ def test_talos_nodes_are_defragmented_through_the_machine_api(talos_double: Make
     done = settled(lambda: site(*DEFRAGMENT, "--yes"), lambda done: done.status != 75)
 
     assert (done.status, len(done.document["defragmented"])) == (0, 3)
-    assert "disks cannot be seen" not in done.err
+    assert "cannot check the free disk space" not in done.err
 
 
 @pytest.mark.matrix  # it looks once a minute

@@ -115,8 +115,8 @@ def confirmed(typed: str | None, *, yes: bool = False) -> str:
 
 
 def test_name_of_the_cluster_confirms_and_yes_asks_nothing() -> None:
-    assert confirmed("prod\n") == "2 are removed.\nType the name of the cluster (prod) to continue: "
-    assert confirmed("yes\nprod\n").endswith("Type prod to continue, or q to stop: ")
+    assert confirmed("prod\n") == "2 are removed.\nType the cluster name (prod) to continue: "
+    assert confirmed("yes\nprod\n").endswith("Type prod to continue, or q to quit: ")
     assert confirmed("no\n", yes=True) == ""
 
 
