@@ -70,7 +70,7 @@ def test_operator_introduces_itself_to_a_person(spawn: Spawn, refusing: str) -> 
     """What it protects, when it runs next, where to look and how to stop it; then log lines as text."""
     child = spawn("operator", TERM="dumb")
 
-    child.expect("etcd-dr protects 1 cluster")
+    child.expect("etcd-dr is protecting 1 cluster")
     child.expect(r"CLUSTER +STORE +SNAPSHOTS +NEXT RUN")
     child.expect(r"prod +main +0 \* \* \* \* \(UTC\) +\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
     child.expect(r"metrics +(http://127\.0\.0\.1:\d+/metrics)")

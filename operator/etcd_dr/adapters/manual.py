@@ -210,7 +210,7 @@ PURPOSES: Mapping[str, Mapping[str, str]] = {
         "stores": "s3 bucket minio ceph gcs azure directory nfs undelete lifecycle",
         "another-bucket": "move migrate change provider",
         "changes": "point-in-time pitr wal",
-        "security": "permissions iam policy least privilege encrypt encryption rbac stolen compromised read secrets",
+        "security": "permissions iam policy least privilege encrypt encryption rotate rbac stolen compromised read secrets",
         "watching": "k3s rke2 openshift velero cron etcdctl",
     },
     "Monitoring": {
