@@ -59,7 +59,7 @@ def test_what_was_written_is_read_without_pydantic() -> None:
         ("taken_by", 5, "taken_by must be text"),
         ("commit", "perhaps", "commit must be 'conditional' or 'unconditional'"),
         ("stored_digest", "md5:00", "stored_digest is not a valid SHA-256 digest: 'md5:00'"),
-        ("id", "../../etc", "id is not a snapshot id: '../../etc'"),
+        ("id", "../../etc", "id must be a snapshot ID, not '../../etc'"),
         ("key_files", [{"name": "a", "tried": -1, "opened": 0}], "key_files.0.tried must be at least 0"),
     ],
 )
