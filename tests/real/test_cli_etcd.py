@@ -122,7 +122,7 @@ def test_members_die_one_after_the_other(fresh_cluster: Fresh, tmp_path: Path) -
     assert all(state(a) != state(b) for a, b in pairwise([*said, *map(json.loads, rest.splitlines())]))
     assert (watch.returncode, errors) in [(1, ""), (2, "")], rest
 
-    warning = "WARNING default: quorum held-without-tolerance"
+    warning = "WARNING default: has quorum but no fault tolerance"
     one_down = settled(lambda: cli("health", "--no-snapshots"), lambda done: done.out.startswith(warning))
     assert (one_down.status, one_down.out.startswith(warning), "m3" in one_down.out) == (1, True, True)
 
