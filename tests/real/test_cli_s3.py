@@ -143,6 +143,6 @@ def test_first_signal_ends_what_would_hang_for_hours(words: str, number: signal.
             process.kill()
 
     assert process.returncode == 130
-    assert f"error: stopped on request ({number.name})" in errors
+    assert f"error: the operation was canceled ({number.name})" in errors
     assert "  next: " in errors
     assert "Traceback" not in errors

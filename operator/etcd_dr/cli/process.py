@@ -136,7 +136,7 @@ class StopHandler:
 
 def stopped(signal_name: str) -> Cancelled:
     """Return the error of a command that a signal ended; what it left behind is in the command's row of `commands`."""
-    return Cancelled(f"stopped on request ({signal_name or signal.SIGINT.name})")
+    return Cancelled(f"the operation was canceled ({signal_name or signal.SIGINT.name})")
 
 
 def show_cursor(stream: TextIO) -> None:

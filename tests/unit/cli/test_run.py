@@ -217,7 +217,7 @@ def test_signal_while_loading_stops(process: Process, monkeypatch: pytest.Monkey
     monkeypatch.setattr(program, "parse", moment)
 
     assert program.run(["version"], process) == Cancelled.exit_status
-    assert process.stderr.getvalue().startswith("error: stopped on request (SIGINT)\n")
+    assert process.stderr.getvalue().startswith("error: the operation was canceled (SIGINT)\n")
 
 
 def test_signal_that_a_library_turns_into_an_error_stops(process: Process, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -232,7 +232,7 @@ def test_signal_that_a_library_turns_into_an_error_stops(process: Process, monke
     monkeypatch.setattr(program, "parse", build)
 
     assert carry_out(Call(process, ["version"]), stop_handler) == Cancelled.exit_status
-    assert process.stderr.getvalue().startswith("error: stopped on request (SIGTERM)\n")
+    assert process.stderr.getvalue().startswith("error: the operation was canceled (SIGTERM)\n")
 
 
 def test_error_that_is_its_own_cause_is_told(process: Process, monkeypatch: pytest.MonkeyPatch) -> None:
