@@ -92,7 +92,7 @@ def test_missing_bucket_fails_the_test_until_the_bucket_is_created(release: Rele
 @pytest.mark.parametrize(
     ("credentials", "cause"),
     [
-        (S3Credentials(ADMIN.access_key, "wrong"), "no valid credentials"),
+        (S3Credentials(ADMIN.access_key, "wrong"), "missing or invalid S3 credentials"),
         (READER, "s3:PutObject"),
     ],
     ids=["rejected credentials", "no write permission"],
@@ -132,7 +132,7 @@ def test_outage_fails_the_test_and_delays_only_new_pods(
 
     proxy.refuse()
     proxy.cut()
-    running.wait_for(lambda: "no connection" in get(running, "/storez").body, "outage", every=0.5)
+    running.wait_for(lambda: "the connection to the store failed" in get(running, "/storez").body, "outage", every=0.5)
 
     assert (release.run_test(running).returncode, get(running, "/readyz").status) == (1, 200)
 
