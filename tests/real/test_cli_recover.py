@@ -59,7 +59,7 @@ def lead_to_the_confirmation(child: Conversation) -> str:
         ("run --lost m1 --intact m1", "both lost and intact"),
         ("plan --lost nobody", "nobody"),
         ("resume", "no recoveries found"),
-        ("abort 20260820T030000Z-0123456789ab --yes", "is not known"),
+        ("abort 20260820T030000Z-0123456789ab --yes", "recovery not found"),
     ],
 )
 def test_what_does_not_fit_is_said_before_anything_is_done(

@@ -261,6 +261,6 @@ def test_manual_step_of_an_earlier_release_keeps_its_command_on_one_line(world: 
 
     assert questions.has_done(step)
     assert instruction in prompt.getvalue()
-    assert "Waiting for a manual step on cp1" in shown(
+    assert f"Waiting for a manual step on cp1:\n  {instruction}\n" in shown(
         status_page(RecoveryStatus.of(plan, [started]), now=plan.made_at)
     )

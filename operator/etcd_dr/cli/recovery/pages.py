@@ -655,6 +655,11 @@ def _next_commands(status: RecoveryStatus) -> HintBlock:
     return hint_block(hint(action, *map(ShellCommand, status.commands)))
 
 
+def instruction_part(instruction: str) -> Part:
+    """Return the instruction of a manual step. A single line is not wrapped: earlier releases put the command in it."""
+    return hint_block(instruction, label="  ") if "\n" in instruction else (f"  {instruction}", "whole")
+
+
 def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
     """Yield one recovery with all its steps, and what may be done next."""
     yield facts(_status_rows(status, now))
@@ -668,9 +673,9 @@ def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
     )
     yield ["", table(("STEP", "STATE", "DURATION"), rows, right=("DURATION",), unknown="-")]
     for step in status.steps:
-        if step.state == "open" and step.kind == "by-hand":
+        if step.state == "open" and step.instruction:
             where = f" on {step.node}" if step.node else ""
-            yield ["", (f"Waiting for a manual step{where}:", "doubtful"), hint_block(step.detail, label="  ")]
+            yield ["", (f"Waiting for a manual step{where}:", "doubtful"), instruction_part(step.instruction)]
     if status.last_failure is not None and not status.state.is_over:
         yield ["", hint_block(status.last_failure.detail, label="failed: ", style="bad")]
     if status.commands:

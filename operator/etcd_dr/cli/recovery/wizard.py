@@ -22,6 +22,7 @@ from etcd_dr.cli.recovery.pages import (
     assessment_page,
     candidate_block,
     candidate_page,
+    instruction_part,
     loss_words,
     plan_page,
     said_of_members,
@@ -112,10 +113,7 @@ class Questions:
     def has_done(self, step: ByHand) -> bool:
         """Show a step that is done by hand, and return whether the user says that it is done: else they stop here."""
         draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))
-        if "\n" in step.instruction:
-            draw(self.screen, hint_block(step.instruction, label="  "))
-        else:  # Not wrapped, because earlier releases put the command on this line.
-            draw(self.screen, (f"  {step.instruction}", "whole"))
+        draw(self.screen, instruction_part(step.instruction))
         try:
             return self.choose("Confirm when you have completed this step", ("done",)) == "done"
         except Cancelled:

@@ -16,6 +16,7 @@ from enum import StrEnum
 
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import ByHand
 from etcd_dr.hints import ShellCommand, hint
 
 _MOST_DETAIL = 200
@@ -32,7 +33,8 @@ class StepStatus:
     state: str
     seconds: float | None = None
     detail: str = ""
-    kind: str = ""
+    instruction: str = ""
+    """What the user must do, if this is a manual step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,12 +89,13 @@ def _steps(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgres
     found = []
     for step in plan.steps:
         entry = last.get(step.id)
+        instruction = step.instruction if isinstance(step, ByHand) else ""
         if entry is None:
-            found.append(StepStatus(step.id, step.title, step.node, "to-do", kind=step.kind))
+            found.append(StepStatus(step.id, step.title, step.node, "to-do", instruction=instruction))
             continue
         is_ended = entry.kind in (EntryKind.FAILED, EntryKind.UNDONE)
         state = "done" if step.id in progress.done else entry.kind.value if is_ended else "open"
-        found.append(StepStatus(step.id, step.title, step.node, state, entry.seconds, entry.detail, step.kind))
+        found.append(StepStatus(step.id, step.title, step.node, state, entry.seconds, entry.detail, instruction))
     return tuple(found)
 
 
