@@ -15,12 +15,46 @@ from __future__ import annotations
 
 import gc
 import os
+import sys
+
+COMPLETE_VARIABLE = "_ETCD_DR_COMPLETE"
 
 
 def main() -> None:
     """Carry out the command that this process was called with, and end with its status."""
     gc.set_threshold(100_000)  # nothing that is loaded is garbage, and looking for it takes a tenth of a short command
+    if instruction := os.environ.get(COMPLETE_VARIABLE):
+        from etcd_dr.cli.completion import complete
+
+        sys.exit(complete(instruction))
+    if _print_help(sys.argv[1:]):
+        os._exit(0)  # click has flushed the help, and there is nothing to clean up.
     os.environ["PYDANTIC_DISABLE_PLUGINS"] = "1"  # they would be looked for among all installed packages
     from etcd_dr.cli import program
 
     program.main()
+
+
+def program_name() -> str:
+    """Return the name for help texts. kubectl finds a plugin by its file name, with an underscore for each dash."""
+    return "kubectl etcd-dr" if sys.argv[0].rpartition("/")[2] == "kubectl-etcd_dr" else "etcd-dr"
+
+
+def _print_help(args: list[str]) -> bool:
+    """Print the help for `[COMMAND]... --help` without importing `program`, which saves a fifth of the time.
+
+    Returns False for any other command line and after any error. `program` handles both.
+    """
+    if args[-1:] not in (["--help"], ["-h"]) or not all(word.isalpha() for word in args[:-1]):
+        return False
+    import click
+
+    from etcd_dr.commands import ROOT
+    from etcd_dr.errors import UsageError
+    from etcd_dr.grammar import Invocation
+
+    try:
+        ROOT.parse(args, Invocation(), program_name=program_name())
+    except (click.exceptions.Exit, click.UsageError, UsageError, OSError) as outcome:
+        return isinstance(outcome, click.exceptions.Exit)
+    return False
