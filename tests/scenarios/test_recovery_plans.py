@@ -509,7 +509,7 @@ K3S_BY_HAND = {
         RESTORED,
         {
             "steps": "by-hand, by-hand, " + "by-hand cp1, " * 3 + "by-hand cp2, by-hand cp3, by-hand cp1, by-hand",
-            "by-hand.0.instruction": "...:\n  etcd-dr snapshot fetch --raised S1 --to /root/etcd.db",
+            "by-hand.0.instruction": "...:\n  etcd-dr snapshot fetch --raised S1 --to /root/etcd.db\nCopy...cp1.",
             "by-hand.1.instruction": "...:\n  systemctl stop k3s",
             "by-hand.3.instruction": "...:\n  k3s server --cluster-reset --etcd-s3=false "
             "--cluster-reset-restore-path=/root/etcd.db",
