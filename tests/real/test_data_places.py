@@ -293,8 +293,7 @@ def test_files_tell_what_etcd_said_while_it_ran_and_zeros_at_their_heads_are_dam
             opened.write(bytes(8192))
             damage = node.look(deadline=60).data.damage
             os.pwrite(opened.fileno(), head, 0)
-        assert word in damage
-        assert "cannot read the directory" in damage
+        assert f"cannot read the {word}" in damage
 
 
 FIRST_STARTS = {

@@ -169,7 +169,7 @@ def test_runtime_that_fails_says_why_and_one_that_hangs_costs_its_own_time_only(
     node.put_etcd()
     for script, words in (
         ("echo 'FATA[0000] connection refused' >&2; exit 1", "refused"),
-        ("exec sleep 180", "in time"),
+        ("exec sleep 180", "timed out"),
     ):
         node.answers("crictl", script)
 

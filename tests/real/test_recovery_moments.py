@@ -80,7 +80,7 @@ def test_last_seconds_survive_the_loss_of_all_members_and_a_mistake_is_taken_bac
     lost, restored = nodes.recover()
 
     assert lost["chosen"]["moment"]["revision"] == named["chosen"]["moment"]["revision"] == last
-    assert "All writes up to" in lost["chosen"]["loss"]["text"]
+    assert "All earlier writes are restored" in lost["chosen"]["loss"]["text"]
     [built] = nodes.facts_of(parse_plan_file(json.dumps(lost).encode(), subject="plan"), "fetch-snapshot")
     assert built["hash"] == then
     assert restored["report"]["verification"]["is_as_predicted"] is True

@@ -80,7 +80,7 @@ def test_failure_of_a_command_is_no_failure_of_the_connection_but_its_silence_is
     for script in ("exit 255\n", "echo 'Connection closed by remote host' >&2; exit 255\n"):
         with pytest.raises(NodeFault):
             shell.run(script, deadline=SECONDS)
-    with pytest.raises(NodeUnreachable, match="no response"):
+    with pytest.raises(NodeUnreachable, match="timed out waiting for a response"):
         shell.run("sleep 60\n", deadline=0.5)
 
 

@@ -75,7 +75,7 @@ def test_three_nodes_come_back_from_a_snapshot(
             bare.setenv(name, "")
         for refused in (site("recover", "plan"), site("recover", "plan", "--way", "restore")):
             assert refused.status != 0
-            assert "cannot find etcdutl 3." in refused.err
+            assert "cannot find etcdutl for etcd 3." in refused.err
             assert "https://github.com/etcd-io/etcd/releases" in refused.err
             assert "--lost" not in refused.err
 
