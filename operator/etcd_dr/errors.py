@@ -522,11 +522,19 @@ class Failure:
     message: str
     next_step: str = ""
     is_certificate_expired: bool = False
+    needed_role: str = ""
+    """The Talos role that a denied request requires. Empty for all other failures."""
 
     @classmethod
     def of(cls, error: EtcdDrError) -> Failure:
         """Return the error as a value, without the rest of its context."""
-        return cls(error.code, error.message, error.next_step, bool(error.context.get("certificate_expired")))
+        return cls(
+            error.code,
+            error.message,
+            error.next_step,
+            is_certificate_expired=bool(error.context.get("certificate_expired")),
+            needed_role=str(error.context.get("needed_role") or ""),
+        )
 
     def __str__(self) -> str:
         return f"{self.code}: {self.message}"

@@ -42,6 +42,14 @@ def hint_parts(text: str) -> list[str | ShellCommand]:
     ]
 
 
+def truncate_hint(text: str, limit: int) -> str:
+    """Return at most `limit` characters of a hint. A command that does not fit is omitted, not cut."""
+    kept = text[:limit]
+    before, _, last_line = kept.rpartition("\n")
+    is_cut = len(text) > limit and text[limit] != "\n"
+    return before if is_cut and last_line.startswith(_COMMAND_INDENT) else kept
+
+
 def hint_commands(text: str) -> list[str]:
     """Return the command lines of a hint, in order."""
     return [part.text for part in hint_parts(text) if isinstance(part, ShellCommand)]

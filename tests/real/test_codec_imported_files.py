@@ -56,4 +56,4 @@ def test_files_of_a_member_are_recognised_imported_and_restored(
     assert (full.manifest.source.platform, len(full.manifest.topology)) == ("etcd-backup-restore", 1)
     assert kind_of(member / "snap/db").format is FileFormat.DATABASE
     assert {kind_of(path).description for path in member.glob("wal/*.wal")} == {"an etcd write-ahead log"}
-    assert [kind_of(path).description for path in tmp_path.glob("restored/**/*.snap")] == ["an etcd raft snapshot"]
+    assert [kind_of(path).description for path in tmp_path.glob("restored/**/*.snap")] == ["a raft snapshot"]

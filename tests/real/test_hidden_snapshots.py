@@ -146,7 +146,7 @@ def test_commands_report_that_all_snapshots_are_hidden(bucket: Bucket, shared_cl
     for command in (("snapshot", "list"), ("health",), ("readiness",), fetch, ("snapshot", "show", snapshot_ids[0])):
         text = output(bucket.cli(*command))
         assert "etcd-dr snapshot undelete" in text, command
-        assert "no snapshot has been taken yet" not in text, command
+        assert "the store contains no snapshot yet" not in text, command
 
 
 @pytest.mark.parametrize("part", ["", "manifest.json", "data"])

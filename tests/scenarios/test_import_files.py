@@ -306,7 +306,12 @@ NO_DATABASES = {
     "a tar of two databases": ("two.tar", tarred({"a.db": PLAIN, "b.db": PLAIN}), "2 files"),
     "an empty zip": ("none.zip", zipped({}), "0 files"),
     "too many envelopes": ("deep.zst", zstd(zstd(zstd(zstd(zstd(b"x"))))), "layers"),
-    "a text in an envelope": ("inside.zst", zstd(b"nothing but a text"), "inside zstd"),
+    "a text in an envelope": (
+        "inside.zst",
+        zstd(b"nothing but a text"),
+        "the file is not an etcd snapshot: it is a text file (inside zstd)",
+    ),
+    "an encrypted file": ("etcd.db.enc", b"Salted__" + bytes(range(64)), "cannot read the file as an etcd snapshot"),
 }
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.plan import ObjectAction, Outcome
+from etcd_dr.domain.objects.plan import Account, ObjectAction, Outcome
 from etcd_dr.domain.objects.rules import Word
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.hints import hint_commands
@@ -65,8 +65,10 @@ def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(world: Objec
     make_volume(world)
     plan = bend(world, "fail forbidden merge").plan(CLAIM)
 
-    [command] = hint_commands(world.carry_out(plan)[NAME].way_on)
+    result = world.carry_out(plan)[NAME]
 
+    [command] = hint_commands(result.way_on)
+    assert Account("here", (result.planned,), (result,)).exit_status == 0
     assert command.startswith("kubectl patch pv v1 -p ")
     assert world.live(DISK)["metadata"]["uid"] in command
 

@@ -226,7 +226,7 @@ class PartFiles:
     def begin_file(self, destination: Path, *, overwrite: bool, expected_bytes: int = 0) -> OpenPart:
         if not destination.parent.is_dir():
             raise UsageError(
-                "the destination directory does not exist or is not a directory",
+                "the parent of the destination does not exist or is not a directory",
                 subject=str(destination.parent),
                 next_step=hint(
                     "Create the directory first:", ShellCommand(f"mkdir -p {shlex.quote(str(destination.parent))}")

@@ -404,7 +404,7 @@ class Webhook:
 
     def _unreadable(self, path: Path, reason: str) -> FileUnreadable:
         return FileUnreadable(
-            reason,
+            f"cannot read the file: {reason}",
             subject=str(path),
             next_step=f"The notification receiver {self.name} requires this file. Make sure that the file exists and "
             "that etcd-dr can read it.",

@@ -60,7 +60,7 @@ from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 _VERDICTS = {
     KitResult.PASSED: (0, "This kit is ready for a recovery."),
     KitResult.WARNING: (1, "This kit can be used for a recovery, but review the warnings."),
-    KitResult.FAILED: (2, "This kit cannot be used for a recovery."),
+    KitResult.FAILED: (2, "A recovery cannot start with this kit until you fix the failed checks."),
 }
 """The exit status of a check, and what it means."""
 

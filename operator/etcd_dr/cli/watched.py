@@ -360,11 +360,11 @@ def _row(each: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
 def _notes(found: _Watched) -> Iterator[str]:
     ledger, good = found.outcome.ledger, found.outcome.catalogue.newest_proven
     if ledger.server_token is not None and ledger.server_token.fits:
-        yield "the server token matches the backups"
+        yield "the server token matches the newest good backup"
     if good is not None and good.manifest.labels.get(TIME_LABEL) == "present":
         yield hint(
-            "the newest good backup is dated in the future, so its age is an estimate. Compare the clocks of both "
-            "machines:",
+            "the newest good backup is dated in the future, so its age is an estimate. Check the clock on this "
+            "machine and on the machine that took the backup:",
             ShellCommand("timedatectl"),
         )
     if isinstance(found.drilled, EtcdDrError):

@@ -17,6 +17,7 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
 from etcd_dr.domain.snapshots.catalogue import Catalogue
 from etcd_dr.errors import Failure
+from etcd_dr.hints import truncate_hint
 
 # The Lease is rewritten with every renewal, so the status has to stay small.
 _MAX_NAMESPACES = 20
@@ -101,7 +102,9 @@ class LeaderStatus(BaseModel):
         """Return the status as JSON of bounded size."""
         failure = self.last_failure
         if failure is not None:
-            failure = Failure(failure.code, failure.message[:_MAX_TEXT_LENGTH], failure.next_step[:_MAX_TEXT_LENGTH])
+            failure = Failure(
+                failure.code, failure.message[:_MAX_TEXT_LENGTH], truncate_hint(failure.next_step, _MAX_TEXT_LENGTH)
+            )
         objects = self.objects.truncate() if self.objects is not None else None
         document = self.model_copy(update={"last_failure": failure, "objects": objects}).model_dump()
         # Names come from etcd and from error messages. Neither their length nor their encoding may fail a renewal.

@@ -38,8 +38,9 @@ INTERRUPTED = Failure(
     "interrupted",
     "the operator stopped while it was processing the request and did not record a result",
     hint(
-        "Check the snapshots in the store, then create the request again with a different name:",
+        "Check the snapshots in the store:",
         ShellCommand("etcd-dr snapshot list"),
+        "Then create the request again with a different name.",
     ),
 )
 _WRITTEN_WITHIN = timedelta(minutes=1)  # a record is written in two calls, and seen a moment later

@@ -118,7 +118,7 @@ def check_new_directory(directory: Path) -> None:
         )
     if not directory.parent.is_dir():
         raise UsageError(
-            "the parent directory does not exist or is not a directory",
+            "the parent of the destination does not exist or is not a directory",
             subject=str(directory.parent),
             next_step="Create the parent directory first.",
         )

@@ -21,6 +21,7 @@ GET  /static/NAME             style sheet, script and icon, from the package
 from __future__ import annotations
 
 import hmac
+import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha256
@@ -201,7 +202,10 @@ def read_token(file: Path) -> str:
     except (OSError, UnicodeDecodeError) as error:
         reason = getattr(error, "strerror", None) or "not a text file"
         step = (
-            hint("Make the file readable by this process. To see its permissions, run:", ShellCommand(f"ls -l {file}"))
+            hint(
+                "Make the file readable by this process. To see its permissions, run:",
+                ShellCommand(f"ls -l {shlex.quote(str(file))}"),
+            )
             if isinstance(error, PermissionError)
             else ""
         )
@@ -221,7 +225,8 @@ def _unusable(file: Path, what: str, next_step: str = "") -> ConfigError:
     return ConfigError(
         what,
         subject=f"page.token_file {file}",
-        next_step=next_step or hint("Generate a new token:", ShellCommand(f"openssl rand -hex 32 > {file}")),
+        next_step=next_step
+        or hint("Generate a new token:", ShellCommand(f"openssl rand -hex 32 > {shlex.quote(str(file))}")),
     )
 
 
@@ -354,8 +359,8 @@ class Site:
         status = error.status_code if isinstance(error, HTTPException) else 500
         title, text = {
             404: ("Not found", "The page or cluster does not exist."),
-            405: ("Not possible", "The status page is read-only."),
-        }.get(status, ("Not possible", "The request is invalid."))
+            405: ("Method not allowed", "The status page is read-only."),
+        }.get(status, ("Invalid request", "The request is invalid."))
         headers = dict(error.headers or {}) if isinstance(error, HTTPException) else {}
         return self._message(request, status, title, text, headers)
 

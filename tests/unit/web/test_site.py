@@ -278,10 +278,14 @@ def test_what_vanished_is_told_with_the_command_that_brings_it_back(client: Page
 
 
 CARDS = {
-    "nothing vanished": (objects(), "No objects were deleted between the snapshots", "taken by another process"),
-    "nothing was counted yet": (None, "shown after the operator has taken two snapshots", "No objects were deleted"),
-    "one was": (replace(objects(), since=None), "shown after the next snapshot", "No objects were deleted"),
-    "one could not be": (replace(objects(), since=None, counts=None), "objects.not_counted", "No objects were deleted"),
+    "nothing vanished": (objects(), "No object counts decreased between the snapshots", "taken by another process"),
+    "nothing was counted yet": (None, "shown after the operator has taken two snapshots", "No object counts decreased"),
+    "one was": (replace(objects(), since=None), "shown after the next snapshot", "No object counts decreased"),
+    "one could not be": (
+        replace(objects(), since=None, counts=None),
+        "objects.not_counted",
+        "No object counts decreased",
+    ),
     "a newer one was not": (replace(objects(), taken_at=NOW - 2 * HOUR), "taken by another process", "are shown after"),
     "etcd without Kubernetes": (replace(objects(), counts={}), " hidden>\n", "are shown after"),
     "a name that is no namespace is in no command": (objects(Vanished("a; id", (("Secret", 1),))), "a; id", "etcd-dr"),

@@ -39,7 +39,7 @@ from etcd_dr.domain.requests import (
     SnapshotAnswer,
 )
 from etcd_dr.errors import ApiDenied, Failure
-from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.hints import ShellCommand, hint, truncate_hint
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList
 
 if TYPE_CHECKING:
@@ -188,7 +188,7 @@ class KubernetesRequestApi:
             },
             "type": severity,
             "reason": reason,
-            "message": message[:_MESSAGE_LIMIT],
+            "message": truncate_hint(message, _MESSAGE_LIMIT),
             "source": {"component": "etcd-dr", "host": self._holder},
             "firstTimestamp": at,
             "lastTimestamp": at,

@@ -23,6 +23,7 @@ import contextlib
 import ipaddress
 import json
 import secrets
+import shlex
 import shutil
 import signal
 import ssl
@@ -361,7 +362,7 @@ class EtcdProcess:
         return kind(
             message,
             subject=self.endpoint,
-            next_step=hint("Check the member's log:", ShellCommand(f"tail {self.log}")),
+            next_step=hint("Check the member's log:", ShellCommand(f"tail {shlex.quote(str(self.log))}")),
             context={"log": self.log_tail(lines=8)},
         )
 

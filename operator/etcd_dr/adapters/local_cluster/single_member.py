@@ -185,9 +185,9 @@ def _ended(
             f"cannot start etcd: another process took its port on 127.0.0.1 in each of {_PORT_ATTEMPTS} attempts",
             subject=str(process.etcd),
             next_step=hint(
-                "This error does not indicate a problem with the snapshot. Find the processes that use the ports, "
-                "then run the drill again:",
+                "This error does not indicate a problem with the snapshot. Find the processes that use the ports:",
                 ShellCommand("ss -ltnp"),
+                "Then run the drill again.",
             ),
             context=error.context,
         )

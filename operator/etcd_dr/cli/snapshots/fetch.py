@@ -252,8 +252,8 @@ def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalo
         return _ByHand(command, note + left)
     of_members = {name: " ".join([command, *words]) for name, words in membership_options(topology, token).items()}
     together = (
-        "Copy the file to every node. Stop etcd on all nodes and move the old data aside. Run each command on its "
-        "own node, then start etcd on all nodes."
+        "Copy the file to every node. Stop etcd on all nodes and move the old data aside. Run each member's restore "
+        "command on that member's node, then start etcd on all nodes."
     )
     return _ByHand(command, f"{note}{left} {together}", of_members)
 

@@ -6,14 +6,13 @@ they stay explained, and the doctor's JSON has each of these findings under both
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, replace
 
 from etcd_dr.domain.documents import chosen_document
 from etcd_dr.domain.health.report import Code, Finding, Severity, finding_document, worst_severity
 from etcd_dr.domain.nodes.report import HostsObservation, NodeReport, TalosObservation
-from etcd_dr.domain.nodes.talos import TalosReport, TalosRole
+from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.text import count
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout
 
@@ -155,7 +154,6 @@ class Unseen:
     question: str
     host: str
     failure: Failure
-    needed_role: str = ""
 
     def __str__(self) -> str:
         return f"{self.question}{f' on {self.host}' if self.host else ''}: {self.failure.message}"
@@ -163,8 +161,8 @@ class Unseen:
     @property
     def reason(self) -> str:
         """The failure without the name of the call, so that questions with the same one can stand in one line."""
-        if self.needed_role:
-            return f"requires the role {self.needed_role}"
+        if self.failure.needed_role:
+            return f"requires the role {self.failure.needed_role}"
         return "the request timed out" if self.failure.code == MemberTimeout.code else self.failure.message
 
 
@@ -244,16 +242,9 @@ def _unseen(seen: TalosObservation) -> Iterator[Unseen]:
             failure = getattr(node, question).failure
             if failure is not None and node.answers:
                 is_ours = failure.code == AccessDenied.code
-                yield Unseen(question, "" if is_ours else node.host, failure, _needed_role(failure, seen.roles))
+                yield Unseen(question, "" if is_ours else node.host, failure)
     if seen.kubernetes.failure is not None:
-        yield Unseen("kubernetes", "", seen.kubernetes.failure, _needed_role(seen.kubernetes.failure, seen.roles))
-
-
-def _needed_role(failure: Failure, own_roles: Sequence[str]) -> str:
-    """Return the Talos role that a denial mentions and that the certificate lacks, or an empty string."""
-    if failure.code != AccessDenied.code:
-        return ""
-    return next((role for role in re.findall("|".join(TalosRole), failure.message) if role not in own_roles), "")
+        yield Unseen("kubernetes", "", seen.kubernetes.failure)
 
 
 def _talos_node(node: TalosReport) -> dict[str, object]:

@@ -38,8 +38,9 @@ _ASK_WITH_ACCESS = hint(
 )
 _ASK_AGAIN = hint("Configure the endpoints of all members, then check again:", ShellCommand("etcd-dr members"))
 _ASK_LONGER = hint(
-    "Check again in a few seconds. If the result is the same, the disks or the network are too slow:",
+    "Check again in a few seconds:",
     ShellCommand("etcd-dr health"),
+    "If the result is the same, the disks or the network are too slow.",
 )
 
 
@@ -204,14 +205,18 @@ def decide(ballot: Ballot, *, inspect_nodes: str = _ASK_THE_NODES) -> Quorum:
             "a majority follows one leader, but every linearizable read timed out",
             _ASK_LONGER,
         ),
-        (ballot.answering >= needed, f"{answer}, but no responding leader has a majority", ""),
+        (ballot.answering >= needed, f"{answer}, but too few of them follow a reachable leader", ""),
         (
             ballot.answering + ballot.refusing >= needed,
             f"{answer}, and {ballot.refusing} {ballot.refuse}",
             _ASK_WITH_ACCESS,
         ),
         (ballot.any_names_a_leader, f"{answer} and reported a leader, but no linearizable read succeeded", _ASK_LONGER),
-        (True, f"{answer}, {needed} {for_count(needed, 'is', 'are')} required, and there is no leader", ""),
+        (
+            True,
+            f"{answer}, {needed} {for_count(needed, 'is', 'are')} required, and no responding member has a leader",
+            "",
+        ),
     )
     reason, would_tell = next((reason, would_tell) for holds, reason, would_tell in cases if holds)
     verdict = QuorumVerdict.CANNOT_TELL if would_tell else QuorumVerdict.LOST_MAY_RETURN

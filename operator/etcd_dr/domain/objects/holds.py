@@ -141,7 +141,8 @@ def _in_namespace(told: Mapping[str, str], name: str) -> Hold:
         services = [f"{version}.{group}" for group, version in dict.fromkeys(_API.findall(message))]
         if services:
             causes.append(
-                f"APIService {', '.join(services)} is unavailable, which blocks the deletion of all namespaces"
+                f"{for_count(len(services), 'APIService', 'APIServices')} {', '.join(services)} "
+                f"{for_count(len(services), 'is', 'are')} unavailable, which blocks the deletion of all namespaces"
             )
             ways.append(
                 hint(

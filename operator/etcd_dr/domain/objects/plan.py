@@ -110,6 +110,8 @@ class Restored:
     needs: Word | None = None
     way_on: str = ""
     """What a person can do about that which holds it, in commands; several objects may have the same."""
+    is_unbound: bool = False
+    """The PVC exists, but the user has no permission to bind its volume. This does not affect the exit status."""
 
     def gone_again(self, detail: str) -> Restored:
         return replace(self, outcome=Outcome.GONE_AGAIN, detail=detail)
@@ -205,7 +207,7 @@ class Account:
         """
         ended = {each.outcome for each in self.results}
         # Such as a claim that something made anew, on an empty disk.
-        is_unsettled = any(each.way_on and each.outcome.is_done for each in self.results)
+        is_unsettled = any(each.way_on and each.outcome.is_done and not each.is_unbound for each in self.results)
         has_failed = not ended.isdisjoint((Outcome.FAILED, Outcome.GONE_AGAIN, Outcome.CHANGED_SINCE))
         if self.left_out or self._refused or self.kept_away or self.unmet or is_unsettled or has_failed:
             return ProofFailed.exit_status

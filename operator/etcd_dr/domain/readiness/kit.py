@@ -407,8 +407,8 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
     own = _OWN_RESTORES.get("k3s" if facts.server is not None else facts.platform)
     if own is None:
         yield (
-            "\nBefore you restore, stop every kube-apiserver and move the old data directories aside. Do not delete "
-            "them."
+            "\nDownload and check the snapshot first. Before you restore it, stop every kube-apiserver and "
+            "every etcd member, and move the old data directories aside. Do not delete them."
         )
     if facts.signers:
         yield (
@@ -471,7 +471,8 @@ _OWN_RESTORES = {
         "talosctl -e NODE -n NODE bootstrap --recover-from=./raised.db",
         "```",
         (
-            "\nWipe etcd on all control-plane nodes, then run the last command against one of them. The other nodes "
+            "\nOnly after the other commands have succeeded, wipe etcd on all control-plane nodes, then run the "
+            "last command against one of them. The other nodes "
             "join automatically."
         ),
         "See `etcd-dr docs talos` for the full procedure. Print that page now and keep it with this kit.",

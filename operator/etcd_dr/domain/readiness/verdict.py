@@ -488,7 +488,7 @@ def _server_token(server: Server, kept: CompanionsFacts | None, *, is_watched: b
     )
     told = f"a restore uses the {server.distribution.name} restore command and requires the server token"
     if is_watched or any(entry.name.endswith(file) for entry in (kept.files if kept else ())):
-        return _note(code, (told), steps)
+        return _note(code, told, steps)
     return _reservation(
         code,
         f"{told}, but the token is not stored with the snapshots",

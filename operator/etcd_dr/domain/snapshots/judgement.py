@@ -203,7 +203,7 @@ def judge_nothing_proven(
     snapshots, unsigned = catalogue.snapshots, len(catalogue.unsigned)
     damaged = sum(each.is_damaged for each in snapshots)
     severity, age, limit = Severity.INFO, None, None
-    summary, next_step = "no snapshot has been taken yet", _TAKE_ONE
+    summary, next_step = "the store contains no snapshot yet", _TAKE_ONE
     if catalogue.hidden:
         summary, next_step = (
             "no snapshot is visible",
@@ -567,8 +567,9 @@ def _in_clear(recent: Sequence[Snapshot]) -> Iterator[Judgement]:
     if clear:
         yield Judgement(
             Severity.INFO,
-            f"{count(len(clear), 'snapshot')} {for_count(len(clear), 'is', 'are')} unencrypted, although earlier "
-            f"snapshots are encrypted (newest: {clear[-1].id}). Anyone with read access to the store can read all "
+            f"{count(len(clear), 'snapshot')} {for_count(len(clear), 'is', 'are')} unencrypted "
+            f"({for_count(len(clear), '', 'newest: ')}{clear[-1].id}), although earlier "
+            "snapshots are encrypted. Anyone with read access to the store can read all "
             f"Secrets in {_them(clear)}",
             hint(
                 "Check the encryption settings:",

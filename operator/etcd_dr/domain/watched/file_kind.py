@@ -321,7 +321,7 @@ _SIGNATURES = (
     (
         rb"\x08[\x80-\xff]{4}[\x01-\x0f]\x12",
         _other(
-            "an etcd raft snapshot",
+            "a raft snapshot",
             "This file contains the cluster membership, but no keys. Use the file member/snap/db from the same data "
             "directory.",
         ),

@@ -74,7 +74,8 @@ def judge_files(ledger: WatchLedger, *, good_at: datetime | None, are_files_list
             Severity.WARNING,
             f"the backups belong to {len(ledger.clusters)} different clusters. The newest backup is from {first}. "
             f"Other backups are from {'; '.join(others[:3])}",
-            "Set the store's prefix to the directory of a single cluster. Otherwise, the newest backup may belong "
+            "Monitor a directory or bucket prefix that contains the backups of only one cluster. Otherwise, the "
+            "newest backup may belong "
             "to another cluster. If all nodes were replaced, this warning clears when the last old backup is "
             "deleted.",
             evidence={"clusters": len(ledger.clusters)},
@@ -290,7 +291,12 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
         )
     summary = "no etcd backups were found in this location"
     if read:
-        summary = f"found no good backup in the {count(read, 'file' if is_all else 'newest file')} checked"
+        which = "" if is_all else "newest "
+        summary = (
+            f"the {'only ' if is_all else which}file is not a good backup"
+            if read == 1
+            else f"none of the {read} {which}files is a good backup"
+        )
     yield Finding("watch.none", Severity.CRITICAL, summary, step)
     yield from judge_files(ledger, good_at=None, are_files_listed=True)
 

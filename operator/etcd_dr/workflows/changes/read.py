@@ -87,10 +87,13 @@ def list_changes(archive: Archive, stretch: SnapshotId | None = None) -> list[Se
     for number, entry in enumerate(store.list(folder)):
         if number == MOST_SEGMENTS:
             raise StoreError(
-                f"the change log has more than {MOST_SEGMENTS} objects, which exceeds the supported limit",
+                f"the change log has more than {MOST_SEGMENTS} objects, which is more than a pruned change log can "
+                "contain",
                 subject=store.url(folder),
-                next_step="If etcd-dr has no permission to delete objects there, add a lifecycle rule that expires "
-                "them one day after changes.keep. Otherwise, check who else writes to this prefix. "
+                next_step="If etcd-dr has no permission to delete objects there, add a lifecycle rule for this "
+                "prefix only. "
+                "Set its expiration age to the value of changes.keep plus one day. Otherwise, check who else writes "
+                "to this prefix. "
                 "Snapshots are not affected.",
             )
         begun, _, name = entry.key.removeprefix(layout.changes).partition("/")

@@ -150,7 +150,12 @@ class ObjectWriter:
         with suppress(*_REFUSALS):
             self._name_managers(found, created, resource, written_as=_written_as(managed_fields(found)))
         return Restored(
-            planned, Outcome.CREATED, unbound.cause or detail, str(created["metadata"]["uid"]), way_on=unbound.way_on
+            planned,
+            Outcome.CREATED,
+            unbound.cause or detail,
+            str(created["metadata"]["uid"]),
+            way_on=unbound.way_on,
+            is_unbound=bool(unbound.cause),
         )
 
     def put_back(self, planned: Planned, live: Document, resource: Resource) -> Restored:
@@ -382,6 +387,7 @@ class Attempts:
                 left.cause or "the original volume is reserved for this PVC",
                 uid,
                 way_on=left.way_on,
+                is_unbound=bool(left.cause),
             )
         if planned.action is not ObjectAction.CREATE:
             return self._put_back(planned, live, resource)
@@ -468,6 +474,7 @@ class Namespaces:
     writer: ObjectWriter
     _open: set[str] = field(default_factory=set)
     _closed: dict[str, Hold] = field(default_factory=dict)
+    _short_causes: dict[str, str] = field(default_factory=dict)
     _looking: defaultdict[str, Lock] = field(default_factory=lambda: defaultdict(Lock))
 
     def look_again(self) -> None:
@@ -483,9 +490,14 @@ class Namespaces:
                 self._look_at(name)
             hold = self._closed.get(name)
             if hold is not None:  # the first object tells all of it
-                self._closed[name] = hold._replace(cause=hold.cause.partition(":")[0])
+                self._closed[name] = hold._replace(cause=self._short_causes[name])
         if hold is not None:
             raise Waits(*hold)
+
+    def _close(self, name: str, cause: str, *, detail: str = "", way_on: str = "") -> None:
+        """Record why a namespace does not accept objects. Only the first object that waits for it reports `detail`."""
+        self._short_causes[name] = cause
+        self._closed[name] = Hold(f"{cause}: {detail}" if detail else cause, way_on)
 
     def _look_at(self, name: str) -> None:
         resource = self.writer.resources.of_kind("", "Namespace")
@@ -496,13 +508,12 @@ class Namespaces:
         except ApiUnreachable as error:
             if error.is_gone:
                 raise
-            self._closed[name] = Hold(f"cannot read namespace {name}: {error.message}")
+            self._close(name, f"cannot read namespace {name}", detail=error.message)
             return
         if live is None:
-            self._closed[name] = Hold(f"namespace {name} does not exist")
+            self._close(name, f"namespace {name} does not exist")
         elif resource is not None and "deletionTimestamp" in live["metadata"]:
             hold = what_holds(live, resource)
-            cause = f"namespace {name} is still terminating{f': {hold.cause}' if hold.cause else ''}"
-            self._closed[name] = Hold(cause, hold.way_on)
+            self._close(name, f"namespace {name} is still terminating", detail=hold.cause, way_on=hold.way_on)
         else:
             self._open.add(name)

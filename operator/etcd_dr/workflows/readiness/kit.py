@@ -193,7 +193,14 @@ def _sums_check(directory: Path) -> KitCheck:
     changed = sorted(name for name, digest in found.items() if wanted.get(name) != digest)
     if changed:
         words = f"modified since the kit was created: {', '.join(changed)}"
-        return warned("kit", words, hint("If the change was intentional, you can ignore this warning.", MAKE_ANEW))
+        return warned(
+            "kit",
+            words,
+            hint(
+                "If the change was intentional, you can ignore this warning. Otherwise, create the kit again:",
+                ShellCommand("etcd-dr kit create DIRECTORY"),
+            ),
+        )
     return passed("kit", "the kit's files match their checksums")
 
 
@@ -454,7 +461,7 @@ def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitChec
         tool = program.restorer.version_for(server)
     except EtcdDrError as error:
         return warned("archive", f"{found}, but cannot restore a snapshot: {error.message}", _WITH_ARCHIVE)
-    return passed("archive", f"{found} and can restore etcd {server} with {tool}")
+    return passed("archive", f"{found} and can restore {f'etcd {server}' if server else 'the snapshot'} with {tool}")
 
 
 def _node_checks(ports: KitPorts) -> Iterator[KitCheck]:

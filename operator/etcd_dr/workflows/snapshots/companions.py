@@ -69,7 +69,7 @@ def gather_companions(order: CompanionOrder, *, encoder: Encoder, context: Conte
         raise ConfigError(
             "companion files contain private keys and would be stored unencrypted",
             subject="companions",
-            next_step="Set encryption.recipients, or specify --recipient age1.... If everyone with read access to "
+            next_step="Set encryption.recipients, or specify --recipient PUBLIC-KEY. If everyone with read access to "
             "the store may see these keys, set `companions.allow_unencrypted: true` instead.",
         )
     files: list[CompanionFile] = []

@@ -298,22 +298,29 @@ class _Comparison:
             return ProofResult.FAILED, f"the snapshot differs from the data of live members: {named}"
         if not self.answers:
             return ProofResult.INCONCLUSIVE, f"no member was available for comparison{unusable}"
-        named = ", ".join(f"{w.member} at {_place(w)}" for w in self.answers)
+        named = _describe_witnesses(self.answers)
         if self.witnesses.needs_another and not self._has_another_than_source():
-            compared = (
-                f"{named}, which may be the source member"
-                if self.source_id == _UNKNOWN_SOURCE
-                else f"the source member {named}"
+            verb = "may be" if self.source_id == _UNKNOWN_SOURCE else "is"
+            detail = (
+                f"same hash as {named}, but that member {verb} the source of the snapshot. No other member was "
+                f"available for comparison{unusable}"
             )
-            detail = f"same hash as {compared}, but no other member was available for comparison{unusable}"
             return ProofResult.INCONCLUSIVE, detail
         return ProofResult.PASSED, f"same hash as {named}"
+
+
+def _describe_witnesses(answers: Sequence[HashKvWitness]) -> str:
+    """Return the member names grouped by revision, such as "m2 and m3 at revision 851 (never compacted)"."""
+    members_by_revision: dict[str, list[str]] = {}
+    for answer in answers:
+        members_by_revision.setdefault(_place(answer), []).append(answer.member)
+    return " and as ".join(f"{' and '.join(names)} at {revision}" for revision, names in members_by_revision.items())
 
 
 def _place(answer: HashKv | HashKvWitness) -> str:
     is_never = answer.compact_revision <= NEVER_COMPACTED
     compacted = "never compacted" if is_never else f"compacted at {answer.compact_revision}"
-    return f"revision {answer.revision}, {compacted}"
+    return f"revision {answer.revision} ({compacted})"
 
 
 @dataclass(frozen=True, slots=True)

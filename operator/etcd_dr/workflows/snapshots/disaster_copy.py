@@ -66,7 +66,7 @@ def best_copy(addresses: Sequence[str], *, ports: Toolset) -> Iterator[BestCopy]
                 raise refusals[0]
             problems = "; ".join(f"{copy.address}: {copy.problem}" for copy in copies)
             raise NoUsableMember(
-                f"failed to copy an intact database from {count(len(copies), 'node')} ({problems})",
+                f"cannot copy an intact database from any node (tried {count(len(copies), 'node')}): {problems}",
                 next_step=hint(
                     "Diagnose the nodes, and list the existing snapshots:",
                     ShellCommand("etcd-dr doctor"),

@@ -252,7 +252,7 @@ class _Verification:
             bytes=self.manifest.stored_size_bytes,
             duration_seconds=round(outcome.duration_seconds, 3),
             **results,
-            **{level.level.value: f"skipped: {level.code}" for level in outcome.not_made},
+            **{level.level.value: f"not made: {level.code}" for level in outcome.not_made},
         )
 
 

@@ -29,7 +29,15 @@ from etcd_dr import boltdb
 from etcd_dr.domain.database import Damage
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
 from etcd_dr.domain.text import count
-from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, InspectedFile, recognise
+from etcd_dr.domain.watched.file_kind import (
+    HEAD_BYTES,
+    TAIL_BYTES,
+    Content,
+    FileFormat,
+    FileKind,
+    InspectedFile,
+    recognise,
+)
 from etcd_dr.domain.watched.names import EARLIEST, NameFacts, read_file_name
 from etcd_dr.domain.watched.padding import check_padding
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
@@ -354,8 +362,10 @@ class _Unwrapping:
         inside = f" (inside {', '.join(layers)})" if layers else ""
         if facts.unusable:
             return UnsupportedFormat(f"the file is {facts.unusable}{inside}", subject=self.name, next_step=facts.advice)
+        may_be_snapshot = kind.content in (Content.ENCRYPTED, Content.UNSUPPORTED, Content.UNDECODABLE, Content.BINARY)
+        problem = "cannot read the file as an etcd snapshot" if may_be_snapshot else "the file is not an etcd snapshot"
         return UnsupportedFormat(
-            f"the file is {kind.description}{inside}",
+            f"{problem}: it is {kind.description}{inside}",
             subject=self.name,
             next_step=kind.advice,
             context={"is_encrypted": True} if kind.is_encrypted else None,

@@ -265,7 +265,7 @@ def test_layers_are_named_as_the_decoder_knows_them(layer: FileFormat) -> None:
         (b"\x7fELF\2\1\1", "an executable"),
         (bytes.fromhex("0400000000000084 0804 1000 00000000"), "an etcd write-ahead log"),
         (bytes.fromhex("0800000000000000 0804 10 f1b2c3d40f"), "an etcd write-ahead log"),
-        (bytes.fromhex("08 f1b2c3d40f 12 8003") + b'{"Root":', "an etcd raft snapshot"),
+        (bytes.fromhex("08 f1b2c3d40f 12 8003") + b'{"Root":', "a raft snapshot"),
         (b"<!DOCTYPE html>\n<html><body>503</body></html>", "a web page"),
         (b"\xef\xbb\xbf  <HTML>", "a web page"),
         (b'<?xml version="1.0" encoding="UTF-8"?>\n<Error><Code>AccessDenied</Code></Error>', "object store"),

@@ -37,9 +37,12 @@ _ASSESS = hint(
 )
 
 
-_LOST = Code("quorum.lost", "critical", "No linearizable read succeeds, and too few voting members respond or "
-"follow the same leader.",
-             "Restart the unreachable voting members with their existing data. See `etcd-dr docs runbooks/quorum`.")  # fmt: skip
+_LOST = Code(
+    "quorum.lost",
+    "critical",
+    "No linearizable read succeeds, and too few voting members respond or follow the same leader.",
+    "Restart the unreachable voting members with their existing data. See `etcd-dr docs runbooks/quorum`.",
+)
 
 
 @rule.cluster(_LOST)
@@ -87,8 +90,14 @@ def lost_by_the_nodes(seen: TalosObservation) -> Iterator[Found]:
     )
 
 
-@rule.cluster(Code("quorum.unknown", "unknown", "The quorum status cannot be determined from this machine.",
-                   "Follow the hint in the finding. Usually, you need to inspect the nodes."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "quorum.unknown",
+        "unknown",
+        "The quorum status cannot be determined from this machine.",
+        "Follow the hint in the finding. Usually, you need to inspect the nodes.",
+    )
+)
 def unknown(seen: ClusterRound) -> Iterator[Found]:
     if seen.quorum.verdict is QuorumVerdict.CANNOT_TELL:
         yield Found(
@@ -98,10 +107,15 @@ def unknown(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("quorum.no_tolerance", "warning, info",
-                   "The cluster has quorum, but would lose it if one more voting member failed. The severity is "
-"`info` for a single-member cluster.",
-                   "Take a snapshot now, then bring the missing voting member back online."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "quorum.no_tolerance",
+        "warning, info",
+        "The cluster has quorum, but would lose it if one more voting member failed. The severity is "
+        "`info` for a single-member cluster.",
+        "Take a snapshot now, then bring the missing voting member back online.",
+    )
+)
 def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
     quorum, add = seen.quorum, seen.commands.add_member()
     if quorum.verdict is not QuorumVerdict.HELD_WITHOUT_TOLERANCE:
@@ -126,9 +140,14 @@ def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
     yield Found(summary, next_step, evidence=_counts(quorum), severity=severity)
 
 
-@rule.cluster(Code("quorum.view_partial", "warning", "The members confirm quorum, but fewer than a majority respond "
-"to etcd-dr.",
-                   "Check the network between this machine and the members."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "quorum.view_partial",
+        "warning",
+        "The members confirm quorum, but fewer than a majority respond to etcd-dr.",
+        "Check the network between this machine and the members.",
+    )
+)
 def view_partial(seen: ClusterRound) -> Iterator[Found]:
     quorum, out_of_reach = seen.quorum, sum(row.is_out_of_reach for row in seen.view.listed)
     if seen.view.members is None and any(endpoint.is_proxy for endpoint in seen.view.answering):
@@ -145,15 +164,21 @@ def view_partial(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("quorum.even_voters", "warning", "The cluster has an even number of voting members. It tolerates "
-"no more failures than a cluster with one member fewer.",
-                   "Add or remove one member."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "quorum.even_voters",
+        "warning",
+        "The cluster has an even number of voting members. It tolerates "
+        "no more failures than a cluster with one member fewer.",
+        "Add or remove one member.",
+    )
+)
 def even_voters(seen: ClusterRound) -> Iterator[Found]:
     voters = seen.quorum.voters or 0
     if voters and voters % 2 == 0 and seen.quorum.verdict.is_held:  # without it none can be added or removed
         yield Found(
-            f"the cluster has an even number of voting members: {voters} members tolerate no more failures than "
-            f"{voters - 1}, and a failure is more likely",
+            f"the cluster has an even number of voting members ({voters}), which adds a point of failure but no "
+            "fault tolerance",
             hint("Add or remove one member. A new member starts as a learner.", seen.commands.add_member()),
             evidence={"voters": voters},
         )
@@ -168,9 +193,15 @@ def _who_elect(seen: ClusterRound) -> list[MemberStatus]:
     return [status for _, status in seen.view.statuses if not status.is_learner]
 
 
-@rule.cluster(Code("leader.none", "critical", "None of the responding members has a leader.",
-                   "If the problem persists, check the network between the members, their peer certificates and "
-"their clocks.", may_pass=True))  # fmt: skip
+@rule.cluster(
+    Code(
+        "leader.none",
+        "critical",
+        "None of the responding members has a leader.",
+        "If the problem persists, check the network between the members, their peer certificates and their clocks.",
+        may_pass=True,
+    )
+)
 def no_leader(seen: ClusterRound) -> Iterator[Found]:
     voters = _who_elect(seen)
     if voters and not any(status.leader_id for status in voters):
@@ -185,9 +216,15 @@ def no_leader(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("leader.several", "critical, warning",
-                   "The members report different leaders. The severity is `warning` if their raft terms differ.",
-                   "Wait for the election to finish. If the problem persists, the members are partitioned.", may_pass=True))  # fmt: skip
+@rule.cluster(
+    Code(
+        "leader.several",
+        "critical, warning",
+        "The members report different leaders. The severity is `warning` if their raft terms differ.",
+        "Wait for the election to finish. If the problem persists, the members are partitioned.",
+        may_pass=True,
+    )
+)
 def several_leaders(seen: ClusterRound) -> Iterator[Found]:
     terms = {status.leader_id: status.raft_term for status in _who_elect(seen) if status.leader_id}
     if len(terms) < 2:
@@ -205,8 +242,15 @@ def several_leaders(seen: ClusterRound) -> Iterator[Found]:
     )
 
 
-@rule.member(Code("member.isolated", "warning", "A member responds but has no leader, while other members have one.",
-                  "Check the member's peer port and peer certificate.", may_pass=True))  # fmt: skip
+@rule.member(
+    Code(
+        "member.isolated",
+        "warning",
+        "A member responds but has no leader, while other members have one.",
+        "Check the member's peer port and peer certificate.",
+        may_pass=True,
+    )
+)
 def isolated(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     if not status.leader_id and any(other.leader_id for other in _who_elect(seen)):
         yield Found(
@@ -220,8 +264,14 @@ def isolated(seen: ClusterRound, endpoint: EndpointObservation, status: MemberSt
         )
 
 
-@rule.cluster(Code("leader.changes", "warning", "The leader changed four or more times within an hour.",
-                   "Check for slow disks, missed heartbeats and network problems."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "leader.changes",
+        "warning",
+        "The leader changed four or more times within an hour.",
+        "Check for slow disks, missed heartbeats and network problems.",
+    )
+)
 def leader_changes(seen: ClusterRound) -> Iterator[Found]:
     changes = max((_changes_seen_by(seen, endpoint) for endpoint in seen.view.answering), default=0)
     if changes >= seen.thresholds.leader_changes_per_hour:
@@ -249,8 +299,14 @@ def _changes_seen_by(seen: ClusterRound, endpoint: EndpointObservation) -> float
     return float(status_of(endpoint).raft_term - status_of(earlier).raft_term) if counted is None else counted
 
 
-@rule.cluster(Code("cluster.several_ids", "critical", "The endpoints belong to more than one cluster.",
-                   "Stop writing through these endpoints until you know which cluster is the correct one."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "cluster.several_ids",
+        "critical",
+        "The endpoints belong to more than one cluster.",
+        "Stop writing through these endpoints until you know which cluster is the correct one.",
+    )
+)
 def several_ids(seen: ClusterRound) -> Iterator[Found]:
     ids = seen.view.cluster_ids
     if len(ids) > 1:
@@ -265,9 +321,15 @@ def several_ids(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("cluster.unexpected_id", "critical", "The store prefix belongs to a cluster with a different ID.",
-                   "If the cluster was restored, take a snapshot. Otherwise, correct the endpoints, or use another "
-"cluster name or prefix."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "cluster.unexpected_id",
+        "critical",
+        "The store prefix belongs to a cluster with a different ID.",
+        "If the cluster was restored, take a snapshot. Otherwise, correct the endpoints, or use another "
+        "cluster name or prefix.",
+    )
+)
 def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
     facts, cluster_id = seen.snapshots, seen.view.cluster_id
     if facts is None or cluster_id is None:
@@ -294,9 +356,14 @@ def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("endpoint.foreign", "critical", "An endpoint belongs to a different cluster than the other "
-"endpoints.",
-                   "Remove the endpoint from the configuration, or replace the member that was started separately."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "endpoint.foreign",
+        "critical",
+        "An endpoint belongs to a different cluster than the other endpoints.",
+        "Remove the endpoint from the configuration, or replace the member that was started separately.",
+    )
+)
 def foreign(seen: ClusterRound) -> Iterator[Found]:
     """Named only where it is clear which one is foreign: with two clusters of equal size it is not."""
     if seen.view.cluster_id is None or not seen.view.is_certain:
@@ -320,9 +387,14 @@ def foreign(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("endpoint.duplicate", "warning",
-                   "Two endpoints point to the same member, so another member may be unmonitored.",
-                   "Configure the client URL of each member."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "endpoint.duplicate",
+        "warning",
+        "Two endpoints point to the same member, so another member may be unmonitored.",
+        "Configure the client URL of each member.",
+    )
+)
 def duplicate(seen: ClusterRound) -> Iterator[Found]:
     for first, second in seen.view.duplicates:
         if first.is_configured and second.is_configured:
@@ -338,9 +410,14 @@ def duplicate(seen: ClusterRound) -> Iterator[Found]:
             )
 
 
-@rule.cluster(Code("endpoint.balanced", "info",
-                   "An endpoint is load-balanced, so each connection can reach a different member.",
-                   "Configure the client URL of each member, so that all members are monitored."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "endpoint.balanced",
+        "info",
+        "An endpoint is load-balanced, so each connection can reach a different member.",
+        "Configure the client URL of each member, so that all members are monitored.",
+    )
+)
 def balanced(seen: ClusterRound) -> Iterator[Found]:
     """A load balancer, a Kubernetes Service, or a name with several addresses."""
     for endpoint, status in seen.view.statuses:
@@ -390,8 +467,13 @@ def proxy(seen: ClusterRound) -> Iterator[Found]:
 @rule.cluster(
     *FAULTS[Cause.NO_SPACE].codes,
     *FAULTS[Cause.FALSE_CORRUPT].codes,
-    Code("alarm.other", "critical", "etcd raised an alarm that this version of etcd-dr does not recognize.", "See etcd's release notes."),
-)  # fmt: skip
+    Code(
+        "alarm.other",
+        "critical",
+        "etcd raised an alarm that this version of etcd-dr does not recognize.",
+        "See etcd's release notes.",
+    ),
+)
 def alarms(seen: ClusterRound) -> Iterator[Found]:
     etcdctl = seen.commands.etcdctl
     full = ""  # the first member with the alarm NOSPACE: its commands are for all of them
@@ -498,10 +580,16 @@ def _compare_hashes(seen: ClusterRound, endpoint: str) -> str:
     )
 
 
-@rule.hosts(Code("data.several_clusters", "critical", "Members reject each other's connections.",
-                 "Do not wipe any node until you know which cluster is the correct one. A restore assigns a new "
-"cluster ID, and a node that was not restored keeps the old ID.",
-                 "The cluster ID in the header of each node's WAL."))  # fmt: skip
+@rule.hosts(
+    Code(
+        "data.several_clusters",
+        "critical",
+        "Members reject each other's connections.",
+        "Do not wipe any node until you know which cluster is the correct one. A restore assigns a new "
+        "cluster ID, and a node that was not restored keeps the old ID.",
+        "The cluster ID in the header of each node's WAL.",
+    )
+)
 def data_of_several_clusters(seen: HostsObservation) -> Iterator[Found]:
     nodes: dict[str, list[str]] = {}
     for node in seen.nodes:
@@ -523,10 +611,16 @@ def data_of_several_clusters(seen: HostsObservation) -> Iterator[Found]:
         )
 
 
-@rule.talos(Code("etcd.views_differ", "critical", "`talosctl etcd members` shows different members on different nodes.",
-                 "Bootstrapping twice creates two clusters. Take a snapshot of both, keep one cluster, and wipe the "
-"nodes of the other. Do not wipe both.",
-                 "EtcdMemberList with query_local on every node, compared by member ID."))  # fmt: skip
+@rule.talos(
+    Code(
+        "etcd.views_differ",
+        "critical",
+        "`talosctl etcd members` shows different members on different nodes.",
+        "Bootstrapping twice creates two clusters. Take a snapshot of both, keep one cluster, and wipe the "
+        "nodes of the other. Do not wipe both.",
+        "EtcdMemberList with query_local on every node, compared by member ID.",
+    )
+)
 def differing_views(seen: TalosObservation) -> Iterator[Found]:
     """Lists without a common member; others that differ are `members.lists_differ`.
 

@@ -70,15 +70,25 @@ def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_Shown]:
 
 
 @rule.cluster(
-    Code("certificate.expired", "critical, info", "A certificate has expired. Existing connections keep working, "
-"but new connections fail.",
-         "Renew the certificate. See `etcd-dr docs runbooks/certificates`."),
-    Code("certificate.expiring", "warning, critical, info", "A certificate expires within 30 days (critical: 7), or "
-"a CA certificate within 90 days (critical: 30).",
-         "Renew the certificate. See `etcd-dr docs runbooks/certificates`."),
-    Code("certificate.not_yet_valid", "critical, info",
-         "A certificate is not valid yet. The cause is more often a wrong clock than a wrong certificate.", "Check the clocks first."),
-)  # fmt: skip
+    Code(
+        "certificate.expired",
+        "critical, info",
+        "A certificate has expired. Existing connections keep working, but new connections fail.",
+        "Renew the certificate. See `etcd-dr docs runbooks/certificates`.",
+    ),
+    Code(
+        "certificate.expiring",
+        "warning, critical, info",
+        "A certificate expires within 30 days (critical: 7), or a CA certificate within 90 days (critical: 30).",
+        "Renew the certificate. See `etcd-dr docs runbooks/certificates`.",
+    ),
+    Code(
+        "certificate.not_yet_valid",
+        "critical, info",
+        "A certificate is not valid yet. The cause is more often a wrong clock than a wrong certificate.",
+        "Check the clocks first.",
+    ),
+)
 def validity(seen: ClusterRound) -> Iterator[Found]:
     for certificate, member, is_in_use in _all_shown(seen.observation, seen.view):
         left, (warning, critical) = certificate.remaining(seen.now), _limits(seen, certificate)
@@ -127,8 +137,14 @@ def _span(length: timedelta) -> str:
     )
 
 
-@rule.cluster(Code("certificate.unreadable", "warning", "etcd-dr cannot read its own certificate files.",
-                   "Correct the file paths or permissions."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "certificate.unreadable",
+        "warning",
+        "etcd-dr cannot read its own certificate files.",
+        "Correct the file paths or permissions.",
+    )
+)
 def unreadable(seen: ClusterRound) -> Iterator[Found]:
     failure = seen.observation.own_certificates.failure
     if failure is not None and not local_faults(seen.observation):  # else access.local_fault says so
@@ -142,12 +158,23 @@ def unreadable(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.host(Code("cert.expired", "critical", "A certificate has expired. The cluster often keeps working until a "
-"member restarts.",
-                "Renew the certificates on every node before another member restarts. etcd reloads its certificates "
-"automatically. Restart kube-apiserver after you renew its client certificate.", _FILES),
-           Code("cert.expiring", "warning", "A certificate expires within 30 days.",
-                "Renew the certificate now, while etcd is working.", _FILES))  # fmt: skip
+@rule.host(
+    Code(
+        "cert.expired",
+        "critical",
+        "A certificate has expired. The cluster often keeps working until a member restarts.",
+        "Renew the certificates on every node before another member restarts. etcd reloads its certificates "
+        "automatically. Restart kube-apiserver after you renew its client certificate.",
+        _FILES,
+    ),
+    Code(
+        "cert.expiring",
+        "warning",
+        "A certificate expires within 30 days.",
+        "Renew the certificate now, while etcd is working.",
+        _FILES,
+    ),
+)
 def dates_of_files(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for certificate in node.certificates:
         ends, left = f"{certificate.not_after:%Y-%m-%d %H:%M} UTC", certificate.not_after - seen.taken_at
@@ -186,14 +213,25 @@ def _renewal(seen: HostsObservation, node: NodeReport, certificate: HostCertific
     if certificate.flag != _CLIENT_OF_ETCD:
         return hint(said, "No restart is needed, because etcd reloads the certificate for each connection.")
     restart = node.command(platform_named(seen.platform).restart_api_server)
-    return hint(said, "Then restart kube-apiserver. Do not restart etcd:", ShellCommand(restart))
+    return hint(said, "Do not restart etcd. After the renewal, restart kube-apiserver:", ShellCommand(restart))
 
 
-@rule.host(Code("cert.missing", "critical", "etcd exits at startup with an error about a missing file.",
-                "Restore the file from a snapshot's companion files, or reissue it from the same CA.",
-                "The files that etcd's flags refer to."),
-           Code("cert.key_readable", "warning", "A private key is readable by other users.",
-                "Set the mode to 0600. If other users had access to the node, generate a new key.", "The mode of the key files."))  # fmt: skip
+@rule.host(
+    Code(
+        "cert.missing",
+        "critical",
+        "etcd exits at startup with an error about a missing file.",
+        "Restore the file from a snapshot's companion files, or reissue it from the same CA.",
+        "The files that etcd's flags refer to.",
+    ),
+    Code(
+        "cert.key_readable",
+        "warning",
+        "A private key is readable by other users.",
+        "Set the mode to 0600. If other users had access to the node, generate a new key.",
+        "The mode of the key files.",
+    ),
+)
 def files(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for file in node.files:
         if not file.exists:
@@ -217,9 +255,15 @@ def files(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
             )
 
 
-@rule.host(Code("cert.names", "critical, warning", "The members reject a node after its address changed.",
-                "Reissue the node's certificates with its current address.",
-                "The subject alternative names, compared with the advertised URLs."))  # fmt: skip
+@rule.host(
+    Code(
+        "cert.names",
+        "critical, warning",
+        "The members reject a node after its address changed.",
+        "Reissue the node's certificates with its current address.",
+        "The subject alternative names, compared with the advertised URLs.",
+    )
+)
 def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for certificate in node.certificates:
         flag = _URLS_OF.get(certificate.flag)
@@ -242,9 +286,15 @@ def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
             )
 
 
-@rule.host(Code("cert.foreign", "critical", "etcd reports \"tls: bad certificate\" on one node.",
-                "Either the certificate or the CA was replaced without the other. Install a matching pair.",
-                "The certificate's issuer key ID, compared with the CA on the same node."))  # fmt: skip
+@rule.host(
+    Code(
+        "cert.foreign",
+        "critical",
+        'etcd reports "tls: bad certificate" on one node.',
+        "Either the certificate or the CA was replaced without the other. Install a matching pair.",
+        "The certificate's issuer key ID, compared with the CA on the same node.",
+    )
+)
 def signed_by_another(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for certificate in node.certificates:
         flag = _AUTHORITY_OF.get(certificate.flag, "")
@@ -261,10 +311,15 @@ def signed_by_another(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
             )
 
 
-@rule.hosts(Code("cert.authorities_differ", "critical", "etcd reports \"tls: unknown certificate authority\" for "
-"connections between nodes.",
-                 "Use the same etcd CA on all nodes. Copy the correct CA, then reissue the certificates from it.",
-                 "The key IDs of the CAs on all nodes."))  # fmt: skip
+@rule.hosts(
+    Code(
+        "cert.authorities_differ",
+        "critical",
+        'etcd reports "tls: unknown certificate authority" for connections between nodes.',
+        "Use the same etcd CA on all nodes. Copy the correct CA, then reissue the certificates from it.",
+        "The key IDs of the CAs on all nodes.",
+    )
+)
 def authorities_differ(seen: HostsObservation) -> Iterator[Found]:
     for flag in ("trusted-ca-file", "peer-trusted-ca-file"):
         keys = {node.name: found for node in seen.nodes if (found := _authorities(node, flag))}

@@ -116,19 +116,34 @@ def make_room(seen: ClusterRound) -> str:
     alive = next((seen.view.label_of(endpoint) for endpoint, status in members if _is_alive(endpoint, status)), "")
     silent = listing(row.label for row in seen.view.listed if row.seen is None and row.has_started)
     sentences = (
-        (alive, (f"The history is already compacted, and live data still uses most of the quota on {alive}. To keep "
-"the "
-f"alarm from returning, delete data that you do not need, or {raise_quota}.")),
-        (commands.compacts, ("kube-apiserver cannot compact while the alarm is active. Compaction removes only "
-"overwritten and "
-"deleted data.")),
-        (not commands.compacts, ("kube-apiserver compacts the history within five minutes after the alarm is "
-"disarmed. Defragment again "
-"after that. If etcd's certificates are also configured, `etcd-dr recover plan` covers all of these "
-"steps.")),
+        (
+            alive,
+            (
+                f"The history is already compacted, and live data still uses most of the quota on {alive}. To keep "
+                "the "
+                f"alarm from returning, delete data that you do not need, or {raise_quota}."
+            ),
+        ),
+        (
+            commands.compacts,
+            (
+                "kube-apiserver cannot compact while the alarm is active. Compaction removes only "
+                "overwritten and "
+                "deleted data."
+            ),
+        ),
+        (
+            not commands.compacts,
+            (
+                "kube-apiserver compacts the history within five minutes after the alarm is "
+                "disarmed. Defragment again "
+                "after that. If etcd's certificates are also configured, `etcd-dr recover plan` covers all of these "
+                "steps."
+            ),
+        ),
         (silent, f"Defragment each unreachable member ({silent}) as soon as it responds."),
         (not alive, f"If the alarm returns, the data itself is too large. Delete some data, or {raise_quota}."),
-    )  # fmt: skip
+    )
     said = [sentence for holds, sentence in sentences if holds]
     defragment = [commands.defragment(endpoint.endpoint) for endpoint, _ in members]
     compact = [commands.compact(first, revision)] if commands.compacts else []
@@ -150,8 +165,14 @@ def _is_alive(endpoint: EndpointObservation, status: MemberStatus) -> bool:
     return bool(quota) and is_compacted and (in_use or 0) >= _ALIVE_SHARE * (quota or 0)
 
 
-@rule.member(Code("db.near_quota", "warning, critical", "The database uses 75% (critical: 85%) of its quota.",
-                  "Delete unneeded data, compact, and defragment. See `etcd-dr docs runbooks/space`."))  # fmt: skip
+@rule.member(
+    Code(
+        "db.near_quota",
+        "warning, critical",
+        "The database uses 75% (critical: 85%) of its quota.",
+        "Delete unneeded data, compact, and defragment. See `etcd-dr docs runbooks/space`.",
+    )
+)
 def near_quota(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
     ratio = status.db_size_bytes / quota if quota else 0.0
@@ -171,8 +192,8 @@ def near_quota(seen: ClusterRound, endpoint: EndpointObservation, status: Member
     elif seen.commands.compacts and not seen.commands.has_kubelet:
         next_step = hint(
             _FIND_GROWTH,
-            "Delete unneeded data, or increase --quota-backend-bytes. Then compact and defragment. Kubernetes "
-            "compacts automatically every five minutes:",
+            "Delete unneeded data, or increase --quota-backend-bytes. If Kubernetes uses this cluster, it compacts "
+            "the history every five minutes. To compact now and then defragment, run:",
             ShellCommand(seen.commands.compact(endpoint.endpoint, status.revision)),
             ShellCommand(defrag),
         )
@@ -184,9 +205,14 @@ def near_quota(seen: ClusterRound, endpoint: EndpointObservation, status: Member
     )
 
 
-@rule.member(Code("db.growing", "warning", "At the current growth rate, the database will reach its quota within "
-"four hours.",
-                  "Find the client that is writing the data."))  # fmt: skip
+@rule.member(
+    Code(
+        "db.growing",
+        "warning",
+        "At the current growth rate, the database will reach its quota within four hours.",
+        "Find the client that is writing the data.",
+    )
+)
 def growing(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     horizon = seen.thresholds.growth_horizon_seconds
     quota = quota_bytes(endpoint) or seen.thresholds.assumed_quota_bytes
@@ -220,10 +246,14 @@ def needs_defragmentation(seen: ClusterRound, endpoint: EndpointObservation, sta
     return seen.thresholds.is_fragmented(status, quota=quota)
 
 
-@rule.member(Code("db.fragmented", "warning",
-                  "Less than half of the database file is in use, and at least 100 MiB or 10% of the quota can be "
-"reclaimed.",
-                  "Defragment one member at a time. See `etcd-dr docs upkeep`."))  # fmt: skip
+@rule.member(
+    Code(
+        "db.fragmented",
+        "warning",
+        "Less than half of the database file is in use, and at least 100 MiB or 10% of the quota can be reclaimed.",
+        "Defragment one member at a time. See `etcd-dr docs upkeep`.",
+    )
+)
 def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     in_use, size = status.db_in_use_bytes, status.db_size_bytes
     if in_use is None or in_use >= seen.thresholds.fragmented_ratio * size:
@@ -240,14 +270,28 @@ def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: Member
         )
 
 
-@rule.member(Code("disk.slow_fsync", "info, warning, critical",
-                  "The 99th percentile of WAL fsync latency exceeds 10 ms (warning: 0.5 s, critical: 1 s).", "Give etcd a dedicated disk.", may_pass=True))  # fmt: skip
+@rule.member(
+    Code(
+        "disk.slow_fsync",
+        "info, warning, critical",
+        "The 99th percentile of WAL fsync latency exceeds 10 ms (warning: 0.5 s, critical: 1 s).",
+        "Give etcd a dedicated disk.",
+        may_pass=True,
+    )
+)
 def slow_fsync(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     return _fsync(seen, endpoint)
 
 
-@rule.member(Code("disk.slow_commit", "info, warning",
-                  "The 99th percentile of backend commit latency exceeds 25 ms (warning: 0.25 s).", "Give etcd a dedicated disk.", may_pass=True))  # fmt: skip
+@rule.member(
+    Code(
+        "disk.slow_commit",
+        "info, warning",
+        "The 99th percentile of backend commit latency exceeds 25 ms (warning: 0.25 s).",
+        "Give etcd a dedicated disk.",
+        may_pass=True,
+    )
+)
 def slow_commit(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     """Only where that says more than the log, which lies on the same disk."""
     limits = (seen.thresholds.commit_advice_seconds, seen.thresholds.commit_warning_seconds, float("inf"))
@@ -301,12 +345,16 @@ def _latency(
     )
 
 
-@rule.host(Code("data.not_mounted", "critical", "After a reboot, a member waits for the other members or starts "
-"with empty data.",
-                "The member's data is on an unmounted disk. Mount the disk first. Do not restore a snapshot or "
-"remove a member.",
-                "/etc/fstab, compared with the mounted file systems, if the data directory is empty or newly "
-"initialized."))  # fmt: skip
+@rule.host(
+    Code(
+        "data.not_mounted",
+        "critical",
+        "After a reboot, a member waits for the other members or starts with empty data.",
+        "The member's data is on an unmounted disk. Mount the disk first. Do not restore a snapshot or "
+        "remove a member.",
+        "/etc/fstab, compared with the mounted file systems, if the data directory is empty or newly initialized.",
+    )
+)
 def data_not_mounted(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     """An etcd that was started too early runs below the mount point, and goes on there until it is started anew.
 
@@ -327,7 +375,8 @@ def data_not_mounted(seen: HostsObservation, node: NodeReport) -> Iterator[Found
             "can start with its data:",
             ShellCommand(node.command(mount)),
             "If that fails, check whether the disk is attached:",
-            ShellCommand(node.command("lsblk -f; dmesg | tail -n 30")),
+            ShellCommand(node.command("lsblk -f")),
+            ShellCommand(node.command("dmesg | tail -n 30")),
             "Then check again:",
             ShellCommand("etcd-dr doctor"),
         ),
@@ -358,15 +407,17 @@ def data_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         )
     if aside:
         said += f"; a recovery moved earlier data to {aside}"
-    others_have_theirs = any(other.data is not None and not other.data.is_empty for other in seen.nodes)
-    look = node.command(f"findmnt -T {data.directory}; ls -la {data.directory}")
+    others_have_theirs = any(
+        other.data is not None and not (other.data.is_empty or other.data.is_unused) for other in seen.nodes
+    )
     yield Found(
         f"the data directory {data.directory} {said}",
         hint(
             first,
             "Check that the disk is mounted and that the path is correct:",
-            ShellCommand(look),
-            "If the data is permanently lost, plan a recovery. The other nodes still have their data:"
+            ShellCommand(node.command(f"findmnt -T {data.directory}")),
+            ShellCommand(node.command(f"ls -la {data.directory}")),
+            "At least one other node still has data. If this node's data is permanently lost, plan a recovery:"
             if others_have_theirs
             else "If the data is permanently lost, plan a restore from a snapshot:",
             ShellCommand("etcd-dr recover plan"),
@@ -407,11 +458,22 @@ def _deleted_under_etcd(node: NodeReport, data: DataState, *, said: str) -> Foun
     )
 
 
-@rule.host(Code("data.owner", "warning, critical", "etcd reports \"permission denied\" after a restore.",
-                "Make the user that etcd runs as the owner of all files in the data directory.",
-                "The owners of the data directory and its contents, and the user of the etcd process."),
-           Code("data.mode", "warning", "etcd logs a warning about the permissions of its data directory.",
-                "Set the mode to 0700. A user who can read the directory can read every Secret in the cluster.", "The mode of the data directory."))  # fmt: skip
+@rule.host(
+    Code(
+        "data.owner",
+        "warning, critical",
+        'etcd reports "permission denied" after a restore.',
+        "Change the owner of all files in the data directory to the user that etcd runs as.",
+        "The owners of the data directory and its contents, and the user of the etcd process.",
+    ),
+    Code(
+        "data.mode",
+        "warning",
+        "etcd logs a warning about the permissions of its data directory.",
+        "Set the mode to 0700. A user who can read the directory can read every Secret in the cluster.",
+        "The mode of the data directory.",
+    ),
+)
 def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if not node.data_paths:
         return
@@ -459,7 +521,8 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     database = data.database_bytes or 0
     has_no_room, has_no_inode = is_full(free_bytes=free, free_inodes=None), is_full(free_bytes=None, free_inodes=inodes)
     if total and (has_no_room or free < min(total * 0.05, 4 * max(256 << 20, 2 * database))):
-        look = node.command(f"df -h {data.directory}; du -xh --max-depth 2 /var | sort -h | tail")
+        commands = (f"df -h {data.directory}", "du -xh --max-depth 2 /var | sort -h | tail")
+        look = "\n".join(map(node.command, commands))
         left = f"{free >> 20} MiB of {total >> 20} MiB"
         yield Found(
             *told(Cause.DISK_FULL, free=left, directory=data.directory, look=look),
@@ -481,9 +544,15 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         )
 
 
-@rule.host(Code("disk.kind", "warning, critical", "Leader elections are frequent, or data is missing after a reboot.",
-                "Use a local disk. Do not use NFS or tmpfs in production.",
-                "The file system type of the data directory."))  # fmt: skip
+@rule.host(
+    Code(
+        "disk.kind",
+        "warning, critical",
+        "Leader elections are frequent, or data is missing after a reboot.",
+        "Use a local disk. Do not use NFS or tmpfs in production.",
+        "The file system type of the data directory.",
+    )
+)
 def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     disk, data = node.disk, node.data
     if disk is not None and data is not None and disk.filesystem in (*_OVER_NETWORK, *_IN_MEMORY):
@@ -492,17 +561,23 @@ def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
             f"{data.directory} is on a file system of type {disk.filesystem}"
             + (", so a reboot deletes its data" if is_lost else ""),
             hint(
-                "Move the data to a dedicated local disk that persists synced writes. To show the current mount, run:",
+                "Give etcd a dedicated local disk that persists synced writes. To show the current mount, run:",
                 ShellCommand(node.command(f"findmnt -T {data.directory}")),
             ),
             severity=Severity.CRITICAL if is_lost else Severity.WARNING,
         )
 
 
-@rule.talos_node(Code("node.disk", "warning, critical", "etcd or a restore reports \"no space left on device\".",
-                      "Free disk space. etcd exits if it cannot write. A restore needs space for both the snapshot "
-"and the restored data.",
-                      "The size and free space of the mounts that hold etcd's data."))  # fmt: skip
+@rule.talos_node(
+    Code(
+        "node.disk",
+        "warning, critical",
+        'etcd or a restore reports "no space left on device".',
+        "Free disk space. etcd exits if it cannot write. A restore needs space for both the snapshot "
+        "and the restored data.",
+        "The size and free space of the mounts that hold etcd's data.",
+    )
+)
 def talos_room(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     largest = max((n.status.value.db_size_bytes for n in seen.nodes if n.status.value), default=0)
     mounts = {mount.mounted_on: mount for mount in node.mounts.value or () if mount.size_bytes}

@@ -374,9 +374,8 @@ def storage_version_before(seen: UpgradeSurvey) -> Iterator[Found]:
         if storage is not None and storage > running:
             yield Found(
                 f"the database has storage version {minor_text(storage)}, but the member runs etcd "
-                f"{minor_text(running)}; "
-                f"{'etcd ' + str(seen.coming) if seen.coming.minor < storage else 'any version in between'} would "
-                "fail to start on it",
+                f"{minor_text(running)}"
+                + (f"; etcd {seen.coming} would fail to start on this database" if seen.coming.minor < storage else ""),
                 hint(
                     f"A snapshot from etcd {minor_text(storage)} was restored on this member. Take a snapshot now:",
                     ShellCommand("etcd-dr snapshot save"),

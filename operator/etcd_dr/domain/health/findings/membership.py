@@ -26,10 +26,15 @@ from etcd_dr.hints import ShellCommand, hint
 _OFF = ("0", "f", "false")  # strconv.ParseBool
 
 
-@rule.member(Code("member.forces_new_cluster", "warning",
-                  "A member still runs with --force-new-cluster from an earlier recovery. Its next restart removes "
-"all other members.",
-                  "Remove the flag now. `etcd-dr doctor` shows the file and the line."))  # fmt: skip
+@rule.member(
+    Code(
+        "member.forces_new_cluster",
+        "warning",
+        "A member still runs with --force-new-cluster from an earlier recovery. Its next restart removes "
+        "all other members.",
+        "Remove the flag now. `etcd-dr doctor` shows the file and the line.",
+    )
+)
 def forces_new_cluster(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     flags = parse_flags(endpoint.http.command_line.value or ())
     if flags.get("force-new-cluster", "0").lower() not in _OFF:
@@ -37,7 +42,7 @@ def forces_new_cluster(seen: ClusterRound, endpoint: EndpointObservation, _: Mem
             "the member was started with --force-new-cluster, so its next restart would remove all other members "
             "from the cluster",
             hint(
-                f"While the cluster is still healthy, remove the flag from {seen.commands.settings}.",
+                f"Remove the flag now, while the cluster is still healthy. Edit {seen.commands.settings}.",
                 "To find where the flag is set, run:",
                 ShellCommand("etcd-dr doctor"),
             ),
@@ -45,10 +50,15 @@ def forces_new_cluster(seen: ClusterRound, endpoint: EndpointObservation, _: Mem
         )
 
 
-@rule.member(Code("members.lists_differ", "warning", "A member's member list differs from the list of the most "
-"up-to-date member.",
-                  "Wait a few seconds. If the problem persists, the member is partitioned or was restored "
-"separately.", may_pass=True))  # fmt: skip
+@rule.member(
+    Code(
+        "members.lists_differ",
+        "warning",
+        "A member's member list differs from the list of the most up-to-date member.",
+        "Wait a few seconds. If the problem persists, the member is partitioned or was restored separately.",
+        may_pass=True,
+    )
+)
 def lists_differ(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     reference, shown = seen.view.shown, endpoint.members.value
     if reference is None or shown is None:
@@ -80,9 +90,14 @@ def _rows(members: MemberList) -> dict[tuple[int, bool, tuple[str, ...]], str]:
     }
 
 
-@rule.cluster(Code("member.never_started", "warning",
-                   "A member was added but never started. If it is a voting member, it still counts toward quorum.",
-                   "Start the member or remove it."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "member.never_started",
+        "warning",
+        "A member was added but never started. If it is a voting member, it still counts toward quorum.",
+        "Start the member or remove it.",
+    )
+)
 def never_started(seen: ClusterRound) -> Iterator[Found]:
     for row in seen.view.listed:
         if not row.has_started:
@@ -120,15 +135,20 @@ def _start_or_remove(seen: ClusterRound, member: Member) -> str:
         )
     return hint(
         f"{start} This restores quorum.",
-        "If no machine has that address, you can rebuild the cluster from the existing data. Run this command with "
-        "--lost and the member name that it shows:",
+        "If no machine has that address, you can rebuild the cluster from the existing data. Run this command to "
+        "find the member's name, then run it again with --lost NAME:",
         ShellCommand("etcd-dr recover assess"),
     )
 
 
-@rule.cluster(Code("member.not_listed", "warning", "A member was removed from the cluster, but its process is still "
-"running.",
-                   "Stop the process and move its data directory aside."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "member.not_listed",
+        "warning",
+        "A member was removed from the cluster, but its process is still running.",
+        "Stop the process and move its data directory aside.",
+    )
+)
 def not_listed(seen: ClusterRound) -> Iterator[Found]:
     for endpoint, status in seen.view.statuses:
         if seen.view.members is not None and seen.view.members.by_id(status.member_id) is None:
@@ -147,9 +167,20 @@ def not_listed(seen: ClusterRound) -> Iterator[Found]:
             )
 
 
-@rule.cluster(Code("member.learner", "info", "A member is a learner and does not vote.", "Promote the learner after it has caught up."),
-              Code("member.learner_stuck", "warning", "A member has been a learner for 15 minutes or longer.",
-                   "Promote the learner, or find out why it does not catch up."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "member.learner",
+        "info",
+        "A member is a learner and does not vote.",
+        "Promote the learner after it has caught up.",
+    ),
+    Code(
+        "member.learner_stuck",
+        "warning",
+        "A member has been a learner for 15 minutes or longer.",
+        "Promote the learner, or find out why it does not catch up.",
+    ),
+)
 def learner(seen: ClusterRound) -> Iterator[Found]:
     readings = [metrics for endpoint in seen.view.answering if (metrics := endpoint.http.metrics.value) is not None]
     disputed = {each.member.id for each in seen.view.disputed}
@@ -175,11 +206,16 @@ def learner(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("member.never_votes", "warning",
-                   "A learner is listed as a voting member, because its address was changed before it was promoted.",
-                   "The member can no longer be promoted. Remove it, move its data directory aside, and add it again.",
-                   "The member list, compared with the member's metrics and with the raft configuration in the "
-"databases.", may_pass=True))  # fmt: skip
+@rule.cluster(
+    Code(
+        "member.never_votes",
+        "warning",
+        "A learner is listed as a voting member, because its address was changed before it was promoted.",
+        "The member can no longer be promoted. Remove it, move its data directory aside, and add it again.",
+        "The member list, compared with the member's metrics and with the raft configuration in the databases.",
+        may_pass=True,
+    )
+)
 def never_votes(seen: ClusterRound) -> Iterator[Found]:
     for each in seen.view.disputed:
         if each.never_votes:
@@ -222,10 +258,15 @@ def _learner_since(seen: ClusterRound, member_id: int) -> datetime:
     return since
 
 
-@rule.cluster(Code("member.unwatched", "warning, info",
-                   "No configured endpoint points to a member. The severity is `info` if the member is reachable "
-"only from its own host.",
-                   "Add the member's client URL to `etcd.endpoints`, or run the check on the member's host."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "member.unwatched",
+        "warning, info",
+        "A member has no configured endpoint. The severity is `info` if the member is reachable "
+        "only from its own host.",
+        "Add the member's client URL to `etcd.endpoints`, or run the check on the member's host.",
+    )
+)
 def unwatched(seen: ClusterRound) -> Iterator[Found]:
     out_of_reach = [row for row in seen.view.listed if row.is_out_of_reach and row.has_started]
     if out_of_reach:
@@ -246,9 +287,15 @@ def unwatched(seen: ClusterRound) -> Iterator[Found]:
             )
 
 
-@rule.hosts(Code("member.no_node", "warning", "A member has no matching node but still counts toward quorum.",
-                 "After you confirm that the node is permanently gone, remove the member by ID.",
-                 "The member list, compared with each node's member ID, peer URLs and name."))  # fmt: skip
+@rule.hosts(
+    Code(
+        "member.no_node",
+        "warning",
+        "A member has no matching node but still counts toward quorum.",
+        "After you confirm that the node is permanently gone, remove the member by ID.",
+        "The member list, compared with each node's member ID, peer URLs and name.",
+    )
+)
 def members_without_nodes(seen: HostsObservation) -> Iterator[Found]:
     if any(node.etcd is None for node in seen.nodes):
         return  # the node that could not be read may be the one
@@ -283,9 +330,15 @@ def members_without_nodes(seen: HostsObservation) -> Iterator[Found]:
             )
 
 
-@rule.host(Code("node.no_member", "warning", "A node runs an etcd instance that is not a cluster member.",
-                "Rejoin the node with a recovery plan, which moves its old data aside.",
-                "The member list, compared with each node's member ID, peer URLs and name."))  # fmt: skip
+@rule.host(
+    Code(
+        "node.no_member",
+        "warning",
+        "A node runs an etcd instance that is not a cluster member.",
+        "Rejoin the node with a recovery plan, which moves its old data aside.",
+        "The member list, compared with each node's member ID, peer URLs and name.",
+    )
+)
 def node_without_member(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if not seen.members or node.etcd is None or not node.etcd.settings or seen.member_of(node) is not None:
         return
@@ -305,9 +358,15 @@ def node_without_member(seen: HostsObservation, node: NodeReport) -> Iterator[Fo
     )
 
 
-@rule.talos(Code("talos.nodes_unseen", "info", "`etcd-dr doctor` shows only some of the control-plane nodes.",
-                 "A talosconfig often lists only one node. Specify all nodes with --nodes or in talos.nodes.",
-                 "The member list, compared with the inspected nodes."))  # fmt: skip
+@rule.talos(
+    Code(
+        "talos.nodes_unseen",
+        "info",
+        "`etcd-dr doctor` shows only some of the control-plane nodes.",
+        "A talosconfig often lists only one node. Specify all nodes with --nodes or in talos.nodes.",
+        "The member list, compared with the inspected nodes.",
+    )
+)
 def nodes_unseen(seen: TalosObservation) -> Iterator[Found]:
     others = [m for m in seen.membership if seen.node_of(m) is None]
     if not seen.is_whole or not others or not seen.answering:
@@ -328,9 +387,15 @@ def nodes_unseen(seen: TalosObservation) -> Iterator[Found]:
     )
 
 
-@rule.talos(Code("etcd.member_count", "warning", "The cluster has more than five members. An even number of members "
-"is reported as `quorum.even_voters`.",
-                 "Run three or five members, because every write waits for a majority.", "EtcdMemberList."))  # fmt: skip
+@rule.talos(
+    Code(
+        "etcd.member_count",
+        "warning",
+        "The cluster has more than five members. An even number of members is reported as `quorum.even_voters`.",
+        "Run three or five members, because every write waits for a majority.",
+        "EtcdMemberList.",
+    )
+)
 def member_count(seen: TalosObservation) -> Iterator[Found]:
     voters = sum(not m.is_learner for m in seen.membership)
     if seen.has_quorum is not False and voters > 5 and voters % 2:
@@ -344,9 +409,15 @@ def member_count(seen: TalosObservation) -> Iterator[Found]:
         )
 
 
-@rule.talos(Code("etcd.ghost", "warning", "A member has no matching node but still counts toward quorum.",
-                 "Remove the member by ID. Do not remove it by name, because several members can have the same name.",
-                 "The peer URLs, compared with the addresses from cluster discovery."))  # fmt: skip
+@rule.talos(
+    Code(
+        "etcd.ghost",
+        "warning",
+        "A member has no matching node but still counts toward quorum.",
+        "Remove the member by ID. Do not remove it by name, because several members can have the same name.",
+        "The peer URLs, compared with the addresses from cluster discovery.",
+    )
+)
 def ghosts(seen: TalosObservation) -> Iterator[Found]:
     """A member on an address that no control plane node has: left over from a node that was replaced
     or re-addressed."""
@@ -376,13 +447,17 @@ def ghosts(seen: TalosObservation) -> Iterator[Found]:
             )
 
 
-@rule.talos(Code("etcd.learner", "info, warning",
-                 "A third node does not come up, or etcd reports \"rpc not supported for learner\" or \"too many "
-"learner members\".",
-                 "Talos tries to promote a learner for ten minutes after it joins, and never after a reboot "
-"(siderolabs/talos#13710). Remove a stuck learner by ID and wipe its EPHEMERAL partition. The node "
-"then joins again.",
-                 "The learners in EtcdMemberList, and how long their etcd service has been running."))  # fmt: skip
+@rule.talos(
+    Code(
+        "etcd.learner",
+        "info, warning",
+        'A third node does not come up, or etcd reports "rpc not supported for learner" or "too many learner members".',
+        "Talos tries to promote a learner for ten minutes after it joins, and never after a reboot "
+        "(siderolabs/talos#13710). Remove a stuck learner by ID and wipe its EPHEMERAL partition. The node "
+        "then joins again.",
+        "The learners in EtcdMemberList, and how long their etcd service has been running.",
+    )
+)
 def talos_learner(seen: TalosObservation) -> Iterator[Found]:
     """Talos promotes a learner for ten minutes after it joined and never again (siderolabs/talos#13710)."""
     voter = next((n.host for n in seen.answering if n.status.value and not n.status.value.is_learner), "VOTER")

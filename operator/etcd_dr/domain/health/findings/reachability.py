@@ -27,11 +27,16 @@ from etcd_dr.hints import ShellCommand, hint
 _PEER_MIN_SAMPLES = 20
 
 
-@rule.cluster(Code("access.local_fault", "unknown",
-                   "A problem on this machine prevents etcd-dr from querying the members, such as an unusable file "
-"or a client certificate that is expired or not yet valid. It is reported once, not for each "
-"member.",
-                   "Fix the file that the finding names."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "access.local_fault",
+        "unknown",
+        "A problem on this machine prevents etcd-dr from querying the members, such as an unusable file "
+        "or a client certificate that is expired or not yet valid. It is reported once, not for each "
+        "member.",
+        "Fix the file that the finding names.",
+    )
+)
 def local_fault(seen: ClusterRound) -> Iterator[Found]:
     faults = local_faults(seen.observation)
     for failure in dict.fromkeys(faults.values()):
@@ -50,12 +55,21 @@ def local_fault(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("member.unreachable", "warning", "A listed member does not respond or rejects the connection.",
-                   "Depending on `error_code`, start the member, check its host for a hang, or compare the "
-"certificates. A member that is only waiting for quorum needs no action."),
-              Code("endpoint.unreachable", "warning", "An endpoint that belongs to no known member does not respond "
-"or rejects the connection.",
-                   "Start the member, or remove the endpoint from the configuration."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "member.unreachable",
+        "warning",
+        "A listed member does not respond or rejects the connection.",
+        "Depending on `error_code`, start the member, check its host for a hang, or compare the "
+        "certificates. A member that is only waiting for quorum needs no action.",
+    ),
+    Code(
+        "endpoint.unreachable",
+        "warning",
+        "An endpoint that belongs to no known member does not respond or rejects the connection.",
+        "Start the member, or remove the endpoint from the configuration.",
+    ),
+)
 def unreachable(seen: ClusterRound) -> Iterator[Found]:
     ours = local_faults(seen.observation)
     for row in seen.view.listed:
@@ -159,8 +173,15 @@ def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
     return hint(f"On {host}, check whether etcd is running and why it stopped:", ShellCommand(by_hand), from_here)
 
 
-@rule.cluster(Code("member.slow", "warning", "A status request or a linearizable read took 1 s or longer.",
-                   "Check the member's disk, CPU and network.", may_pass=True))  # fmt: skip
+@rule.cluster(
+    Code(
+        "member.slow",
+        "warning",
+        "A status request or a linearizable read took 1 s or longer.",
+        "Check the member's disk, CPU and network.",
+        may_pass=True,
+    )
+)
 def slow(seen: ClusterRound) -> Iterator[Found]:
     limit = seen.thresholds.slow_round_trip_seconds
     waits = {seen.view.label_of(e): max(_seconds(e.quorum_read), default=0.0) for e in seen.view.answering}
@@ -171,7 +192,7 @@ def slow(seen: ClusterRound) -> Iterator[Found]:
         yield Found(
             f"the member took {needed:.1f} s to respond to a small request"
             if needed >= limit
-            else f"the leader delayed small requests to {others} by up to {max(waits.values()):.1f} s",
+            else f"the member is the leader, and linearizable reads on {others} took up to {max(waits.values()):.1f} s",
             hint(
                 "Check the member's disk and CPU, and search its log for 'apply request took too long':",
                 ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
@@ -203,9 +224,15 @@ def _seconds(*answers: Answer[Any]) -> list[float]:
     return [answer.seconds for answer in answers if answer.is_known and answer.seconds is not None]
 
 
-@rule.member(Code("member.not_ready", "warning", "The cluster has quorum, but a member's /health or /readyz "
-"endpoint reports a failure.",
-                  "Request `/readyz?verbose` from the member to see which check fails.", may_pass=True))  # fmt: skip
+@rule.member(
+    Code(
+        "member.not_ready",
+        "warning",
+        "The cluster has quorum, but a member's /health or /readyz endpoint reports a failure.",
+        "Request `/readyz?verbose` from the member to see which check fails.",
+        may_pass=True,
+    )
+)
 def not_ready(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     """Only where quorum is held: without it no member is ready, and quorum.* says so once for all."""
     health, ready = endpoint.http.health.value, endpoint.http.ready.value
@@ -222,7 +249,14 @@ def not_ready(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus
         )
 
 
-@rule.member(Code("access.denied", "warning", "A member denies a request because the etcd user lacks permission.", "Grant the root role to the user."))  # fmt: skip
+@rule.member(
+    Code(
+        "access.denied",
+        "warning",
+        "A member denies a request because the etcd user lacks permission.",
+        "Grant the root role to the user.",
+    )
+)
 def denied(_: ClusterRound, endpoint: EndpointObservation, __: MemberStatus) -> Iterator[Found]:
     asked = (("member list", endpoint.members), ("read", endpoint.quorum_read), ("alarms", endpoint.alarms))
     refused = listing(name for name, answer in asked if answer.failure_code == AccessDenied.code)
@@ -237,10 +271,15 @@ def denied(_: ClusterRound, endpoint: EndpointObservation, __: MemberStatus) -> 
         )
 
 
-@rule.cluster(Code("metrics.unread", "info",
-                   "The members respond, but their /metrics endpoint could not be read. Checks that depend on "
-"metrics were skipped.",
-                   "Run the check on the member's host, or set the metrics URL in `health.http_urls`."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "metrics.unread",
+        "info",
+        "The members respond, but their /metrics endpoint could not be read. Checks that depend on "
+        "metrics were skipped.",
+        "Run the check on the member's host, or set the metrics URL in `health.http_urls`.",
+    )
+)
 def metrics_unread(seen: ClusterRound) -> Iterator[Found]:
     """etcd may serve its pages elsewhere, often on its own machine alone (--listen-client-http-urls,
     --listen-metrics-urls)."""
@@ -270,9 +309,15 @@ def with_places_of_pages(seen: HostsObservation, found: Finding) -> Finding:
     return replace(found, next_step=hint("Read the metrics on the nodes:", *commands)) if commands else found
 
 
-@rule.member(Code("peer.disconnected", "warning", "A member has no peer connection to another member, although both "
-"respond to etcd-dr.",
-                  "Check the network and the peer certificates between the two members.", may_pass=True))  # fmt: skip
+@rule.member(
+    Code(
+        "peer.disconnected",
+        "warning",
+        "A member has no peer connection to another member, although both respond to etcd-dr.",
+        "Check the network and the peer certificates between the two members.",
+        may_pass=True,
+    )
+)
 def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     """A peer stream that is down between two members that both answer us: their network, not ours."""
     metrics = endpoint.http.metrics.value
@@ -298,9 +343,15 @@ def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         )
 
 
-@rule.cluster(Code("peer.slow", "warning",
-                   "The 99th percentile of the round-trip time between two members exceeds 150 ms.",
-                   "Check the network between the two members.", may_pass=True))  # fmt: skip
+@rule.cluster(
+    Code(
+        "peer.slow",
+        "warning",
+        "The 99th percentile of the round-trip time between two members exceeds 150 ms.",
+        "Check the network between the two members.",
+        may_pass=True,
+    )
+)
 def peer_slow(seen: ClusterRound) -> Iterator[Found]:
     """Each way is measured from both ends: the member that most slow ways lead to is named once, for all of them."""
     ways = [way for endpoint in seen.view.answering for way in _slow_ways(seen, endpoint)]
@@ -353,10 +404,16 @@ def _round_trips(peer: int, metrics: MemberMetrics) -> Histogram:
     return metrics.peer_round_trip.get(peer, Histogram())
 
 
-@rule.member(Code("member.applied_lag", "warning, critical",
-                  "A member has at least 1000 (critical: 5000) committed entries that it has not applied. At 5000, "
-"etcd rejects requests.",
-                  "Check for a slow disk or a very large request.", may_pass=True))  # fmt: skip
+@rule.member(
+    Code(
+        "member.applied_lag",
+        "warning, critical",
+        "A member has at least 1000 (critical: 5000) committed entries that it has not applied. At 5000, "
+        "etcd rejects requests.",
+        "Check for a slow disk or a very large request.",
+        may_pass=True,
+    )
+)
 def applied_lag(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     lag = status.raft_index - status.raft_applied_index
     if lag >= seen.thresholds.applied_lag_warning:
@@ -372,9 +429,15 @@ def applied_lag(seen: ClusterRound, endpoint: EndpointObservation, status: Membe
         )
 
 
-@rule.cluster(Code("member.revision_lag", "warning", "A member is at least 10,000 revisions behind the most "
-"up-to-date member.",
-                   "Let the member catch up before you make other changes.", may_pass=True))  # fmt: skip
+@rule.cluster(
+    Code(
+        "member.revision_lag",
+        "warning",
+        "A member is at least 10,000 revisions behind the most up-to-date member.",
+        "Let the member catch up before you make other changes.",
+        may_pass=True,
+    )
+)
 def revision_lag(seen: ClusterRound) -> Iterator[Found]:
     """Where most are behind the leader, it is named, and not each of them."""
     newest, ahead = max(seen.view.statuses, key=lambda each: each[1].revision, default=(None, None))
@@ -409,8 +472,14 @@ def revision_lag(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.member(Code("proposals.failing", "warning", "Five or more raft proposals (writes) failed within 15 minutes.",
-                  "Check for leader elections and quorum loss during that period."))  # fmt: skip
+@rule.member(
+    Code(
+        "proposals.failing",
+        "warning",
+        "Five or more raft proposals (writes) failed within 15 minutes.",
+        "Check for leader elections and quorum loss during that period.",
+    )
+)
 def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     window = seen.thresholds.failed_proposals_window_seconds
     earlier = seen.oldest_within(endpoint, window)
@@ -430,18 +499,30 @@ def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
 
 
 @rule.host(
-    Code("host.incomplete", "warning", "The login succeeds, but a command hangs.",
-         "Check for a stalled disk or an unresponsive container runtime. Treat a node in this state as down.",
-         "A sequence of commands on the node. Results from before the hang are kept."),
-    Code("host.denied", "warning", "ssh or sudo denies access.",
-         "Authorize your SSH key on the node, or log in as root. etcd-dr never accepts a changed host key "
-"automatically.",
-         "The login, the host key, and passwordless sudo."),
-    Code("host.unreachable", "warning, critical", "ssh hangs or reports \"connection refused\".",
-         "Bring the node back online. A node that responds to ping but not to ssh is usually out of memory or "
-"blocked on disk I/O.",
-         "A login with your ssh client, limited by --timeout."),
-)  # fmt: skip
+    Code(
+        "host.incomplete",
+        "warning",
+        "The login succeeds, but a command hangs.",
+        "Check for a stalled disk or an unresponsive container runtime. Treat a node in this state as down.",
+        "A sequence of commands on the node. Results from before the hang are kept.",
+    ),
+    Code(
+        "host.denied",
+        "warning",
+        "ssh or sudo denies access.",
+        "Authorize your SSH key on the node, or log in as root. etcd-dr never accepts a changed host key "
+        "automatically.",
+        "The login, the host key, and passwordless sudo.",
+    ),
+    Code(
+        "host.unreachable",
+        "warning, critical",
+        'ssh hangs or reports "connection refused".',
+        "Bring the node back online. A node that responds to ping but not to ssh is usually out of memory or "
+        "blocked on disk I/O.",
+        "A login with your ssh client, limited by --timeout.",
+    ),
+)
 def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     failure = node.failure
     if failure is None:
@@ -452,7 +533,8 @@ def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found
             f"{failure.message}",
             hint(
                 "The usual cause is a stalled disk or a hung container runtime. Check the node for blocked processes:",
-                ShellCommand(node.command("uptime; ps -eo stat,pid,args | grep ^D")),
+                ShellCommand(node.command("uptime")),
+                ShellCommand(node.command("ps -eo stat,pid,args | grep ^D")),
                 "Then try again with a longer timeout:",
                 ShellCommand(f"etcd-dr doctor --timeout 30s --node {node.name}"),
             ),
@@ -475,16 +557,23 @@ def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found
 
 
 @rule.talos_machine(
-    Code("talos.unreachable", "warning, critical", "talosctl hangs or reports \"connection refused\" for a node.",
-         "Bring the node back online, or open the port. Do not use the VIP as a Talos endpoint, because the VIP "
-"goes down when etcd loses quorum.",
-         "A connection to port 50000 at each node's own address, and the Version API call."),
-    Code("talos.tls", "critical", "talosctl reports \"x509: certificate signed by unknown authority\", or the TLS "
-"handshake is rejected.",
-         "Use the talosconfig that matches the cluster's current CA. A node in maintenance mode presents a "
-"self-signed certificate, so apply its machine configuration first.",
-         "The TLS handshake and the validity period of the client certificate.")
-)  # fmt: skip
+    Code(
+        "talos.unreachable",
+        "warning, critical",
+        'talosctl hangs or reports "connection refused" for a node.',
+        "Bring the node back online, or open the port. Do not use the VIP as a Talos endpoint, because the VIP "
+        "goes down when etcd loses quorum.",
+        "A connection to port 50000 at each node's own address, and the Version API call.",
+    ),
+    Code(
+        "talos.tls",
+        "critical",
+        'talosctl reports "x509: certificate signed by unknown authority", or the TLS handshake is rejected.',
+        "Use the talosconfig that matches the cluster's current CA. A node in maintenance mode presents a "
+        "self-signed certificate, so apply its machine configuration first.",
+        "The TLS handshake and the validity period of the client certificate.",
+    ),
+)
 def talos_unreachable(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     failure = node.version.failure or node.status.failure
     if not node.answers and failure is not None:
@@ -501,10 +590,16 @@ def talos_unreachable(seen: TalosObservation, node: TalosReport) -> Iterator[Fou
         )
 
 
-@rule.talos(Code("talos.role", "info", "talosctl reports \"PermissionDenied: not authorized\".",
-                 "Use a role that permits the operation: os:etcd:backup for snapshots, os:reader for inspection, "
-"os:operator for defragmentation, and os:admin for recovery.",
-                 "The roles in the client certificate, compared with the role that each API call requires."))  # fmt: skip
+@rule.talos(
+    Code(
+        "talos.role",
+        "info",
+        'talosctl reports "PermissionDenied: not authorized".',
+        "Use a role that permits the operation: os:etcd:backup for snapshots, os:reader for inspection, "
+        "os:operator for defragmentation, and os:admin for recovery.",
+        "The roles in the client certificate, compared with the role that each API call requires.",
+    )
+)
 def talos_role(seen: TalosObservation) -> Iterator[Found]:
     """Said once: what could not be looked at is listed at the end of the report."""
     failures = (node.services.failure for node in seen.nodes)

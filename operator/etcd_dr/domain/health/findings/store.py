@@ -57,15 +57,21 @@ _RTO_CODES = {
 
 
 @rule.store(
-    Code("snapshot.hidden", "critical, warning",
-         "Delete markers hide snapshots that etcd-dr did not delete. The severity is `warning` if a newer verified "
-"snapshot is still listed.",
-         "Restore the snapshots with `etcd-dr snapshot undelete`, and find out who deleted them."),
-    Code("store.versions_unknown", "warning, info",
-         "The bucket's object versions cannot be listed, so hidden snapshots are not detected. The severity is "
-"`info` if it is also unknown whether the bucket is versioned.",
-         "Grant `s3:GetBucketVersioning` and `s3:ListBucketVersions` on the bucket."),
-)  # fmt: skip
+    Code(
+        "snapshot.hidden",
+        "critical, warning",
+        "Delete markers hide snapshots that etcd-dr did not delete. The severity is `warning` if a newer verified "
+        "snapshot is still listed.",
+        "Restore the snapshots with `etcd-dr snapshot undelete`, and find out who deleted them.",
+    ),
+    Code(
+        "store.versions_unknown",
+        "warning, info",
+        "The bucket's object versions cannot be listed, so hidden snapshots are not detected. The severity is "
+        "`info` if it is also unknown whether the bucket is versioned.",
+        "Grant `s3:GetBucketVersioning` and `s3:ListBucketVersions` on the bucket.",
+    ),
+)
 def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     finding = judge_hidden(facts.catalogue)
     if finding is None:
@@ -77,16 +83,26 @@ def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code(lifecycle.EXPIRES, "warning",
-         "A lifecycle rule of the bucket deletes snapshots or change log segments that the configuration keeps.",
-         "Exclude the cluster's prefix from the rule, or make the rule apply later."),
-    Code(lifecycle.ARCHIVES, "warning",
-         "A lifecycle rule of the bucket moves snapshots or change log segments that the configuration keeps to an "
-         "archive storage class. A recovery cannot read them there.",
-         "Exclude the cluster's prefix from the rule, or use a storage class with instant access."),
-    Code(lifecycle.UNKNOWN, "info", "The bucket's lifecycle rules cannot be read.",
-         "Grant `s3:GetLifecycleConfiguration` on the bucket."),
-)  # fmt: skip
+    Code(
+        lifecycle.EXPIRES,
+        "warning",
+        "A lifecycle rule of the bucket deletes snapshots or change log segments that the configuration keeps.",
+        "Exclude the cluster's prefix from the rule, or make the rule apply later.",
+    ),
+    Code(
+        lifecycle.ARCHIVES,
+        "warning",
+        "A lifecycle rule of the bucket moves snapshots or change log segments that the configuration keeps to an "
+        "archive storage class. A recovery cannot read them there.",
+        "Exclude the cluster's prefix from the rule, or use a storage class with instant access.",
+    ),
+    Code(
+        lifecycle.UNKNOWN,
+        "info",
+        "The bucket's lifecycle rules cannot be read.",
+        "Grant `s3:GetLifecycleConfiguration` on the bucket.",
+    ),
+)
 def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     for problem in facts.lifecycle_problems:
         yield Found.of(
@@ -94,25 +110,15 @@ def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         )
 
 
-@rule.store(Code("store.marker_damaged", "critical",
-                   "`cluster.json`, which records the cluster that owns the snapshots, is unreadable or belongs to "
-"another cluster. No snapshots can be saved.", "If "
-"the "
-"snapshots "
-"belong "
-"to "
-"this "
-"cluster, "
-"delete "
-"the "
-"file. "
-"The "
-"next "
-"`etcd-dr "
-"snapshot "
-"save` "
-"recreates "
-"it."))  # fmt: skip
+@rule.store(
+    Code(
+        "store.marker_damaged",
+        "critical",
+        "`cluster.json`, which records the cluster that owns the snapshots, is unreadable or belongs to "
+        "another cluster. No snapshots can be saved.",
+        "If the snapshots belong to this cluster, delete the file. The next `etcd-dr snapshot save` recreates it.",
+    )
+)
 def marker_damaged(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.marker_failure is not None:
         yield Found(
@@ -123,9 +129,14 @@ def marker_damaged(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         )
 
 
-@rule.store(Code("snapshot.damaged_newest", "critical",
-                   "The newest snapshot failed verification, or its data is missing or truncated.",
-                   "Take another snapshot, and find out what caused the damage."))  # fmt: skip
+@rule.store(
+    Code(
+        "snapshot.damaged_newest",
+        "critical",
+        "The newest snapshot failed verification, or its data is missing or truncated.",
+        "Take another snapshot, and find out what caused the damage.",
+    )
+)
 def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     newest = facts.catalogue.newest
     if newest is not None and newest.is_damaged:
@@ -143,11 +154,16 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("snapshot.never", "critical, warning, info",
-                   "There is no verified snapshot. The severity is `info` if there is no schedule or during the "
-"first two schedule intervals, and `critical` after that. For external backups with an unknown "
-"schedule, it is `warning` after 36 hours.",
-                   "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "snapshot.never",
+        "critical, warning, info",
+        "There is no verified snapshot. The severity is `info` if there is no schedule or during the "
+        "first two schedule intervals, and `critical` after that. For external backups with an unknown "
+        "schedule, it is `warning` after 36 hours.",
+        "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
+    )
+)
 def never(seen: ClusterRound) -> Iterator[Found]:
     facts, judged = seen.snapshots, _nothing_proven(seen.snapshots, seen.now)
     if facts is not None and judged is not None:
@@ -169,11 +185,16 @@ def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | N
     )
 
 
-@rule.store(Code("snapshot.clock", "warning, info",
-                 "The newest verified snapshot has a timestamp in the future. The severity is `info` if the store "
-"shows that the clock of the machine that took the snapshot was wrong. Otherwise, this machine's "
-"clock may be wrong, and snapshot ages are unknown.",
-                 "Compare the clocks of both machines with `timedatectl`. The next snapshot clears the finding."))  # fmt: skip
+@rule.store(
+    Code(
+        "snapshot.clock",
+        "warning, info",
+        "The newest verified snapshot has a timestamp in the future. The severity is `info` if the store "
+        "shows that the clock of the machine that took the snapshot was wrong. Otherwise, this machine's "
+        "clock may be wrong, and snapshot ages are unknown.",
+        "Compare the clocks of both machines with `timedatectl`. The next snapshot clears the finding.",
+    )
+)
 def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     judged = judge_clock(facts.catalogue, now=now)
     if judged is not None:
@@ -182,11 +203,16 @@ def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
         yield Found.of(judged, evidence=evidence | {"now": exact_time_document(now)})
 
 
-@rule.cluster(Code("snapshot.stale", "warning, critical, info",
-                   "The newest verified snapshot is older than 1.5 (critical: 2) schedule intervals. Without a "
-"schedule, a snapshot older than a day is reported as `info`. For external backups with an "
-"unknown schedule, the severity is `warning` after 36 hours.",
-                   "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "snapshot.stale",
+        "warning, critical, info",
+        "The newest verified snapshot is older than 1.5 (critical: 2) schedule intervals. Without a "
+        "schedule, a snapshot older than a day is reported as `info`. For external backups with an "
+        "unknown schedule, the severity is `warning` after 36 hours.",
+        "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
+    )
+)
 def stale(seen: ClusterRound) -> Iterator[Found]:
     facts, judged = seen.snapshots, _too_old(seen.snapshots, seen.now)
     if facts is not None and judged is not None and judged.age is not None:
@@ -210,8 +236,14 @@ def _too_old(facts: SnapshotFacts | None, now: datetime) -> Judgement | None:
     return None if judged.is_well or judged.age is None else judged  # `clock` says why there is none
 
 
-@rule.store(Code("snapshot.unreadable", "warning", "Some manifests or verification records in the store cannot be read.",
-                   "Run `etcd-dr snapshot list` to see which ones."))  # fmt: skip
+@rule.store(
+    Code(
+        "snapshot.unreadable",
+        "warning",
+        "Some manifests or verification records in the store cannot be read.",
+        "Run `etcd-dr snapshot list` to see which ones.",
+    )
+)
 def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if number := len(facts.catalogue.unreadable):
         records = "1 manifest or verification record" if number == 1 else f"{number} manifests or verification records"
@@ -225,12 +257,17 @@ def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         )
 
 
-@rule.store(Code("secrets.closed", "critical, warning",
-                   "The EncryptionConfiguration on disk differs from the one that the API server has in memory, so "
-"Secrets will be unreadable after its next restart. The check uses the newest verified snapshot. "
-"The severity is `warning` if another node's file decrypts the Secrets.",
-                   "Do not restart any kube-apiserver. Add the missing key to the file, ahead of other keys with "
-"the same name. Do not remove any key until every Secret has been rewritten."))  # fmt: skip
+@rule.store(
+    Code(
+        "secrets.closed",
+        "critical, warning",
+        "The EncryptionConfiguration on disk differs from the one that the API server has in memory, so "
+        "Secrets will be unreadable after its next restart. The check uses the newest verified snapshot. "
+        "The severity is `warning` if another node's file decrypts the Secrets.",
+        "Do not restart any kube-apiserver. Add the missing key to the file, ahead of other keys with "
+        "the same name. Do not remove any key until every Secret has been rewritten.",
+    )
+)
 def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     closed = closed_in(facts.catalogue)
     if closed is not None:
@@ -239,14 +276,21 @@ def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code("drill.failed", "critical", "The last drill failed to restore its snapshot.",
-         "Run `etcd-dr drill list` to see the drill's checks. Take another snapshot and run a drill with it."),
-    Code("drill.stale", "warning, info",
-         "No drill has passed within `drill.max_age` (default: two intervals of `drill.cron`). A recovery from a "
-"snapshot counts as a drill. The severity is `info` until the first drill is due. Not reported if neither "
-"setting is configured or there is no snapshot to test.",
-         "Run `etcd-dr drill list` to see earlier results, and `etcd-dr drill run` to run a drill."),
-)  # fmt: skip
+    Code(
+        "drill.failed",
+        "critical",
+        "The last drill failed to restore its snapshot.",
+        "Run `etcd-dr drill list` to see the drill's checks. Take another snapshot and run a drill with it.",
+    ),
+    Code(
+        "drill.stale",
+        "warning, info",
+        "No drill has passed within `drill.max_age` (default: two intervals of `drill.cron`). A recovery from a "
+        "snapshot counts as a drill. The severity is `info` until the first drill is due. Not reported if neither "
+        "setting is configured or there is no snapshot to test.",
+        "Run `etcd-dr drill list` to see earlier results, and `etcd-dr drill run` to run a drill.",
+    ),
+)
 def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     if facts.failure is not None:
         return
@@ -261,9 +305,14 @@ def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
         yield Found.of(judged, evidence=evidence, code="drill.stale")
 
 
-@rule.cluster(Code("store.unreachable", "warning",
-                   "The store cannot be read, so the state of its snapshots is unknown.",
-                   "Run `etcd-dr snapshot list` to see the error."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "store.unreachable",
+        "warning",
+        "The store cannot be read, so the state of its snapshots is unknown.",
+        "Run `etcd-dr snapshot list` to see the error.",
+    )
+)
 def store_unreachable(seen: ClusterRound) -> Iterator[Found]:
     facts = seen.snapshots
     if facts is not None and facts.failure is not None:
@@ -275,11 +324,15 @@ def store_unreachable(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.cluster(Code("data.older_than_snapshot", "critical",
-                   "The running cluster is missing data that one of its snapshots contains. It was bootstrapped "
-"again with empty data, lost its data, or was restored without a revision bump.",
-                   "Do not delete anything until you know the cause. Run `etcd-dr recover assess` to see which data "
-"is available."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "data.older_than_snapshot",
+        "critical",
+        "The running cluster is missing data that one of its snapshots contains. It was bootstrapped "
+        "again with empty data, lost its data, or was restored without a revision bump.",
+        "Do not delete anything until you know the cause. Run `etcd-dr recover assess` to see which data is available.",
+    )
+)
 def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
     """Without a quorum a silent member may have the rest. Talos tells no revision, which is 0 then."""
     facts, statuses = seen.snapshots, [status for _, status in seen.view.statuses]
@@ -326,11 +379,16 @@ def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.store(Code("data.mass_deletion", "critical",
-                   "A large share of all keys was deleted. etcd-dr pinned the last snapshot from before the "
-"deletion and took a new snapshot.",
-                   "Stop the client that is deleting keys, then restore the keys. See `etcd-dr docs "
-"runbooks/mass-deletion`. To acknowledge the deletion, run `etcd-dr snapshot unpin ID`."))  # fmt: skip
+@rule.store(
+    Code(
+        "data.mass_deletion",
+        "critical",
+        "A large share of all keys was deleted. etcd-dr pinned the last snapshot from before the "
+        "deletion and took a new snapshot.",
+        "Stop the client that is deleting keys, then restore the keys. See `etcd-dr docs "
+        "runbooks/mass-deletion`. To acknowledge the deletion, run `etcd-dr snapshot unpin ID`.",
+    )
+)
 def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     trip = facts.trip
     if trip is None:
@@ -354,10 +412,14 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     )
 
 
-@rule.cluster(Code("data.keys_uncounted", "info",
-                   "The etcd role has no permission to read all keys, so key counts are compared only between "
-"snapshots.",
-                   "Grant the role read permission on all keys, or set `tripwire.enabled: false`."))  # fmt: skip
+@rule.cluster(
+    Code(
+        "data.keys_uncounted",
+        "info",
+        "The etcd role has no permission to read all keys, so key counts are compared only between snapshots.",
+        "Grant the role read permission on all keys, or set `tripwire.enabled: false`.",
+    )
+)
 def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
     failure = seen.snapshots.keys_failure if seen.snapshots is not None else None
     if failure is not None:
@@ -373,14 +435,29 @@ def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
         )
 
 
-@rule.nodes(Code("backup.store", "warning", "The store cannot be read, so it is unknown which snapshots exist.",
-                 "Fix access to the store before you need it for a recovery.", "The store."),
-            Code("backup.none", "critical, warning, info",
-                 "There is no snapshot to recover from. The severity follows the rules of `snapshot.never`.",
-                 "Take a snapshot now, before you attempt any repair.", "The list of snapshots in the store."),
-            Code("backup.old", "warning, critical, info",
-                 "The newest verified snapshot is older than the limits of `snapshot.stale`.",
-                 "Take a snapshot. A restore discards all writes made after its snapshot.", "The list of snapshots in the store."))  # fmt: skip
+@rule.nodes(
+    Code(
+        "backup.store",
+        "warning",
+        "The store cannot be read, so it is unknown which snapshots exist.",
+        "Fix access to the store before you need it for a recovery.",
+        "The store.",
+    ),
+    Code(
+        "backup.none",
+        "critical, warning, info",
+        "There is no snapshot to recover from. The severity follows the rules of `snapshot.never`.",
+        "Take a snapshot now, before you attempt any repair.",
+        "The list of snapshots in the store.",
+    ),
+    Code(
+        "backup.old",
+        "warning, critical, info",
+        "The newest verified snapshot is older than the limits of `snapshot.stale`.",
+        "Take a snapshot. A restore discards all writes made after its snapshot.",
+        "The list of snapshots in the store.",
+    ),
+)
 def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
     facts, now = seen.snapshots, seen.taken_at
     if facts is None:
@@ -408,23 +485,20 @@ def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
 
 
 @rule.store(
-    Code("objective.rpo_broken", "critical", "A recovery now would lose more data than `objectives.rpo` allows.",
-         "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`."),
-    Code("objective.rpo_at_risk", "warning",
-         "`objectives.rpo` will be exceeded before the next snapshot is verified. Also reported if 80% of the RPO "
-"has elapsed and snapshots are failing or none is scheduled.", "Find "
-"out "
-"why "
-"snapshots "
-"are "
-"not "
-"being "
-"taken. "
-"See "
-"`etcd-dr "
-"docs "
-"runbooks/objectives`."),
-)  # fmt: skip
+    Code(
+        "objective.rpo_broken",
+        "critical",
+        "A recovery now would lose more data than `objectives.rpo` allows.",
+        "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`.",
+    ),
+    Code(
+        "objective.rpo_at_risk",
+        "warning",
+        "`objectives.rpo` will be exceeded before the next snapshot is verified. Also reported if 80% of the RPO "
+        "has elapsed and snapshots are failing or none is scheduled.",
+        "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`.",
+    ),
+)
 def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rpo = facts.objectives.rpo if facts.objectives else None
     if rpo is not None and rpo.status in (ObjectiveStatus.BROKEN, ObjectiveStatus.AT_RISK):
@@ -434,10 +508,15 @@ def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         yield Found(rpo.reason, rpo.next_step, evidence=evidence, code=code)
 
 
-@rule.store(Code("objective.schedule_too_slow", "warning",
-                   "The longest interval of the schedule plus the time to take a snapshot exceeds `objectives.rpo`.",
-                   "Enable continuous recording (`changes: {enabled: true}`), take snapshots more often, or "
-"increase `objectives.rpo`."))  # fmt: skip
+@rule.store(
+    Code(
+        "objective.schedule_too_slow",
+        "warning",
+        "The longest interval of the schedule plus the time to take a snapshot exceeds `objectives.rpo`.",
+        "Enable continuous recording (`changes: {enabled: true}`), take snapshots more often, or "
+        "increase `objectives.rpo`.",
+    )
+)
 def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rpo = facts.objectives.rpo if facts.objectives else None
     if rpo and rpo.schedule_is_too_slow and rpo.schedule_takes is not None and rpo.objective is not None:
@@ -458,16 +537,22 @@ def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         )
 
 
-@rule.store(Code("objective.rpo_budget_spent", "warning",
-                   "The RPO was missed for longer than `objectives.rpo_share` allows.",
-                   "Run `etcd-dr objectives` to see when the RPO was missed."))  # fmt: skip
+@rule.store(
+    Code(
+        "objective.rpo_budget_spent",
+        "warning",
+        "The RPO was missed for longer than `objectives.rpo_share` allows.",
+        "Run `etcd-dr objectives` to see when the RPO was missed.",
+    )
+)
 def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     history = facts.objectives.history if facts.objectives else None
     if history is None or history.budget_left is None or history.budget_left > 0 or not history.missed:
         return
     yield Found(
-        f"the RPO has been missed for {long_duration(history.missed)} since {history.since:%Y-%m-%d}, and the error "
-        f"budget is {long_duration(history.allowed)}",
+        f"the RPO was missed for a total of {long_duration(history.missed)} since {history.since:%Y-%m-%d}, which "
+        "exhausts the error "
+        f"budget of {long_duration(history.allowed)}",
         hint(
             "Show the RPO history and the longest gap:",
             ShellCommand("etcd-dr objectives"),
@@ -484,15 +569,26 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code("objective.rto_broken", "warning",
-         "Restoring the current database would take longer than `objectives.rto`.",
-         "Find out which phase of the restore is slow. See `etcd-dr docs runbooks/objectives`."),
-    Code("objective.rto_at_risk", "warning",
-         "A restore would take at least 80% of `objectives.rto`, or a drill has failed since the restore time was "
-"measured.",
-         "Find out which phase of the restore is slow. See `etcd-dr docs runbooks/objectives`."),
-    Code("objective.rto_unmeasured", "info", "No drill has measured how long a restore takes.", "Run `etcd-dr drill run` to measure it."),
-)  # fmt: skip
+    Code(
+        "objective.rto_broken",
+        "warning",
+        "Restoring the current database would take longer than `objectives.rto`.",
+        "Find out which phase of the restore is slow. See `etcd-dr docs runbooks/objectives`.",
+    ),
+    Code(
+        "objective.rto_at_risk",
+        "warning",
+        "A restore would take at least 80% of `objectives.rto`, or a drill has failed since the restore time was "
+        "measured.",
+        "Find out which phase of the restore is slow. See `etcd-dr docs runbooks/objectives`.",
+    ),
+    Code(
+        "objective.rto_unmeasured",
+        "info",
+        "No drill has measured how long a restore takes.",
+        "Run `etcd-dr drill run` to measure it.",
+    ),
+)
 def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rto = facts.objectives.rto if facts.objectives else None
     if rto is not None and rto.status in _RTO_CODES:
@@ -502,27 +598,48 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code("changes.stopped", "warning, info",
-         "Continuous recording is enabled, but no changes are being recorded. The severity is `info` if recording "
-"is disabled and the store has a change log that has stopped.", _RUNBOOK, _CHECKED),
-    Code("changes.behind", "warning",
-         "The newest entry in the change log is older than both three minutes and six times `changes.interval`. "
-"Later changes are not in any store.",
-         _RUNBOOK, _CHECKED),
-    Code("changes.gap", "warning, info",
-         "Point-in-time recovery is not possible for some period. The severity is `warning` while the gap is open, "
-"and `info` for one day after the next snapshot closes it.",
-         "Use a snapshot to restore to that period. Run `etcd-dr snapshot list` to find one.", _CHECKED),
-    Code("changes.disagrees", "warning",
-         "The most recently compared snapshot does not match the change log. That part of the change log is never "
-"used for a recovery.",
-         "The snapshot's verification results are still valid. For possible causes, see `etcd-dr docs "
-"runbooks/changes`.", _CHECKED),
-    Code("changes.waiting", "warning",
-         "Changes are buffered on disk until they can be uploaded, and use 80% of `changes.max_waiting_bytes`. At "
-"the limit, they are discarded.",
-         "Find out why uploads to the store fail. See `etcd-dr docs runbooks/store`.", _CHECKED),
-)  # fmt: skip
+    Code(
+        "changes.stopped",
+        "warning, info",
+        "Continuous recording is enabled, but no changes are being recorded. The severity is `info` if recording "
+        "is disabled and the store has a change log that has stopped.",
+        _RUNBOOK,
+        _CHECKED,
+    ),
+    Code(
+        "changes.behind",
+        "warning",
+        "The newest entry in the change log is older than both three minutes and six times `changes.interval`. "
+        "Later changes are not in any store.",
+        _RUNBOOK,
+        _CHECKED,
+    ),
+    Code(
+        "changes.gap",
+        "warning, info",
+        "Point-in-time recovery is not possible for some period. The severity is `warning` while the gap is open, "
+        "and `info` for one day after the next snapshot closes it.",
+        "Use a snapshot to restore to that period. Run `etcd-dr snapshot list` to find one.",
+        _CHECKED,
+    ),
+    Code(
+        "changes.disagrees",
+        "warning",
+        "The most recently compared snapshot does not match the change log. That part of the change log is never "
+        "used for a recovery.",
+        "The snapshot's verification results are still valid. For possible causes, see `etcd-dr docs "
+        "runbooks/changes`.",
+        _CHECKED,
+    ),
+    Code(
+        "changes.waiting",
+        "warning",
+        "Changes are buffered on disk until they can be uploaded, and use 80% of `changes.max_waiting_bytes`. At "
+        "the limit, they are discarded.",
+        "Find out why uploads to the store fail. See `etcd-dr docs runbooks/store`.",
+        _CHECKED,
+    ),
+)
 def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.changes is None:
         return
@@ -530,11 +647,16 @@ def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     yield from map(Found.of, judge_changes(facts.changes, proven_at=proven_at))
 
 
-@rule.member(Code("changes.lossy_member", "info",
-                  "Continuous recording is enabled, and the member's etcd version (before 3.4.36 or 3.5.18) can "
-"drop watch events after a compaction. The next snapshot detects this and marks a gap in the "
-"change log.",
-                  "Upgrade the members to a newer patch release."))  # fmt: skip
+@rule.member(
+    Code(
+        "changes.lossy_member",
+        "info",
+        "Continuous recording is enabled, and the member's etcd version (before 3.4.36 or 3.5.18) can "
+        "drop watch events after a compaction. The next snapshot detects this and marks a gap in the "
+        "change log.",
+        "Upgrade the members to a newer patch release.",
+    )
+)
 def lossy_member(seen: ClusterRound, _endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     known = seen.snapshots.changes if seen.snapshots is not None else None
     version = EtcdVersion.parse(status.version)
@@ -549,21 +671,38 @@ def lossy_member(seen: ClusterRound, _endpoint: EndpointObservation, status: Mem
 
 
 @rule.store(
-    Code("snapshot.vanished", "critical",
-         "A signed record refers to a snapshot that is missing from the store, and there is no record of its deletion.",
-         "Look for the snapshot in the bucket's older object versions, and find out who has delete permission. See "
-"`etcd-dr docs runbooks/signatures`."),
-    Code("signature.broken", "critical",
-         "A snapshot's signature does not match its contents or its location. The snapshot was modified or copied.",
-         "Do not use the snapshot until you know who wrote to the store. See `etcd-dr docs runbooks/signatures`."),
-    Code("signature.untrusted", "warning", "A snapshot is signed by a key that is not trusted.",
-         "If the key is yours, add it to `trust.signers`."),
-    Code("signature.missing", "warning", "Unsigned snapshots were added after signing was enabled.",
-         "Set `trust.signing_key` wherever snapshots are taken, and find out who else can write to the store."),
-    Code("signature.older", "info", "Snapshots from before signing was enabled are not selected automatically until "
-"they are signed.",
-         "Review the snapshots, then sign them with `etcd-dr snapshot sign --all`."),
-)  # fmt: skip
+    Code(
+        "snapshot.vanished",
+        "critical",
+        "A signed record refers to a snapshot that is missing from the store, and there is no record of its deletion.",
+        "Look for the snapshot in the bucket's older object versions, and find out who has delete permission. See "
+        "`etcd-dr docs runbooks/signatures`.",
+    ),
+    Code(
+        "signature.broken",
+        "critical",
+        "A snapshot's signature does not match its contents or its location. The snapshot was modified or copied.",
+        "Do not use the snapshot until you know who wrote to the store. See `etcd-dr docs runbooks/signatures`.",
+    ),
+    Code(
+        "signature.untrusted",
+        "warning",
+        "A snapshot is signed by a key that is not trusted.",
+        "If the key is yours, add it to `trust.signers`.",
+    ),
+    Code(
+        "signature.missing",
+        "warning",
+        "Unsigned snapshots were added after signing was enabled.",
+        "Set `trust.signing_key` wherever snapshots are taken, and find out who else can write to the store.",
+    ),
+    Code(
+        "signature.older",
+        "info",
+        "Snapshots from before signing was enabled are not selected automatically until they are signed.",
+        "Review the snapshots, then sign them with `etcd-dr snapshot sign --all`.",
+    ),
+)
 def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     for judged in judge_signatures(facts.catalogue):
         ids = judged.snapshot_ids
@@ -572,37 +711,35 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code("watch.bad_files", "critical, warning, info",
-         "The newest external backups are unusable: they are empty, truncated, or encrypted for a key that is not "
-"available. The severity is `warning` for a single file, and `info` if a newer file is valid.", "Run `etcd-dr watch` to see the problem with each file."),
-    Code("watch.padded", "warning, info",
-         "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or "
-"after the snapshot. The severity is `info` if the newest valid backup is not affected.",
-         "Run the command in the finding to write a clean copy, and fix the job that adds the bytes."),
-    Code("watch.several_clusters", "warning",
-         "The backup files come from clusters that have no member in common. Either several clusters write to the "
-"same folder, or all nodes were replaced.",
-         "Give each cluster its own folder, and set the store's `prefix` to that folder."),
-    Code("watch.server_token", "warning, info",
-         "Restoring a k3s or RKE2 backup requires the server token, and the token in `watch.token_file` does not "
-"match the backup. The severity is `info` if no token was checked.", "Keep "
-"a "
-"copy "
-"of "
-"the "
-"token "
-"outside "
-"the "
-"cluster, "
-"and "
-"check "
-"it "
-"with "
-"`etcd-dr "
-"watch "
-"--token-file "
-"FILE`."),
-)  # fmt: skip
+    Code(
+        "watch.bad_files",
+        "critical, warning, info",
+        "The newest external backups are unusable: they are empty, truncated, or encrypted for a key that is not "
+        "available. The severity is `warning` for a single file, and `info` if a newer file is valid.",
+        "Run `etcd-dr watch` to see the problem with each file.",
+    ),
+    Code(
+        "watch.padded",
+        "warning, info",
+        "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or "
+        "after the snapshot. The severity is `info` if the newest valid backup is not affected.",
+        "Run the command in the finding to write a clean copy, and fix the job that adds the bytes.",
+    ),
+    Code(
+        "watch.several_clusters",
+        "warning",
+        "The backup files come from clusters that have no member in common. Either several clusters write to the "
+        "same folder, or all nodes were replaced.",
+        "Give each cluster its own folder, and set the store's `prefix` to that folder.",
+    ),
+    Code(
+        "watch.server_token",
+        "warning, info",
+        "Restoring a k3s or RKE2 backup requires the server token, and the token in `watch.token_file` does not "
+        "match the backup. The severity is `info` if no token was checked.",
+        "Keep a copy of the token outside the cluster, and check it with `etcd-dr watch --token-file FILE`.",
+    ),
+)
 def watched_files(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     if facts.watched is None or facts.failure is not None:
         return

@@ -20,8 +20,15 @@ from etcd_dr.domain.upgrades.survey import UpgradeSurvey, upgrade_rule
 from etcd_dr.hints import ShellCommand, hint
 
 
-@upgrade_rule(Code("upgrade.steps", "critical", "The upgrade skips a minor version.",
-                   "Upgrade one minor version at a time: 3.4, 3.5, 3.6, 3.7.", "The members' versions and the target version."))  # fmt: skip
+@upgrade_rule(
+    Code(
+        "upgrade.steps",
+        "critical",
+        "The upgrade skips a minor version.",
+        "Upgrade one minor version at a time: 3.4, 3.5, 3.6, 3.7.",
+        "The members' versions and the target version.",
+    )
+)
 def steps(seen: UpgradeSurvey) -> Iterator[Found]:
     databases = [member.records.database for member in seen.members if member.records is not None]
     stored = [minor_of(each.versions.storage) for each in databases if each is not None]
@@ -40,9 +47,15 @@ def steps(seen: UpgradeSurvey) -> Iterator[Found]:
         )
 
 
-@upgrade_rule(Code("upgrade.under_way", "warning", "The members run different minor versions, so an earlier upgrade "
-"is unfinished.",
-                   "Finish or roll back that upgrade before you start the next one.", "The members' versions."))  # fmt: skip
+@upgrade_rule(
+    Code(
+        "upgrade.under_way",
+        "warning",
+        "The members run different minor versions, so an earlier upgrade is unfinished.",
+        "Finish or roll back that upgrade before you start the next one.",
+        "The members' versions.",
+    )
+)
 def under_way(seen: UpgradeSurvey) -> Iterator[Found]:
     running = {member.label: member.running for member in seen.members if member.running is not None}
     if len({version.minor_line for version in running.values()}) > 1:
@@ -54,11 +67,16 @@ def under_way(seen: UpgradeSurvey) -> Iterator[Found]:
         )
 
 
-@upgrade_rule(Code("upgrade.cluster_unwell", "critical, warning", "The cluster cannot tolerate the downtime of the "
-"member that is being upgraded.",
-                   "Bring all members back online and clear all alarms first. A single-member cluster is "
-"unavailable during the upgrade.",
-                   "A health check of all members."))  # fmt: skip
+@upgrade_rule(
+    Code(
+        "upgrade.cluster_unwell",
+        "critical, warning",
+        "The cluster cannot tolerate the downtime of the member that is being upgraded.",
+        "Bring all members back online and clear all alarms first. A single-member cluster is "
+        "unavailable during the upgrade.",
+        "A health check of all members.",
+    )
+)
 def cluster_unwell(seen: UpgradeSurvey) -> Iterator[Found]:
     if seen.cluster is None:
         return
@@ -108,19 +126,31 @@ _REPAIRED = {(3, 6): EtcdVersion(3, 5, 26)}
 What 3.5.32 adds is an `etcdutl check v2store` that reads the log as well."""
 _KNOWN_BAD: Sequence[tuple[Minor, int, Severity, str]] = (
     ((3, 5), 3, Severity.CRITICAL, "can silently lose writes if a member is killed under load (etcd#13766)"),
-    ((3, 6), 5, Severity.WARNING, ("can crash at startup after members were replaced (etcd#20340), and keeps the "
-"old storage version if the "
-"cluster was created with 3.4 (etcd#20495)")),
+    (
+        (3, 6),
+        5,
+        Severity.WARNING,
+        (
+            "can crash at startup after members were replaced (etcd#20340), and keeps the "
+            "old storage version if the "
+            "cluster was created with 3.4 (etcd#20495)"
+        ),
+    ),
     ((3, 6), 9, Severity.INFO, "can use more than twice as much memory as 3.5 in a large cluster (etcd#21355)"),
-)  # fmt: skip
+)
 """Of a minor, the first patch without the fault."""
 
 
-@upgrade_rule(Code("upgrade.patch", "warning, critical, info",
-                   "The current release is older than the upgrade requires, or the target release has a known bug.",
-                   "Upgrade to the latest patch release of the current minor version first, then to the latest "
-"patch release of the next one.",
-                   "The members' versions and the target version."))  # fmt: skip
+@upgrade_rule(
+    Code(
+        "upgrade.patch",
+        "warning, critical, info",
+        "The current release is older than the upgrade requires, or the target release has a known bug.",
+        "Upgrade to the latest patch release of the current minor version first, then to the latest "
+        "patch release of the next one.",
+        "The members' versions and the target version.",
+    )
+)
 def patch(seen: UpgradeSurvey) -> Iterator[Found]:
     asked_for = _ASKED_FOR.get(seen.minors[0]) if seen.minors else None
     if asked_for is not None and seen.knows_patch and seen.running < asked_for:
@@ -178,11 +208,16 @@ def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: Etc
     )
 
 
-@upgrade_rule(Code("upgrade.setting_gone", "critical, warning",
-                   "The target release does not support a setting. As a command-line flag, the setting prevents "
-"etcd from starting. Anywhere else, it is silently ignored.",
-                   "Switch to the new name before the upgrade. etcd 3.6 accepts both names.",
-                   "The node's manifest or systemd unit, its environment file, and its --config-file."))  # fmt: skip
+@upgrade_rule(
+    Code(
+        "upgrade.setting_gone",
+        "critical, warning",
+        "The target release does not support a setting. As a command-line flag, the setting prevents "
+        "etcd from starting. Anywhere else, it is silently ignored.",
+        "Switch to the new name before the upgrade. etcd 3.6 accepts both names.",
+        "The node's manifest or systemd unit, its environment file, and its --config-file.",
+    )
+)
 def settings(seen: UpgradeSurvey) -> Iterator[Found]:
     on: dict[GoneSetting, list[str]] = {}
     for member in seen.members:
@@ -210,11 +245,15 @@ def _instead_of(gone: GoneSetting, *, running: EtcdVersion) -> str:
     return f"{said}. List all feature gates in a single setting, separated by commas" if is_gate else said
 
 
-@upgrade_rule(Code("upgrade.no_way_back", "warning",
-                   "There is no pinned, verified snapshot of the current release to roll back to.",
-                   "After you fix all other findings, take and pin a snapshot with `etcd-dr upgrade check --to "
-"VERSION --keep`.",
-                   "The verified, pinned snapshots in the store that match the current minor version and members."))  # fmt: skip
+@upgrade_rule(
+    Code(
+        "upgrade.no_way_back",
+        "warning",
+        "There is no pinned, verified snapshot of the current release to roll back to.",
+        "After you fix all other findings, take and pin a snapshot with `etcd-dr upgrade check --to VERSION --keep`.",
+        "The verified, pinned snapshots in the store that match the current minor version and members.",
+    )
+)
 def no_way_back(seen: UpgradeSurvey) -> Iterator[Found]:
     """A snapshot that is taken by the new minor does not lead back to the old one."""
     line = minor_text(seen.running.minor_line)

@@ -49,7 +49,7 @@ from etcd_dr.domain.nodes.talos import (
     started_with,
 )
 from etcd_dr.domain.snapshots.facts import SnapshotFacts
-from etcd_dr.errors import Failure
+from etcd_dr.errors import AccessDenied, Failure
 from etcd_dr.hints import ShellCommand, hint_parts
 from fakes.catalogue import catalogue_of, snapshot
 from fakes.etcd_logs import ETCD_LOGS
@@ -352,11 +352,10 @@ def test_is_found_with_advice_that_talosctl_takes(code: str) -> None:
         parse(command)
 
 
-@pytest.mark.parametrize(
-    "message", ["Mounts requires os:reader, not os:etcd:backup", "os:etcd:backup is not os:reader"]
-)
+@pytest.mark.parametrize("message", ["not authorized", "os:admin can grant the missing role"])
 def test_skipped_check_reports_the_missing_role_regardless_of_wording(message: str) -> None:
-    observation = third(mounts=Answer.failed(Failure("etcd.denied", message)))
+    denied = AccessDenied(message, context={"needed_role": "os:reader"})
+    observation = third(mounts=Answer.failed(Failure.of(denied)))
 
     [skipped] = diagnose(replace(observation, roles=("os:etcd:backup",))).not_looked_at
 
