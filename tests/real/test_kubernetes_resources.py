@@ -104,6 +104,6 @@ def test_status_is_the_operators_and_kubectl_shows_it_by_short_name_and_category
     site.account.merge(site.path("etcdsnapshots", "now") + "/status", {"status": status})
 
     header, line = site.kubectl("get", "esnap").splitlines()
-    assert " ".join(header.split()) == "NAME CLUSTER PHASE REVISION SIZE VERIFIED STORE TAKEN CAUTION AGE"
+    assert " ".join(header.split()) == "NAME CLUSTER PHASE REVISION SIZE PROVEN STORE TAKEN CAUTION AGE"
     assert line.split()[:8] == ["now", "prod", "Completed", "4711", "12.5", "MiB", "consistent", "main"]
     assert status["snapshotID"] in site.kubectl("get", "etcd-dr", "-o", "wide")

@@ -6,7 +6,7 @@ import io
 
 from etcd_dr.cli.output import FailureReport, Screen, facts, hint_block, hint_cell, rendered
 from etcd_dr.errors import StoreDenied
-from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
+from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts, truncate_hint
 
 COMMAND = "etcd-dr config check --store s3://backups/a/prefix/that/is/wider/than/the/terminal"
 HINT = hint("Grant the permission on this prefix, then check the store:", ShellCommand(COMMAND), "Then retry.")
@@ -30,6 +30,15 @@ def test_hints_can_be_combined_and_empty_parts_are_omitted():
 
     assert hint_commands(text) == [COMMAND, "true"]
     assert len(hint_parts(text)) == 4
+
+
+def test_truncation_omits_a_command_that_does_not_fit():
+    end_of_command = HINT.index(COMMAND) + len(COMMAND)
+
+    assert hint_commands(truncate_hint(HINT, end_of_command - 1)) == []
+    assert hint_commands(truncate_hint(HINT, end_of_command)) == [COMMAND]
+    assert truncate_hint(HINT, 5) == "Grant"
+    assert truncate_hint(HINT, len(HINT)) == HINT
 
 
 def test_hint_from_an_earlier_release_is_shown_as_a_sentence():

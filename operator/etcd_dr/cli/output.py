@@ -69,6 +69,12 @@ _LINE_PREFIX = re.compile(r" *(?:[-*] |\d+\. +)?")
 """The indentation and list marker of a line. Wrapped lines are aligned with the text that follows it."""
 _COMMAND_INDENT = "  "
 _HINT = "hint"
+_PHASE_LABELS = {
+    "receiving": "receiving the snapshot",
+    "examining": "checking the database",
+    "comparing": "comparing data",
+}
+"""Progress labels for phases whose names are fixed, because metrics and JSON output use them."""
 
 
 class ReaderGone(Exception):
@@ -232,7 +238,7 @@ class NoProgress:
 
 
 class ProgressLines:
-    """Prints each phase in one line when it has ended: `receiving: 1.3 GB in 5.2s, 250 MB/s`."""
+    """Prints each phase in one line when it has ended: `reading: 1.3 GB in 5.2s, 250 MB/s`."""
 
     def __init__(self, screen: Screen, *, monotonic: Callable[[], float]) -> None:
         self._screen = screen
@@ -252,7 +258,7 @@ class ProgressLines:
         told = [duration(timedelta(seconds=seconds))]
         if self._done_bytes:
             told = [f"{size(self._done_bytes)} in {told[0]}", rate(self._done_bytes, seconds)]
-        self._screen.line(f"{self._phase}: {', '.join(filter(None, told))}")
+        self._screen.line(f"{_PHASE_LABELS.get(self._phase, self._phase)}: {', '.join(filter(None, told))}")
 
 
 class ProgressBar:
@@ -275,7 +281,7 @@ class ProgressBar:
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None:
         self._bar = self._make(*self._columns)
-        self._task = self._bar.add_task(phase, total=total_bytes)
+        self._task = self._bar.add_task(_PHASE_LABELS.get(phase, phase), total=total_bytes)
         self._bar.start()
 
     def advance(self, count_bytes: int) -> None:

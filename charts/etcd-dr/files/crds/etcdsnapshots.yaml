@@ -23,7 +23,7 @@ spec:
         - {name: Phase, type: string, jsonPath: .status.phase}
         - {name: Revision, type: integer, jsonPath: .status.revision}
         - {name: Size, type: string, jsonPath: .status.size}
-        - {name: Verified, type: string, jsonPath: .status.proven}
+        - {name: Proven, type: string, jsonPath: .status.proven}
         - {name: Store, type: string, jsonPath: .status.store}
         - {name: Taken, type: date, jsonPath: .status.takenAt}
         - {name: Caution, type: string, jsonPath: .status.caution}

@@ -378,7 +378,8 @@ class HealthReport:
     def summary(self) -> str:
         """The report in one line, for people, a Nagios plugin's output and a log message.
 
-        Data loss comes first. An empty cluster has quorum too, so the quorum is then mentioned only if it is a problem.
+        Data loss comes first, then a quorum problem, then other findings. A healthy quorum comes last. It is omitted
+        after data loss, because an empty cluster has quorum too.
         """
         problems = [
             f for f in self.findings if f.severity.rank > Severity.INFO.rank and not f.code.startswith("quorum.")
@@ -386,10 +387,12 @@ class HealthReport:
         distinct = data_loss_first(for_people(problems))
         parts = [finding.headline for finding in distinct[:_MAX_FINDINGS_IN_SUMMARY]]
         losses = sum(finding.is_data_loss for finding in distinct)
-        if not losses or self.quorum.verdict is not QuorumVerdict.HELD:
-            parts.insert(losses, self._quorum_summary)
         if len(distinct) > _MAX_FINDINGS_IN_SUMMARY:
             parts.append(count(len(distinct) - _MAX_FINDINGS_IN_SUMMARY, "more finding"))
+        if self.quorum.verdict is not QuorumVerdict.HELD:
+            parts.insert(losses, self._quorum_summary)
+        elif not losses:
+            parts.append(self._quorum_summary)
         return f"{self.severity.upper()} {self.cluster}: {'; '.join(parts)}"
 
     @property
