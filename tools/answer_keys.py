@@ -236,7 +236,7 @@ MEANINGS: Mapping[str, Mapping[str, Meaning]] = {
         "would_tell": "how to determine the quorum status if it is may-return or cannot-tell",
         "members.verdict": MemberVerdict,
         "candidates": "the recommended method first, then the other methods ordered by the data that they keep",
-        "candidates.needs": "the flags that you must specify to use the method",
+        "candidates.needs": "the flags that you must specify to use the method. `--method` appears as its alias `--way`",
         "candidates.because": "why the flags are required",
         "candidates.command": "the command that creates the plan for this method",
         "dispute": (

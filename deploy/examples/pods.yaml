@@ -28,8 +28,8 @@ statefulSets:
   readVolumes: true
 storeCredentials:
   secretName: etcd-dr-store
-# The operator has read-only access to the StatefulSet until you grant recovery permissions with `--set
-# recovery.bind=true`.
+# The operator has read-only access to the StatefulSet until you grant recovery permissions with
+# `--set recovery.bind=true`.
 recovery:
   enabled: true
 onControlPlane: false

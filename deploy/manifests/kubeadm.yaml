@@ -368,7 +368,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Verified
+      name: Proven
       type: string
     - jsonPath: .status.store
       name: Store
@@ -872,7 +872,7 @@ spec:
               {{ $value | humanizeDuration }} ago. A restore from this snapshot would lose all
               later writes.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: Newest verified etcd snapshot is too old.
+            summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is too old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
             > 0) > on (cluster, store) 1.5 * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
             or (time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
@@ -888,7 +888,8 @@ spec:
               {{ $value | humanizeDuration }} ago. A restore from this snapshot would lose all
               later writes.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: Newest verified etcd snapshot is critically old.
+            summary: Newest verified snapshot of etcd cluster {{ $labels.cluster }} is critically
+              old.
           expr: time() - (max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds)
             > 0) > on (cluster, store) 2 * 1.5 * max by (cluster, store) (etcd_dr_schedule_interval_seconds)
           for: 15m
@@ -900,7 +901,7 @@ spec:
             description: Snapshots of cluster {{ $labels.cluster }} are scheduled, but store
               {{ $labels.store }} has no verified snapshot to restore.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: etcd cluster has no verified snapshot.
+            summary: etcd cluster {{ $labels.cluster }} has no verified snapshot.
           expr: max by (cluster, store) (etcd_dr_newest_restorable_timestamp_seconds) == 0 and
             on (cluster, store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
           for: 30m
@@ -912,7 +913,7 @@ spec:
             description: The last {{ $value }} snapshot runs of cluster {{ $labels.cluster }}
               failed. For the causes, see the snapshot.failed events in the operator log.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: etcd snapshots are failing.
+            summary: Snapshots of etcd cluster {{ $labels.cluster }} are failing.
           expr: max by (cluster, store) (etcd_dr_snapshot_failures_in_a_row) >= 2
           labels:
             severity: warning
@@ -922,7 +923,7 @@ spec:
             description: The number of verified snapshots of cluster {{ $labels.cluster }} in
               store {{ $labels.store }} is {{ $value }}, below the minimum of 2.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: etcd cluster has too few verified snapshots.
+            summary: etcd cluster {{ $labels.cluster }} has too few verified snapshots.
           expr: max by (cluster, store) (etcd_dr_restorable_points) < 2 and on (cluster, store)
             sum by (cluster, store) (max by (cluster, store, level) (etcd_dr_snapshots)) >=
             2
@@ -936,7 +937,7 @@ spec:
               }} ({{ $value }} in total). They differ from the uploaded data or from the members'
               data, or cannot be parsed.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: Stored etcd snapshot is damaged.
+            summary: Stored snapshot of etcd cluster {{ $labels.cluster }} is damaged.
           expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
           labels:
             severity: critical
@@ -948,7 +949,7 @@ spec:
               took them has no trusted signing key, or another party has write access to the
               store.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
-            summary: New etcd snapshots have no trusted signature.
+            summary: New snapshots of etcd cluster {{ $labels.cluster }} have no trusted signature.
           expr: sum by (cluster, store) (max by (cluster, store, reason) (etcd_dr_snapshots_unsigned{reason=~"missing|untrusted"}))
             > 0
           for: 5m
@@ -961,7 +962,7 @@ spec:
               $labels.store }} ({{ $value }} in total). Signed records list them, and no deletion
               was recorded.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
-            summary: etcd snapshots are missing from the store.
+            summary: Snapshots of etcd cluster {{ $labels.cluster }} are missing from the store.
           expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
           labels:
             severity: critical
@@ -971,7 +972,8 @@ spec:
             description: The newest snapshot of cluster {{ $labels.cluster }} and a live member
               have different HashKV values at the same revision and compact revision.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
-            summary: Newest etcd snapshot does not match the live members.
+            summary: Newest snapshot of etcd cluster {{ $labels.cluster }} does not match the
+              live members.
           expr: min by (cluster, store) (etcd_dr_hashkv_match) == 0
           labels:
             severity: critical
@@ -981,7 +983,8 @@ spec:
             description: The number of live keys in the newest snapshot of cluster {{ $labels.cluster
               }} differs from the weekly average by {{ $value | humanizePercentage }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/contents.md
-            summary: Number of keys in the newest etcd snapshot is unusual.
+            summary: Newest snapshot of etcd cluster {{ $labels.cluster }} has an unusual number
+              of keys.
           expr: abs(max by (cluster, store) (etcd_dr_live_keys) / (avg_over_time(max by (cluster,
             store) (etcd_dr_live_keys)[7d:1h]) > 1000) - 1) > 0.5 and on (cluster, store) count_over_time(max
             by (cluster, store) (etcd_dr_live_keys)[7d:1h]) >= 24
@@ -995,7 +998,7 @@ spec:
               deleted. The last good snapshot is pinned, and a new snapshot of the remaining
               data was taken. Do not restore before you have read the runbook.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/mass-deletion.md
-            summary: Mass deletion of etcd keys detected.
+            summary: Mass deletion of keys detected in etcd cluster {{ $labels.cluster }}.
           expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
           labels:
             severity: critical
@@ -1006,7 +1009,8 @@ spec:
               all configured companion files, such as certificates, manifests or the encryption
               configuration. A recovery needs these files in addition to the database.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: Newest etcd snapshot is missing companion files.
+            summary: Newest snapshot of etcd cluster {{ $labels.cluster }} is missing companion
+              files.
           expr: max by (cluster, store) (etcd_dr_recoverable_reason{code="companions.missing"})
             > 0
           for: 30m
@@ -1018,7 +1022,7 @@ spec:
             description: Store {{ $labels.store }} has no verified snapshot from which to recover
               cluster {{ $labels.cluster }}. For details, run `etcd-dr readiness`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
-            summary: etcd cluster is not recoverable.
+            summary: etcd cluster {{ $labels.cluster }} is not currently recoverable.
           expr: min by (cluster, store) (etcd_dr_recoverable{answer="no"}) == 1 unless on (cluster,
             store) max by (cluster, store) (etcd_dr_schedule_enabled) == 1
           for: 30m
@@ -1030,7 +1034,8 @@ spec:
             description: At least one etcd-dr replica cannot read store {{ $labels.store }}.
               That replica cannot upload or verify snapshots of cluster {{ $labels.cluster }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
-            summary: Snapshot store is unreachable.
+            summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
+              is unreachable.
           expr: min by (cluster, store) (etcd_dr_store_probe_success) == 0
           for: 15m
           labels:
@@ -1041,7 +1046,8 @@ spec:
             description: No etcd-dr replica can read store {{ $labels.store }}. Snapshots of
               cluster {{ $labels.cluster }} cannot be uploaded, or downloaded for a recovery.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
-            summary: Snapshot store is unreachable from all replicas.
+            summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
+              is unreachable from all replicas.
           expr: max by (cluster, store) (etcd_dr_store_probe_success) == 0
           for: 120m
           labels:
@@ -1053,7 +1059,8 @@ spec:
               of cluster {{ $labels.cluster }}. An object lock lasts longer than the retention
               policy, so storage usage is growing.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
-            summary: Expired etcd snapshots cannot be deleted.
+            summary: Expired snapshots of etcd cluster {{ $labels.cluster }} cannot be deleted
+              from store {{ $labels.store }}.
           expr: sum by (cluster, store) (increase(etcd_dr_retention_total{result="refused"}[1d]))
             > 0
           for: 1d
@@ -1068,7 +1075,7 @@ spec:
               }} to store {{ $labels.store }}. A restore would lose the writes since the last
               snapshot.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
-            summary: etcd changes are not being recorded.
+            summary: Changes to etcd cluster {{ $labels.cluster }} are not being recorded.
           expr: (max by (cluster, store) (etcd_dr_changes_recording) == 0 or max by (cluster,
             store) (etcd_dr_changes_covered_until_timestamp_seconds) == 0) and on (cluster,
             store) max by (cluster, store) (etcd_dr_changes_enabled) == 1
@@ -1082,7 +1089,7 @@ spec:
               }} is {{ $value | humanizeDuration }} behind. Newer changes are either buffered
               on the operator's disk or not recorded.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
-            summary: etcd change log is lagging.
+            summary: Change log of etcd cluster {{ $labels.cluster }} is lagging.
           expr: (time() - (max by (cluster, store) (etcd_dr_changes_covered_until_timestamp_seconds)
             > 0) > on (cluster, store) max by (cluster, store) (etcd_dr_changes_behind_limit_seconds))
             and on (cluster, store) max by (cluster, store) (etcd_dr_changes_recording) == 1
@@ -1095,7 +1102,7 @@ spec:
             description: The change log of cluster {{ $labels.cluster }} has a gap of {{ $value
               | humanizeDuration }}. For that period, snapshots are the only restore points.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
-            summary: etcd change log has a gap.
+            summary: Change log of etcd cluster {{ $labels.cluster }} has a gap.
           expr: max by (cluster, store) (etcd_dr_changes_gap_seconds) and on (cluster, store)
             time() - max by (cluster, store) (etcd_dr_changes_gap_ended_timestamp_seconds) <
             3600
@@ -1108,7 +1115,8 @@ spec:
               $labels.store }} differs from the newest snapshot and will not be used for recovery.
               The snapshot's verification results are not affected.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/changes.md
-            summary: etcd change log does not match the newest snapshot.
+            summary: Change log of etcd cluster {{ $labels.cluster }} does not match the newest
+              snapshot.
           expr: min by (cluster, store) (etcd_dr_changes_agree) == 0
           labels:
             severity: warning
@@ -1121,7 +1129,7 @@ spec:
               Without quorum, writes and linearizable reads fail. Do not delete any data or
               remove any member. Follow the runbook.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
-            summary: etcd cluster has lost quorum or is unreachable.
+            summary: etcd cluster {{ $labels.cluster }} has lost quorum or is unreachable.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict=~"lost-may-return|cannot-tell"})
             == 1 unless on (cluster) max by (cluster) (etcd_dr_quorum_verdict{verdict=~"held|held-without-tolerance"})
             == 1
@@ -1135,7 +1143,7 @@ spec:
               more failure would cause a loss of quorum. Repair or replace the member before
               you make any other change.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/quorum.md
-            summary: etcd cluster cannot tolerate another member failure.
+            summary: etcd cluster {{ $labels.cluster }} cannot tolerate another member failure.
           expr: max by (cluster) (etcd_dr_quorum_verdict{verdict="held-without-tolerance"})
             == 1 unless on (cluster) max by (cluster) (etcd_dr_quorum_verdict{verdict="held"})
             == 1 and on (cluster) max by (cluster) (etcd_dr_voters) > 1
@@ -1149,7 +1157,8 @@ spec:
               was never started, is unreachable from etcd-dr, or rejects etcd-dr's credentials
               or certificate.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
-            summary: etcd member is down or denies access.
+            summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is not
+              responding or denies access.
           expr: max by (cluster, member) (etcd_dr_member_up) == 0
           for: 10m
           labels:
@@ -1160,7 +1169,8 @@ spec:
             description: Member {{ $labels.member }} of cluster {{ $labels.cluster }} is still
               a learner. Learners do not vote, so this member adds no fault tolerance.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
-            summary: etcd learner has not been promoted.
+            summary: Learner {{ $labels.member }} of etcd cluster {{ $labels.cluster }} has
+              not been promoted.
           expr: max by (cluster, member) (etcd_dr_finding{code="member.learner_stuck"}) > 0
           for: 5m
           labels:
@@ -1172,7 +1182,7 @@ spec:
               $value }} revisions behind the most up-to-date member. Serializable reads from
               this member return stale data.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/members.md
-            summary: etcd member is lagging.
+            summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is lagging.
           expr: max by (cluster) (etcd_dr_member_revision) - on (cluster) group_right () max
             by (cluster, member) (etcd_dr_member_revision) > 10000
           for: 5m
@@ -1184,7 +1194,7 @@ spec:
             description: Members of cluster {{ $labels.cluster }} have different data at the
               same revision. Read results depend on which member serves the request.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/divergence.md
-            summary: etcd members have inconsistent data.
+            summary: Members of etcd cluster {{ $labels.cluster }} have inconsistent data.
           expr: max by (cluster) (etcd_dr_finding{code="members.diverged", severity="critical"})
             > 0
           labels:
@@ -1196,7 +1206,8 @@ spec:
               a {{ $labels.type }} alarm. NOSPACE means that the cluster rejects writes. CORRUPT
               means that a member's data cannot be trusted.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
-            summary: etcd alarm is active.
+            summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} has an
+              active {{ $labels.type }} alarm.
           expr: max by (cluster, member, type) (etcd_dr_alarm) == 1
           labels:
             severity: critical
@@ -1207,7 +1218,8 @@ spec:
               }} uses {{ $value | humanizePercentage }} of its quota. When it reaches the quota,
               the entire cluster rejects writes.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/space.md
-            summary: etcd database is approaching its quota.
+            summary: Member {{ $labels.member }} of etcd cluster {{ $labels.cluster }} is approaching
+              its database quota.
           expr: max by (cluster, member) (etcd_dr_member_db_size_bytes) / on (cluster, member)
             max by (cluster, member) (etcd_dr_member_db_quota_bytes) > 0.8
           for: 10m
@@ -1219,7 +1231,8 @@ spec:
             description: The {{ $labels.role }} certificate {{ $labels.subject }} ({{ $labels.source
               }}) of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
-            summary: etcd certificate expires soon.
+            summary: The {{ $labels.role }} certificate of etcd cluster {{ $labels.cluster }}
+              expires soon.
           expr: min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
             < on (cluster, role, source, subject) clamp_max( 0.25 * min by (cluster, role, source,
             subject) (etcd_dr_cert_lifetime_seconds), 30 * 86400)
@@ -1232,7 +1245,8 @@ spec:
             description: The {{ $labels.role }} certificate {{ $labels.subject }} ({{ $labels.source
               }}) of cluster {{ $labels.cluster }} expires in {{ $value | humanizeDuration }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/certificates.md
-            summary: etcd certificate is about to expire.
+            summary: The {{ $labels.role }} certificate of etcd cluster {{ $labels.cluster }}
+              is about to expire.
           expr: min by (cluster, role, source, subject) (etcd_dr_cert_not_after_seconds) - time()
             < on (cluster, role, source, subject) clamp_max( 0.25 * min by (cluster, role, source,
             subject) (etcd_dr_cert_lifetime_seconds), 7 * 86400)
@@ -1241,11 +1255,12 @@ spec:
         -
           alert: EtcdDRFindingCritical
           annotations:
-            description: Cluster {{ $labels.cluster }} has the critical finding {{ $labels.code
-              }}{{ with $labels.member }} on member {{ . }}{{ end }}. Something is broken or
-              will break within days.
+            description: A health check of cluster {{ $labels.cluster }} found a problem that
+              is causing a failure now or will cause one within days. For evidence and the next
+              step, run `etcd-dr health`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
-            summary: etcd health check reports a critical finding.
+            summary: etcd cluster {{ $labels.cluster }} has the critical finding {{ $labels.code
+              }}{{ with $labels.member }} on member {{ . }}{{ end }}.
           expr: max by (cluster, code, member) (etcd_dr_finding{severity="critical", code!~"quorum[.].*|alarm[.].*|certificate[.].*|snapshot[.].*|members[.]diverged|db[.]near_quota|data[.]mass_deletion|drill[.].*|objective[.].*"})
             > 0
           for: 5m
@@ -1254,10 +1269,11 @@ spec:
         -
           alert: EtcdDRFindingWarning
           annotations:
-            description: Cluster {{ $labels.cluster }} has the finding {{ $labels.code }}{{
-              with $labels.member }} on member {{ . }}{{ end }}. Investigate it soon.
+            description: A health check of cluster {{ $labels.cluster }} found a problem that
+              needs attention soon. For evidence and the next step, run `etcd-dr health`.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/findings.md
-            summary: etcd health check reports a warning.
+            summary: etcd cluster {{ $labels.cluster }} has the warning {{ $labels.code }}{{
+              with $labels.member }} on member {{ . }}{{ end }}.
           expr: max by (cluster, code, member) (etcd_dr_finding{severity="warning", code!~"quorum[.].*|certificate[.].*|changes[.](stopped|behind|gap|disagrees)|snapshot[.].*|signature[.].*|store[.].*|drill[.].*|member[.](unreachable|learner_stuck|never_started|revision_lag)|members[.](removed|learner)_in_database|etcd[.]downgrade_open|db[.]near_quota|objective[.](rpo|rto)_.*"})
             > 0
           for: 30m
@@ -1271,7 +1287,7 @@ spec:
             description: The last drill of cluster {{ $labels.cluster }} failed. The test etcd
               rejected the restored data, or its data differed from the snapshot.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
-            summary: etcd restore drill failed.
+            summary: Restore drill of etcd cluster {{ $labels.cluster }} failed.
           expr: min by (cluster, store) (etcd_dr_drill_last_result) == 0
           labels:
             severity: critical
@@ -1281,7 +1297,7 @@ spec:
             description: The last successful drill of cluster {{ $labels.cluster }} was {{ $value
               | humanizeDuration }} ago.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
-            summary: etcd restore drill is overdue.
+            summary: Restore drill of etcd cluster {{ $labels.cluster }} is overdue.
           expr: time() - (max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds)
             > 0) > on (cluster, store) ( max by (cluster, store) (etcd_dr_drill_max_age_seconds)
             or max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) * 0 +
@@ -1295,7 +1311,7 @@ spec:
             description: Drills are configured for cluster {{ $labels.cluster }}, but no drill
               has successfully restored a snapshot from store {{ $labels.store }} yet.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
-            summary: No etcd restore drill has passed.
+            summary: No restore drill of etcd cluster {{ $labels.cluster }} has ever passed.
           expr: max by (cluster, store) (etcd_dr_drill_last_success_timestamp_seconds) == 0
             and on (cluster, store) max by (cluster, store) (etcd_dr_drill_max_age_seconds)
             > 0
@@ -1311,7 +1327,7 @@ spec:
               a failed step and has made no progress for {{ $value | humanizeDuration }}. The
               cluster remains in the state that the step left it in. Resume or abort the recovery.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
-            summary: etcd recovery step failed.
+            summary: Recovery of etcd cluster {{ $labels.cluster }} has a failed step.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
             > 5 * 60 and on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state="failed"})
             == 1 unless on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state=~"finished|aborted|locked"})
@@ -1325,7 +1341,7 @@ spec:
               not written to its journal for {{ $value | humanizeDuration }}. It has neither
               finished nor been aborted.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
-            summary: etcd recovery is not making progress.
+            summary: Recovery of etcd cluster {{ $labels.cluster }} is not making progress.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
             > 30 * 60 and on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state=~"running|stopped|aborting|locked|damaged"})
             == 1 unless on (cluster, recovery) max by (cluster, recovery) (etcd_dr_recovery_state{state=~"finished|aborted|failed"})
@@ -1341,7 +1357,7 @@ spec:
               }} cannot be restored from store {{ $labels.store }}. This exceeds the recovery
               point objective.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
-            summary: etcd RPO is exceeded.
+            summary: RPO of etcd cluster {{ $labels.cluster }} is exceeded.
           expr: min by (cluster, store) (etcd_dr_rpo_seconds) > on (cluster, store) max by (cluster,
             store) (etcd_dr_rpo_objective_seconds)
           for: 15m
@@ -1354,7 +1370,7 @@ spec:
               unless you intervene. The next snapshot is scheduled too late, recent snapshots
               failed, or no snapshot is verified.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
-            summary: etcd RPO is at risk.
+            summary: RPO of etcd cluster {{ $labels.cluster }} is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rpo", status=~"at-risk|broken"})
             == 1
           for: 10m
@@ -1367,7 +1383,7 @@ spec:
               for more time than objectives.rpo_share allows. The remaining error budget is
               {{ $value | humanizePercentage }}.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
-            summary: etcd RPO error budget is exhausted.
+            summary: RPO error budget of etcd cluster {{ $labels.cluster }} is exhausted.
           expr: max by (cluster, store) (etcd_dr_rpo_budget_left_ratio) < 0
           for: 30m
           labels:
@@ -1379,7 +1395,7 @@ spec:
               to or above its recovery time objective. The estimate is based on the last successful
               drill and the growth of the database since then.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/objectives.md
-            summary: etcd RTO is at risk.
+            summary: RTO of etcd cluster {{ $labels.cluster }} is at risk.
           expr: max by (cluster, store) (etcd_dr_objective_status{objective="rto", status=~"at-risk|broken"})
             == 1
           for: 10m
@@ -1404,7 +1420,7 @@ spec:
             description: The last health check of cluster {{ $labels.cluster }} started {{ $value
               | humanizeDuration }} ago. The reported quorum status is equally out of date.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
-            summary: etcd health checks have stalled.
+            summary: Health checks of etcd cluster {{ $labels.cluster }} have stalled.
           expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > 10 * 60
           for: 2m
           labels:
@@ -1415,7 +1431,7 @@ spec:
             description: No etcd-dr replica is the leader for cluster {{ $labels.cluster }}.
               The cluster is still monitored, but no snapshots are being taken or verified.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
-            summary: No etcd-dr replica is the leader for a cluster.
+            summary: No etcd-dr replica is the leader for cluster {{ $labels.cluster }}.
           expr: max by (cluster) (etcd_dr_leader) == 0 unless on () max by (mode) (etcd_dr_leadership_mode{mode="survival"})
             == 1
           for: 10m
@@ -1428,7 +1444,8 @@ spec:
               }} and duplicate each other''s work. They run without leases (config.kubernetes
               is not set) or in different namespaces.'
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
-            summary: Multiple etcd-dr replicas are the leader for a cluster.
+            summary: Multiple etcd-dr replicas are the leader for cluster {{ $labels.cluster
+              }}.
           expr: sum by (cluster) (etcd_dr_leader) > 1
           for: 15m
           labels:
@@ -1452,7 +1469,7 @@ spec:
               For the cause and the next step, see the {{ $labels.task }}.failed event in the
               operator log.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
-            summary: etcd-dr background task is failing.
+            summary: The {{ $labels.task }} task for etcd cluster {{ $labels.cluster }} is failing.
           expr: max by (cluster, task) (etcd_dr_job_failing{task!~"snapshot|catalogue|health"}
             and on (cluster, instance) etcd_dr_leader == 1) == 1
           for: 15m
@@ -1465,7 +1482,7 @@ spec:
               ({{ $value }} in the last 30 minutes). For the cause, see the notification.failed
               events in the operator log.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/notifications.md
-            summary: etcd-dr is failing to send notifications.
+            summary: etcd-dr is failing to send notifications to {{ $labels.receiver }}.
           expr: sum by (receiver) (increase(etcd_dr_notifications_total{result=~"failed|dropped"}[30m]))
             > 0
           labels:

@@ -359,7 +359,7 @@ spec:
       name: Quorum
       type: string
     - jsonPath: .status.plan.way
-      name: Method
+      name: Way
       type: string
     - jsonPath: .status.progress
       name: Steps
@@ -368,7 +368,7 @@ spec:
       name: Reason
       type: string
     - jsonPath: .status.plan.loses
-      name: Data Loss
+      name: Loses
       priority: 1
       type: string
     - jsonPath: .status.plan.digest
@@ -794,7 +794,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Verified
+      name: Proven
       type: string
     - jsonPath: .status.store
       name: Store

@@ -431,7 +431,7 @@ spec:
       name: Size
       type: string
     - jsonPath: .status.proven
-      name: Verified
+      name: Proven
       type: string
     - jsonPath: .status.store
       name: Store

@@ -26,21 +26,21 @@ def fires(summary: str, description: str) -> tuple[Fired]:
 
 
 NOT_RECORDED = fires(
-    "etcd changes are not being recorded.",
+    "Changes to etcd cluster prod are not being recorded.",
     "No replica is writing the change log of cluster prod to store main. A restore would lose the writes since the "
     "last snapshot.",
 )
 IS_BEHIND = fires(
-    "etcd change log is lagging.",
+    "Change log of etcd cluster prod is lagging.",
     "The change log of cluster prod in store main is 9m 59s behind. Newer changes are either buffered on the "
     "operator's disk or not recorded.",
 )
 IS_GAP = fires(
-    "etcd change log has a gap.",
+    "Change log of etcd cluster prod has a gap.",
     "The change log of cluster prod has a gap of 8m 0s. For that period, snapshots are the only restore points.",
 )
 DIFFERS = fires(
-    "etcd change log does not match the newest snapshot.",
+    "Change log of etcd cluster prod does not match the newest snapshot.",
     "Part of the change log of cluster prod in store main differs from the newest snapshot and will not be used for "
     "recovery. The snapshot's verification results are not affected.",
 )

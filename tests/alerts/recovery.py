@@ -27,7 +27,7 @@ def _standing(name: str, written: Values) -> dict[str, Values]:
 
 def _failed_for(text: str) -> Fired:
     return Fired(
-        "etcd recovery step failed. "
+        "Recovery of etcd cluster prod has a failed step. "
         f"Recovery {_ID} of cluster prod has a failed step and has made no progress for {text}. The cluster remains "
         "in the state that the step left it in. Resume or abort the recovery.",
         PLACE,
@@ -36,7 +36,7 @@ def _failed_for(text: str) -> Fired:
 
 def _stuck_for(text: str) -> Fired:
     return Fired(
-        "etcd recovery is not making progress. "
+        "Recovery of etcd cluster prod is not making progress. "
         f"Recovery {_ID} of cluster prod has not written to its journal for {text}. It has neither finished nor been "
         "aborted.",
         PLACE,

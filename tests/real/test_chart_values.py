@@ -331,7 +331,7 @@ REFUSED = [
     ({f"{CLUSTER}.store": "backup"}, f'{CLUSTER}.store "backup" is not defined in config.stores'),
     ({f"{CLUSTER}.etcd.endpoints": ["10.0.0.1:2379"]}, f'{CLUSTER}.etcd.endpoints[0] "10.0.0.1:2379" is not a valid'),
     ({f"{CLUSTER}.etcd.key": None}, f"{CLUSTER}.etcd has cert without key"),
-    ({f"{CLUSTER}.etcd": None}, f"{CLUSTER} has no connection to the cluster"),
+    ({f"{CLUSTER}.etcd": None}, f"{CLUSTER} does not specify how to connect to the cluster"),
     ({f"{CLUSTER}.etcd.cacert": "/etc/kubernetes/pki/etcd/ca.crt"}, "change the path to /etc/etcd-dr/pki/ca.crt"),
     ({"etcdCertificates.secretName": ""}, "set etcdCertificates.secretName"),
     ({"storeCredentials.secretName": ""}, "set storeCredentials.secretName"),

@@ -207,7 +207,7 @@ def test_demo_tells_the_whole_story_in_80_columns(demo: psutil.Popen, tmp_path: 
     out, errors = demo.communicate()
 
     before = ("has quorum (3 of 3", "consistent", "passed", "failed", "no fault tolerance", "permanently lost")
-    recovery = ("<- recommended", "matches the plan", "recovery time", "taken before the change")
+    recovery = ("(recommended)", "matches the plan", "recovery time", "taken before the change")
     after = ("changed a second before the disaster", "time to restore the snapshot", "All checks passed")
     assert (demo.returncode, errors, list(tmp_path.iterdir())) == (0, "", []), out
     assert [words for words in (*before, *recovery, *after) if words not in out] == []

@@ -304,7 +304,7 @@ def test_wrong_key_is_told_before_any_node_is_touched(fresh_cluster: FreshCluste
     asked = nodes.spawn("recover", "run")
     asked.expect("No available key can decrypt the snapshot.*Path to the age identity file")
     asked.sendline(str(right))
-    asked.expect("restore a snapshot.*<- recommended.*Choose a method")
+    asked.expect(r"restore a snapshot.*\(recommended\).*Choose a method")
     asked.sendline("q")
     asked.wait()
     failed = nodes.cli("recover", "run", "--plan", plan, "--yes", "-o", "json")
@@ -313,7 +313,7 @@ def test_wrong_key_is_told_before_any_node_is_touched(fresh_cluster: FreshCluste
     assert re.search(r"etcd-dr recover plan --snapshot \S+ --identity FILE", unfitting)
     assert failed.error["context"]["error_code"] == "codec.wrong_identity"
     assert not nodes.cluster.member("m1").data_dir.exists()
-    assert "an available key decrypts the snapshot" in assessed_with(right)
+    assert "the snapshot can be decrypted on this machine" in assessed_with(right)
     resumed = nodes.cli("recover", "resume")
     assert resumed.status == 0, resumed.err
     assert healthy(nodes.cli, "--no-snapshots").status == 0

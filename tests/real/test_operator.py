@@ -45,7 +45,7 @@ def test_a_day_in_the_life(shared_cluster: LocalCluster, tmp_path: Path) -> None
             'recoverable{answer="yes-but",cluster="prod",store="main"} 1.0',
         )
 
-        assert (operator.get("/healthz"), operator.get("/readyz")) == ("scheduler: running\n", "prod: looked at\n")
+        assert (operator.get("/healthz"), operator.get("/readyz")) == ("scheduler: running\n", "prod: checked\n")
         operator.wait_for(lambda: verdict(TOKEN) == ("yes-but", {"drill.never"}), "verdict")
         with pytest.raises(urllib.error.HTTPError, match="401"):
             verdict("guessed-guessed-guessed")

@@ -44,7 +44,7 @@ esac"""
 
 def printed(text: str) -> list[str]:
     """Return the lines without what differs from run to run: numbers, times, what is recommended, and the width of columns."""
-    masked = re.sub(r"\d\w*([.:-]\w+)*( [kMG]?B\b)?| +<- recommended", "0", text)
+    masked = re.sub(r"\d\w*([.:-]\w+)*( [kMG]?B\b)?| +\(recommended\)", "0", text)
     return [" ".join(line.split()) for line in masked.splitlines() if line.strip()]
 
 

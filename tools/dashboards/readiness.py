@@ -26,7 +26,7 @@ READINESS: Sequence[Row | Panel] = (
         "Potential data loss",
         "stat",
         (Query(worst("rpo_seconds"), PLACE, instant=True),),
-        "Time since the newest verified snapshot or the last change in the change log.",
+        "Time since the newest verified snapshot or the end of the change log.",
         unit="s",
     ),
     Panel(

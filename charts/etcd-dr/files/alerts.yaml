@@ -31,7 +31,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Newest verified etcd snapshot is too old.
+          summary: Newest verified snapshot of etcd cluster {{ $cluster }} is too old.
           description: >-
             The newest verified snapshot of cluster {{ $cluster }} was taken {{ $duration }} ago. A restore from this
             snapshot would lose all later writes.
@@ -45,7 +45,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: Newest verified etcd snapshot is critically old.
+          summary: Newest verified snapshot of etcd cluster {{ $cluster }} is critically old.
           description: >-
             The newest verified snapshot of cluster {{ $cluster }} was taken {{ $duration }} ago. A restore from this
             snapshot would lose all later writes.
@@ -58,7 +58,7 @@ groups:
         for: {{ $said.firstSnapshotMinutes }}m
         labels: {severity: critical}
         annotations:
-          summary: etcd cluster has no verified snapshot.
+          summary: etcd cluster {{ $cluster }} has no verified snapshot.
           description: >-
             Snapshots of cluster {{ $cluster }} are scheduled, but store {{ $store }} has no verified snapshot to
             restore.
@@ -68,7 +68,7 @@ groups:
         expr: max by (cluster, store) (etcd_dr_snapshot_failures_in_a_row) >= 2
         labels: {severity: warning}
         annotations:
-          summary: etcd snapshots are failing.
+          summary: Snapshots of etcd cluster {{ $cluster }} are failing.
           description: >-
             The last {{ $value }} snapshot runs of cluster {{ $cluster }} failed. For the causes, see the
             snapshot.failed events in the operator log.
@@ -83,7 +83,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: etcd cluster has too few verified snapshots.
+          summary: etcd cluster {{ $cluster }} has too few verified snapshots.
           description: >-
             The number of verified snapshots of cluster {{ $cluster }} in store {{ $store }} is {{ $value }}, below the
             minimum of {{ $said.minRestorePoints }}.
@@ -93,7 +93,7 @@ groups:
         expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
         labels: {severity: critical}
         annotations:
-          summary: Stored etcd snapshot is damaged.
+          summary: Stored snapshot of etcd cluster {{ $cluster }} is damaged.
           description: >-
             Store {{ $store }} contains damaged objects of cluster {{ $cluster }} ({{ $value }} in total). They differ
             from the uploaded data or from the members' data, or cannot be parsed.
@@ -105,7 +105,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: New etcd snapshots have no trusted signature.
+          summary: New snapshots of etcd cluster {{ $cluster }} have no trusted signature.
           description: >-
             Store {{ $store }} contains snapshots of cluster {{ $cluster }} without a trusted signature ({{ $value }} in
             total). Either the process that took them has no trusted signing key, or another party has write access to
@@ -116,7 +116,7 @@ groups:
         expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
         labels: {severity: critical}
         annotations:
-          summary: etcd snapshots are missing from the store.
+          summary: Snapshots of etcd cluster {{ $cluster }} are missing from the store.
           description: >-
             Snapshots of cluster {{ $cluster }} are missing from store {{ $store }} ({{ $value }} in total). Signed
             records list them, and no deletion was recorded.
@@ -126,7 +126,7 @@ groups:
         expr: min by (cluster, store) (etcd_dr_hashkv_match) == 0
         labels: {severity: critical}
         annotations:
-          summary: Newest etcd snapshot does not match the live members.
+          summary: Newest snapshot of etcd cluster {{ $cluster }} does not match the live members.
           description: >-
             The newest snapshot of cluster {{ $cluster }} and a live member have different HashKV values at the same
             revision and compact revision.
@@ -144,7 +144,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Number of keys in the newest etcd snapshot is unusual.
+          summary: Newest snapshot of etcd cluster {{ $cluster }} has an unusual number of keys.
           description: >-
             The number of live keys in the newest snapshot of cluster {{ $cluster }} differs from the weekly average by
             {{ $percent }}.
@@ -154,7 +154,7 @@ groups:
         expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
         labels: {severity: critical}
         annotations:
-          summary: Mass deletion of etcd keys detected.
+          summary: Mass deletion of keys detected in etcd cluster {{ $cluster }}.
           description: >-
             A large share of the keys in cluster {{ $cluster }} has been deleted. The last good snapshot is pinned, and
             a new snapshot of the remaining data was taken. Do not restore before you have read the runbook.
@@ -165,7 +165,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: Newest etcd snapshot is missing companion files.
+          summary: Newest snapshot of etcd cluster {{ $cluster }} is missing companion files.
           description: >-
             The newest snapshot of cluster {{ $cluster }} does not include all configured companion files, such as
             certificates, manifests or the encryption configuration. A recovery needs these files in addition to the
@@ -181,7 +181,7 @@ groups:
         for: {{ $said.firstSnapshotMinutes }}m
         labels: {severity: critical}
         annotations:
-          summary: etcd cluster is not recoverable.
+          summary: etcd cluster {{ $cluster }} is not currently recoverable.
           description: >-
             Store {{ $store }} has no verified snapshot from which to recover cluster {{ $cluster }}. For details, run
             `etcd-dr readiness`.
@@ -193,7 +193,7 @@ groups:
         for: {{ $said.storeWarningMinutes }}m
         labels: {severity: warning}
         annotations:
-          summary: Snapshot store is unreachable.
+          summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable.
           description: >-
             At least one etcd-dr replica cannot read store {{ $store }}. That replica cannot upload or verify snapshots
             of cluster {{ $cluster }}.
@@ -205,7 +205,7 @@ groups:
         for: {{ $said.storeCriticalMinutes }}m
         labels: {severity: critical}
         annotations:
-          summary: Snapshot store is unreachable from all replicas.
+          summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable from all replicas.
           description: >-
             No etcd-dr replica can read store {{ $store }}. Snapshots of cluster {{ $cluster }} cannot be uploaded, or
             downloaded for a recovery.
@@ -216,7 +216,7 @@ groups:
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: Expired etcd snapshots cannot be deleted.
+          summary: Expired snapshots of etcd cluster {{ $cluster }} cannot be deleted from store {{ $store }}.
           description: >-
             Store {{ $store }} rejects the deletion of expired snapshots of cluster {{ $cluster }}. An object lock lasts
             longer than the retention policy, so storage usage is growing.
@@ -232,7 +232,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: etcd changes are not being recorded.
+          summary: Changes to etcd cluster {{ $cluster }} are not being recorded.
           description: >-
             No replica is writing the change log of cluster {{ $cluster }} to store {{ $store }}. A restore would lose
             the writes since the last snapshot.
@@ -247,7 +247,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: etcd change log is lagging.
+          summary: Change log of etcd cluster {{ $cluster }} is lagging.
           description: >-
             The change log of cluster {{ $cluster }} in store {{ $store }} is {{ $duration }} behind. Newer changes are
             either buffered on the operator's disk or not recorded.
@@ -261,7 +261,7 @@ groups:
           time() - max by (cluster, store) (etcd_dr_changes_gap_ended_timestamp_seconds) < 3600
         labels: {severity: warning}
         annotations:
-          summary: etcd change log has a gap.
+          summary: Change log of etcd cluster {{ $cluster }} has a gap.
           description: >-
             The change log of cluster {{ $cluster }} has a gap of {{ $duration }}. For that period, snapshots are the
             only restore points.
@@ -271,7 +271,7 @@ groups:
         expr: min by (cluster, store) (etcd_dr_changes_agree) == 0
         labels: {severity: warning}
         annotations:
-          summary: etcd change log does not match the newest snapshot.
+          summary: Change log of etcd cluster {{ $cluster }} does not match the newest snapshot.
           description: >-
             Part of the change log of cluster {{ $cluster }} in store {{ $store }} differs from the newest snapshot and
             will not be used for recovery. The snapshot's verification results are not affected.
@@ -287,7 +287,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: etcd cluster has lost quorum or is unreachable.
+          summary: etcd cluster {{ $cluster }} has lost quorum or is unreachable.
           description: >-
             etcd-dr cannot confirm that cluster {{ $cluster }} has quorum. Without quorum, writes and linearizable reads
             fail. Do not delete any data or remove any member. Follow the runbook.
@@ -301,7 +301,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: etcd cluster cannot tolerate another member failure.
+          summary: etcd cluster {{ $cluster }} cannot tolerate another member failure.
           description: >-
             A member of cluster {{ $cluster }} is down or lagging, and one more failure would cause a loss of quorum.
             Repair or replace the member before you make any other change.
@@ -312,7 +312,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: etcd member is down or denies access.
+          summary: Member {{ $member }} of etcd cluster {{ $cluster }} is not responding or denies access.
           description: >-
             Member {{ $member }} of cluster {{ $cluster }} is down, was never started, is unreachable from etcd-dr, or
             rejects etcd-dr's credentials or certificate.
@@ -323,7 +323,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: etcd learner has not been promoted.
+          summary: Learner {{ $member }} of etcd cluster {{ $cluster }} has not been promoted.
           description: >-
             Member {{ $member }} of cluster {{ $cluster }} is still a learner. Learners do not vote, so this member adds
             no fault tolerance.
@@ -337,7 +337,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: etcd member is lagging.
+          summary: Member {{ $member }} of etcd cluster {{ $cluster }} is lagging.
           description: >-
             Member {{ $member }} of cluster {{ $cluster }} is {{ $value }} revisions behind the most up-to-date member.
             Serializable reads from this member return stale data.
@@ -347,7 +347,7 @@ groups:
         expr: max by (cluster) (etcd_dr_finding{code="members.diverged", severity="critical"}) > 0
         labels: {severity: critical}
         annotations:
-          summary: etcd members have inconsistent data.
+          summary: Members of etcd cluster {{ $cluster }} have inconsistent data.
           description: >-
             Members of cluster {{ $cluster }} have different data at the same revision. Read results depend on which
             member serves the request.
@@ -357,7 +357,7 @@ groups:
         expr: max by (cluster, member, type) (etcd_dr_alarm) == 1
         labels: {severity: critical}
         annotations:
-          summary: etcd alarm is active.
+          summary: Member {{ $member }} of etcd cluster {{ $cluster }} has an active {{ "{{ $labels.type }}" }} alarm.
           description: >-
             Member {{ $member }} of cluster {{ $cluster }} has raised a {{ "{{ $labels.type }}" }} alarm. NOSPACE means
             that the cluster rejects writes. CORRUPT means that a member's data cannot be trusted.
@@ -371,7 +371,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: etcd database is approaching its quota.
+          summary: Member {{ $member }} of etcd cluster {{ $cluster }} is approaching its database quota.
           description: >-
             The database of member {{ $member }} of cluster {{ $cluster }} uses {{ $percent }} of its quota. When it
             reaches the quota, the entire cluster rejects writes.
@@ -387,7 +387,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: etcd certificate expires soon.
+          summary: The {{ "{{ $labels.role }}" }} certificate of etcd cluster {{ $cluster }} expires soon.
           description: >-
             The {{ "{{ $labels.role }}" }} certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) of
             cluster {{ $cluster }} expires in {{ $duration }}.
@@ -401,7 +401,7 @@ groups:
           {{ $said.certificateCriticalDays }} * 86400)
         labels: {severity: critical}
         annotations:
-          summary: etcd certificate is about to expire.
+          summary: The {{ "{{ $labels.role }}" }} certificate of etcd cluster {{ $cluster }} is about to expire.
           description: >-
             The {{ "{{ $labels.role }}" }} certificate {{ "{{ $labels.subject }}" }} ({{ "{{ $labels.source }}" }}) of
             cluster {{ $cluster }} expires in {{ $duration }}.
@@ -415,10 +415,10 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: etcd health check reports a critical finding.
+          summary: etcd cluster {{ $cluster }} has the critical finding {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member {{ "{{ . }}" }}{{ "{{ end }}" }}.
           description: >-
-            Cluster {{ $cluster }} has the critical finding {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }}
-            on member {{ "{{ . }}" }}{{ "{{ end }}" }}. Something is broken or will break within days.
+            A health check of cluster {{ $cluster }} found a problem that is causing a failure now or will cause one
+            within days. For evidence and the next step, run `etcd-dr health`.
           runbook_url: {{ $runbooks }}/findings.md
       # When a [health rule](findings.md) without a dedicated alert has reported a warning for 30 minutes
       - alert: EtcdDRFindingWarning
@@ -429,10 +429,10 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: etcd health check reports a warning.
+          summary: etcd cluster {{ $cluster }} has the warning {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member {{ "{{ . }}" }}{{ "{{ end }}" }}.
           description: >-
-            Cluster {{ $cluster }} has the finding {{ "{{ $labels.code }}" }}{{ "{{ with $labels.member }}" }} on member
-            {{ "{{ . }}" }}{{ "{{ end }}" }}. Investigate it soon.
+            A health check of cluster {{ $cluster }} found a problem that needs attention soon. For evidence and the
+            next step, run `etcd-dr health`.
           runbook_url: {{ $runbooks }}/findings.md
   - name: etcd-dr.drills
     rules:
@@ -441,7 +441,7 @@ groups:
         expr: min by (cluster, store) (etcd_dr_drill_last_result) == 0
         labels: {severity: critical}
         annotations:
-          summary: etcd restore drill failed.
+          summary: Restore drill of etcd cluster {{ $cluster }} failed.
           description: >-
             The last drill of cluster {{ $cluster }} failed. The test etcd rejected the restored data, or its data
             differed from the snapshot.
@@ -458,7 +458,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: etcd restore drill is overdue.
+          summary: Restore drill of etcd cluster {{ $cluster }} is overdue.
           description: >-
             The last successful drill of cluster {{ $cluster }} was {{ $duration }} ago.
           runbook_url: {{ $runbooks }}/drills.md
@@ -470,7 +470,7 @@ groups:
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: No etcd restore drill has passed.
+          summary: No restore drill of etcd cluster {{ $cluster }} has ever passed.
           description: >-
             Drills are configured for cluster {{ $cluster }}, but no drill has successfully restored a snapshot from
             store {{ $store }} yet.
@@ -489,7 +489,7 @@ groups:
           max by (cluster, recovery) (etcd_dr_recovery_state{state=~"finished|aborted|locked"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: etcd recovery step failed.
+          summary: Recovery of etcd cluster {{ $cluster }} has a failed step.
           description: >-
             Recovery {{ $recovery }} of cluster {{ $cluster }} has a failed step and has made no progress for
             {{ $duration }}. The cluster remains in the state that the step left it in. Resume or abort the recovery.
@@ -507,7 +507,7 @@ groups:
           max by (cluster, recovery) (etcd_dr_recovery_state{state=~"finished|aborted|failed"}) == 1
         labels: {severity: critical}
         annotations:
-          summary: etcd recovery is not making progress.
+          summary: Recovery of etcd cluster {{ $cluster }} is not making progress.
           description: >-
             Recovery {{ $recovery }} of cluster {{ $cluster }} has not written to its journal for {{ $duration }}. It
             has neither finished nor been aborted.
@@ -523,7 +523,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: etcd RPO is exceeded.
+          summary: RPO of etcd cluster {{ $cluster }} is exceeded.
           description: >-
             Writes to cluster {{ $cluster }} in the last {{ $duration }} cannot be restored from store {{ $store }}.
             This exceeds the recovery point objective.
@@ -535,7 +535,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: etcd RPO is at risk.
+          summary: RPO of etcd cluster {{ $cluster }} is at risk.
           description: >-
             Cluster {{ $cluster }} will miss its recovery point objective unless you intervene. The next snapshot is
             scheduled too late, recent snapshots failed, or no snapshot is verified.
@@ -546,7 +546,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: etcd RPO error budget is exhausted.
+          summary: RPO error budget of etcd cluster {{ $cluster }} is exhausted.
           description: >-
             Cluster {{ $cluster }} has exceeded its recovery point objective for more time than objectives.rpo_share
             allows. The remaining error budget is {{ $percent }}.
@@ -557,7 +557,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: etcd RTO is at risk.
+          summary: RTO of etcd cluster {{ $cluster }} is at risk.
           description: >-
             The estimated recovery time of cluster {{ $cluster }} is close to or above its recovery time objective. The
             estimate is based on the last successful drill and the growth of the database since then.
@@ -583,7 +583,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: etcd health checks have stalled.
+          summary: Health checks of etcd cluster {{ $cluster }} have stalled.
           description: >-
             The last health check of cluster {{ $cluster }} started {{ $duration }} ago. The reported quorum status is
             equally out of date.
@@ -597,7 +597,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: No etcd-dr replica is the leader for a cluster.
+          summary: No etcd-dr replica is the leader for cluster {{ $cluster }}.
           description: >-
             No etcd-dr replica is the leader for cluster {{ $cluster }}. The cluster is still monitored, but no
             snapshots are being taken or verified.
@@ -608,7 +608,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Multiple etcd-dr replicas are the leader for a cluster.
+          summary: Multiple etcd-dr replicas are the leader for cluster {{ $cluster }}.
           description: >-
             {{ $value }} etcd-dr replicas are the leader for cluster {{ $cluster }} and duplicate each other's work.
             They run without leases (config.kubernetes is not set) or in different namespaces.
@@ -634,7 +634,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: etcd-dr background task is failing.
+          summary: The {{ "{{ $labels.task }}" }} task for etcd cluster {{ $cluster }} is failing.
           description: >-
             The {{ "{{ $labels.task }}" }} task of cluster {{ $cluster }} failed. For the cause and the next step, see
             the {{ "{{ $labels.task }}" }}.failed event in the operator log.
@@ -644,7 +644,7 @@ groups:
         expr: sum by (receiver) (increase(etcd_dr_notifications_total{result=~"failed|dropped"}[30m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: etcd-dr is failing to send notifications.
+          summary: etcd-dr is failing to send notifications to {{ "{{ $labels.receiver }}" }}.
           description: >-
             Notifications to receiver {{ "{{ $labels.receiver }}" }} could not be delivered ({{ $value }} in the last 30
             minutes). For the cause, see the notification.failed events in the operator log.

@@ -380,7 +380,7 @@ some below /run/secrets; what only a recovery reads may lie on the machine of wh
 - {{ $place }}.etcd.endpoints is required; specify the client URLs of the members, such as ["https://10.0.0.1:2379"]
 {{ end }}
 {{- if not (or .etcd $watched (kindIs "map" .talos) $isInPods) }}
-- {{ $place }} has no connection to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux
+- {{ $place }} does not specify how to connect to the cluster; set etcd: {endpoints: ["https://10.0.0.1:2379"]}, or talos: {} on Talos Linux
 {{ end }}
 {{- end }}
 {{- end }}

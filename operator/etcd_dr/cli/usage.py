@@ -36,14 +36,60 @@ OPTION_HINTS: Mapping[str, str] = {
 _NAMESPACE_FLAGS = ("--namespace", "-n", "--all-namespaces", "-A")
 _FILTER_FLAGS = ("--host", "--tag", "--selector", "-l")
 _FOREIGN_FORMATS = ("name", "jsonpath", "custom-columns", "go-template", "template", "fields", "simple", "protobuf")
-_COMMANDS_THAT_WRITE_A_FILE = ("snapshot fetch", "keygen")
 _CLUSTER_COMMANDS = ("snapshot", "recover", "restore", "drill", "upgrade", "health", "members", "doctor", "readiness")
+_COMMANDS_THAT_USE_THE_CONFIGURATION = ("objectives", "report", "watch", "kit", "config", "notify")
 _TO_FILE = "To specify the output file, use --to FILE."
+_DESTINATION_HINTS: Mapping[str, str] = {
+    **dict.fromkeys(("snapshot fetch", "keygen"), _TO_FILE),
+    "snapshot save": hint("To save the snapshot to a file, run:", ShellCommand("etcd-dr snapshot save FILE")),
+    "report": "To specify the output directory, use --to DIRECTORY.",
+    "recover plan": "To save the plan to a file, add `-o json > FILE`.",
+}
 _STATEFULSET = "If etcd runs in a StatefulSet, specify it with --statefulset NAMESPACE/NAME."
 _OPERATOR_POD = hint(
     "To use the operator's configuration, run the command in the operator's pod. For example:",
     ShellCommand("kubectl -n NAMESPACE exec deployment/etcd-dr -- etcd-dr health"),
 )
+_RESTORES_EVERYTHING = "`etcd-dr restore` replaces the data of the entire cluster."
+_COMMAND_HINTS: Sequence[tuple[Sequence[str], Sequence[str], str]] = (
+    (
+        ["restore"],
+        ["-n", "--namespace"],
+        hint(
+            f"{_RESTORES_EVERYTHING} To restore one namespace, run:",
+            ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
+        ),
+    ),
+    (
+        ["restore"],
+        ["--data-dir", "--target", "-t"],
+        hint(
+            f"{_RESTORES_EVERYTHING} To download a snapshot to a file, run:",
+            ShellCommand("etcd-dr snapshot fetch --to FILE"),
+        ),
+    ),
+    (_COMMANDS_THAT_USE_THE_CONFIGURATION, _NAMESPACE_FLAGS, _OPERATOR_POD),
+    (_CLUSTER_COMMANDS, ["-n"], hint(_STATEFULSET, "To specify Talos nodes, use --nodes IPS.", _OPERATOR_POD)),
+    (_CLUSTER_COMMANDS, _NAMESPACE_FLAGS, hint(_STATEFULSET, _OPERATOR_POD)),
+    (
+        _CLUSTER_COMMANDS,
+        ["--kubeconfig"],
+        hint(_STATEFULSET, "Specify the kubeconfig for its pods with --pods-kubeconfig FILE.", _OPERATOR_POD),
+    ),
+    (
+        ["snapshot list"],
+        _FILTER_FLAGS,
+        "To select a cluster, use --cluster NAME. To filter by other fields, use -o json with jq.",
+    ),
+    (["snapshot"], ["--host"], "To select a cluster, use --cluster NAME."),
+    (["keygen"], ["-t"], "Omit this option. To generate a signing key instead of an encryption key, use --signing."),
+    (["snapshot fetch"], ["-f"], hint(_TO_FILE, "To overwrite an existing file, use --overwrite.")),
+    *(([words], ["--target", "--to", "-t", "-f"], advice) for words, advice in _DESTINATION_HINTS.items()),
+    (["snapshot delete"], ["-f"], "To delete a protected snapshot, use --force. To skip the confirmation, use --yes."),
+    (["config", "operator"], ["-f"], OPTION_HINTS["-c"]),
+    (["version"], ["--client"], "Omit this option. The command prints only the local version."),
+)
+"""Commands or command groups, flags of other tools, and the hint for them. The first matching entry applies."""
 
 
 def usage_error(error: click.UsageError, context: click.Context, args: Sequence[str]) -> UsageError:
@@ -57,6 +103,7 @@ def usage_error(error: click.UsageError, context: click.Context, args: Sequence[
             return UsageError(
                 f"no such option for '{context.command_path}'", subject=error.option_name, next_step=advice
             )
+    args = [part for word in args for part in (word.split("=", 1) if word.startswith("-") else [word])]
     message = error.format_message().removesuffix(".")
     see_help = hint("For usage, run:", ShellCommand(f"{context.command_path} --help"))
     return UsageError(message[:1].lower() + message[1:], next_step=hint(_value_hint(error, command, args), see_help))
@@ -64,8 +111,11 @@ def usage_error(error: click.UsageError, context: click.Context, args: Sequence[
 
 def _unknown_option_hint(flag: str, command: Command, args: Sequence[str]) -> str:
     intended = _intended_command(command, args)
-    if intended.find_option(flag):
+    option = intended.find_option(flag)
+    if option is not None and not (flag == "-n" and _is_namespace_given_as_limit(option.opts, args)):
         return f"Specify {flag} after the command name `{intended.words}`."
+    if flag == "-v" and intended.find_option("--verbose"):
+        return "For more details, use --verbose."
     return _command_specific_hint(flag, intended.words) or OPTION_HINTS.get(flag, "")
 
 
@@ -82,26 +132,9 @@ def _intended_command(command: Command, args: Sequence[str]) -> Command:
 
 def _command_specific_hint(flag: str, words: str) -> str:
     group = words.partition(" ")[0]
-    if words == "restore" and flag in ("-n", "--namespace"):
-        return hint(
-            "`etcd-dr restore` replaces the data of the entire cluster. To restore one namespace, run:",
-            ShellCommand("etcd-dr objects restore -n NAMESPACE --before-deletion"),
-        )
-    if group in _CLUSTER_COMMANDS and flag in _NAMESPACE_FLAGS:
-        talos = "To specify Talos nodes, use --nodes IPS." if flag == "-n" else ""
-        return hint(_STATEFULSET, talos, _OPERATOR_POD)
-    if group in _CLUSTER_COMMANDS and flag == "--kubeconfig":
-        return hint(_STATEFULSET, "Specify the kubeconfig for its pods with --pods-kubeconfig FILE.", _OPERATOR_POD)
-    if words == "snapshot list" and flag in _FILTER_FLAGS:
-        return "To select a cluster, use --cluster NAME. To filter by other fields, use -o json with jq."
-    if words in _COMMANDS_THAT_WRITE_A_FILE and flag in ("--target", "-t", "-f"):
-        return _TO_FILE
-    if words == "snapshot delete" and flag == "-f":
-        return "To delete a protected snapshot, use --force. To skip the confirmation, use --yes."
-    if group in ("config", "operator") and flag == "-f":
-        return OPTION_HINTS["-c"]
-    if words == "version" and flag == "--client":
-        return "Omit this option. The command prints only the local version."
+    for commands, flags, advice in _COMMAND_HINTS:
+        if flag in flags and (words in commands or group in commands):
+            return advice
     return ""
 
 
@@ -111,7 +144,8 @@ def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) 
         flags = error.param.opts if error.param is not None else []
         if "--output" in flags:
             return _output_hint(command, args)
-        if "--limit" in flags and (value := _value_of(args, "-n"))[:1].isalpha():
+        if _is_namespace_given_as_limit(flags, args):
+            value = _value_of(args, "-n")
             return f"For this command, -n is short for --limit, as in --limit 5. Omit the namespace {value!r}."
         return ""
     # click has no class for extra arguments. A group that is also a command reports them as an unknown subcommand.
@@ -124,13 +158,19 @@ def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) 
     return ""
 
 
+def _is_namespace_given_as_limit(flags: Sequence[str], args: Sequence[str]) -> bool:
+    """Return whether `flags` make -n short for --limit, but its value in `args` looks like a namespace."""
+    return "--limit" in flags and "-n" in flags and _value_of(args, "-n")[:1].isalpha()
+
+
 def _output_hint(command: Command, args: Sequence[str]) -> str:
-    if _value_of(args, *OUTPUT_FLAGS).startswith(_FOREIGN_FORMATS):
+    name = _value_of(args, *OUTPUT_FLAGS).partition("=")[0]
+    if name.startswith(_FOREIGN_FORMATS) and "." not in name:
         return hint(
             "To extract single values, filter the JSON output. For example:",
             ShellCommand("etcd-dr snapshot list -o json | jq -r '.snapshots[].id'"),
         )
-    return _TO_FILE if command.words in _COMMANDS_THAT_WRITE_A_FILE else ""
+    return _DESTINATION_HINTS.get(command.words, "")
 
 
 def _value_of(args: Sequence[str], *flags: str) -> str:

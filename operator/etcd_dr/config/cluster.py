@@ -315,8 +315,8 @@ class SnapshotSection(Section):
     hash_live_members: bool = True
     """Query the members' HashKV for the `consistent` verification level. The query stalls a member for 1-4 s per GB."""
     hash_max_bytes: int = Field(default=4 << 30, ge=0)
-    """Database size above which HashKV is queried on only one follower and never on the leader. Snapshots of a larger
-    single-member cluster therefore do not reach `consistent`."""
+    """Database size above which HashKV is queried on only one follower and never on the leader. Above this size,
+    snapshots of a single-member cluster do not reach `consistent`."""
     names_in_clear: bool = False
     """Also list the largest namespaces and key prefixes in the manifests of encrypted snapshots and external backups.
     Manifests are never encrypted."""
@@ -330,13 +330,14 @@ class RetentionSection(Section):
     keep_hourly: Count = 0
     """Number of hours for which to keep the newest snapshot. Hours without a snapshot are not counted."""
     keep_daily: Count = 0
-    """Number of days for which to keep the newest snapshot."""
+    """Number of days for which to keep the newest snapshot. Days without a snapshot are not counted."""
     keep_weekly: Count = 0
-    """Number of ISO weeks (starting on Monday) for which to keep the newest snapshot."""
+    """Number of ISO weeks (starting on Monday) for which to keep the newest snapshot. Weeks without a snapshot are not
+    counted."""
     keep_monthly: Count = 0
-    """Number of months for which to keep the newest snapshot."""
+    """Number of months for which to keep the newest snapshot. Months without a snapshot are not counted."""
     keep_yearly: Count = 0
-    """Number of years for which to keep the newest snapshot."""
+    """Number of years for which to keep the newest snapshot. Years without a snapshot are not counted."""
     keep_within: LongDuration | None = None
     """Keep all snapshots taken within this duration before the newest verified snapshot, such as 180d. Must be at least
     the schedule interval."""

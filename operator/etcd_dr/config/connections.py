@@ -128,7 +128,8 @@ class TalosSection(Section):
     forward: bool = False
     """Connect through the context's endpoint. Use this if the nodes are not directly reachable."""
     request_timeout: PositiveDuration = timedelta(seconds=5)
-    """Timeout for a single short request. A recovery waits at least 10s for a query and 30s for a change."""
+    """Timeout for a single short request. During a recovery, the timeout is at least 10s for a query and 30s for
+    a change."""
     reboot_timeout: PositiveDuration = timedelta(minutes=20)
     """Maximum time that a recovery waits for a node after a reset or a reboot. After a timeout, the recovery can be
     resumed."""

@@ -103,7 +103,8 @@ def _construct_int(loader: _OnceLoader, node: yaml.ScalarNode) -> int | str:
     if text.isdigit() and int(text) != abs(number):
         decimal = node.value[:40].replace(text, str(int(text)))
         raise _Misread(
-            f"line {line}: YAML reads {node.value[:40]} as the octal number for {number}; use {decimal} or {number}"
+            f"line {line}: YAML reads {node.value[:40]} as an octal number (decimal {number}); use {decimal} or "
+            f"{number}"
         )
     return number
 
@@ -172,7 +173,7 @@ def load_config(path: Path, environment: Mapping[str, str]) -> Config:
             raise ConfigError("the file is too large to be a configuration file", subject=str(path))
         text = as_utf8(body).decode()
     except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "the encoding is not UTF-8"
+        reason = error.strerror if isinstance(error, OSError) else "the encoding is not UTF-8; save the file as UTF-8"
         raise ConfigError(
             f"cannot read the configuration file: {reason}",
             subject=str(path),

@@ -155,7 +155,7 @@ class NotificationSection(Section):
         if addresses > 1 or (addresses == 0 and not is_pagerduty):
             raise ValueError(f"receiver {self.name!r}: specify exactly one of url and url_file")
         if is_pagerduty and self.routing_key_file is None:
-            raise ValueError(f"receiver {self.name!r}: format: pagerduty requires routing_key_file")
+            raise ValueError(f"receiver {self.name!r}: the pagerduty format requires routing_key_file")
         if self.routing_key_file is not None and not is_pagerduty:
             raise ValueError(f"receiver {self.name!r}: routing_key_file requires format: pagerduty")
         return self

@@ -311,7 +311,7 @@ class Session:
         encryption, tools = self.target.encryption, self.target.tools
         problem = try_key(meant, self.archive, decoder=lambda: make_decoder(encryption, tools=tools))
         if problem is None:
-            return None, "an available key decrypts the snapshot"
+            return None, "the snapshot can be decrypted on this machine"
         lacks_key = isinstance(problem, DecryptionFailed | IdentityMissing | RecipientInvalid | FileUnreadable)
         return problem if lacks_key else None, f"the snapshot cannot be read on this machine: {problem}"
 

@@ -34,7 +34,7 @@ def answer_prompts(command, *, method=""):
     answers = {"addresses": "yes", "method": method, "condition": "yes"}
     prompts, output = [], ""
     with pexpect.spawn(command[0], command[1:], encoding="utf-8", timeout=600, dimensions=(50, 200)) as child:
-        while (index := child.expect([pexpect.EOF, r"q to quit\): ", _PROMPTS["plan"]])) != 0:
+        while (index := child.expect([pexpect.EOF, r"(?:q to quit|\(yes/no)\): ", _PROMPTS["plan"]])) != 0:
             shown = child.before + child.after
             output += shown
             last_line = shown.splitlines()[-1]

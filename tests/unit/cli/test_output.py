@@ -217,7 +217,7 @@ def test_each_phase_is_one_line_where_nothing_can_be_redrawn() -> None:
     clock.advance(2)
     progress.finish()
 
-    assert stream.getvalue() == "receiving: 1.3 GB in 5.0s, 260 MB/s\nexamining: 2.0s\n"
+    assert stream.getvalue() == "receiving the snapshot: 1.3 GB in 5.0s, 260 MB/s\nchecking the database: 2.0s\n"
 
 
 def test_bar_leaves_no_trace(monkeypatch: pytest.MonkeyPatch) -> None:

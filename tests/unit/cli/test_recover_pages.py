@@ -170,6 +170,19 @@ def test_ways_that_can_be_taken_come_first_with_their_commands() -> None:
     assert said[-2:] == ["Methods that are not possible:", "- restore a snapshot: there is no snapshot"]
 
 
+def test_json_keeps_the_values_that_programs_match(world: RecoveryWorld) -> None:
+    needs = ("--method replace --member cp2", "--lost cp3")
+    candidate = Candidate(way=Way.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
+
+    document: dict[str, Any] = assessment_document(world.assessment(), [candidate])
+    page = shown(candidate_block(candidate, number=1))
+
+    assert document["candidates"][0]["needs"] == ["--way replace --member cp2", "--lost cp3"]
+    assert document["candidates"][0]["loss"]["text"] == "nothing"
+    assert "data loss: none" in page
+    assert "--method replace --member cp2" in page
+
+
 def test_loss_is_said_first_and_each_number_once() -> None:
     """`It loses: everything until 18:59 is there` was read as losing everything."""
     told = Loss(seconds=8.2, revisions=3, text="the last 9 s of writes before the failure")

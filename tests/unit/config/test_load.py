@@ -133,7 +133,7 @@ REFUSED = {
     "nor in a threshold": (cluster("health: {thresholds: {quota_warning_ratio: yes}}"), "ratio: must be a number"),
     # What one reading keeps, the other deletes.
     "keep yes": (put(": 7", ": yes"), "daily: must be a number; YAML reads yes, no, on and off as booleans"),
-    "keep an octal number": (put(": 7", ": 010"), "YAML reads 010 as the octal number for 8; use 10 or 8"),
+    "keep an octal number": (put(": 7", ": 010"), "YAML reads 010 as an octal number (decimal 8); use 10 or 8"),
     "keep a time of day": (put(": 7", ": 1:30"), "must be an integer"),
     "keep months or minutes": (put(DAILY, "keep_within: 6m"), "use 180d or 6min"),
     "keep less than a gap": (put(DAILY, "keep_within: 59min"), "(59min) is shorter than the snapshot interval (1h)"),

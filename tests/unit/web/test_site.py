@@ -146,7 +146,7 @@ def test_the_verdict_is_the_first_thing_that_is_said(client: PageClient) -> None
 
     assert page.index('class="verdict yes-but"') < page.index('class="figures"') < page.index('id="members"')
     assert "<dd>12m 40s</dd>" in page
-    assert '<dd class="note">up to 1h ' in page
+    assert '<dd class="note">grows to 1h ' in page
     assert "etcd-dr drill run --cluster staging" in page
 
 

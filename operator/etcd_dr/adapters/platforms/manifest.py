@@ -95,7 +95,7 @@ def joining(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     container = _etcd_container(pod)
     settings = EtcdSettings(_command(container)[1:], _environment(container))
     if settings.problem:
-        raise ManifestUnreadable(settings.problem)
+        raise ManifestUnreadable(f"cannot be used because {settings.problem}")
     how = settings.joining(members)
     # Arguments follow the command, so flags added to them are the last ones (Kubernetes, container command and args).
     where = "args" if container.get("args") else "command"

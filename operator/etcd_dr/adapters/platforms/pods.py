@@ -251,7 +251,7 @@ class PodService(EtcdService):
             if "deletionTimestamp" in claim["metadata"]:
                 return (
                     f"PVC {name} is being deleted and will be removed when the pod is deleted. To keep the data, "
-                    f"retain the volume before you delete the pod: `{self._keep_volume(claim)}`"
+                    f"retain the volume and then delete the pod: `{self._keep_volume(claim)}`"
                 )
             if claim.get("status", {}).get("phase") == "Lost":
                 return f"volume {claim['spec']['volumeName']} of PVC {name} no longer exists"
@@ -369,7 +369,7 @@ class PodService(EtcdService):
                 raise self.visit.fault(
                     f"PVC {name} is being deleted and will be removed when the pod is deleted",
                     next_step=hint(
-                        "To keep the data, retain the volume before you delete the pod:",
+                        "To keep the data, retain the volume and then delete the pod:",
                         ShellCommand(self._keep_volume(claim)),
                     ),
                 )
@@ -586,8 +586,9 @@ class Gate:
         while not (found := ask()):
             if time.monotonic() >= until:
                 next_step = hint(
-                    "Check the events for the cause, then run the same command again:",
+                    "Check the events for the cause:",
                     ShellCommand(f"kubectl -n {self.pods.namespace} get events"),
+                    "Then run the same etcd-dr command again.",
                 )
                 raise NodeFault(
                     f"timed out waiting for {awaited}",

@@ -354,8 +354,9 @@ class StaticPodService(EtcdService):
             "moved aside",
             next_step=hint(
                 "The kubelet does not stop pods until it has connected to an API server, and crictl is missing or "
-                "failed on the node. Run this command on the node, then try again:",
+                "failed on the node. Stop the remaining processes manually on the node:",
                 ShellCommand(by_hand),
+                "Then run the same etcd-dr command again.",
             ),
             context={"said": done.errors[-1000:]},
         )

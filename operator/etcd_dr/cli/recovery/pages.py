@@ -105,6 +105,11 @@ def unfinished_recovery_hint(recovery_id: str) -> str:
     )
 
 
+def as_sentence(text: str) -> str:
+    """Return a text in the style of an error message as a sentence."""
+    return f"{text[:1].upper()}{text[1:].removesuffix('.')}."
+
+
 def _headline(assessment: Assessment) -> tuple[str, str]:
     """Return the most important fact and its style. Missing data comes before the quorum."""
     if assessment.data_warning:
@@ -129,14 +134,14 @@ def standing_lines(assessment: Assessment, lock: RecoveryLock | None = None, *, 
     setback = assessment.setback
     yield f"{assessment.cluster}: {words}", style
     if setback is not None:
-        yield f"{setback.finding[:1].upper()}{setback.finding[1:]}.", "bad"
+        yield as_sentence(setback.finding), "bad"
         yield hint_block(setback.advice, label="")
         if paste is not None:
             yield hint_block(paste.completed(setback.restore_hint), label="")
     yield from (hint_block(urgent, label="URGENT: ", style="bad") for urgent in assessment.urgent)
     dispute = "" if setback is not None and assessment.dispute == setback.reason else assessment.dispute
     yield _warnings([dispute, history_text(assessment)])
-    yield f"note: {assessment.reason}" if assessment.data_warning else assessment.reason
+    yield f"note: {assessment.reason}" if assessment.data_warning else as_sentence(assessment.reason)
     if unpaused := to_pause(assessment.owners):
         yield _listed("Pause the following before you start a recovery:", unpaused, style="doubtful")
     if lock is not None:
@@ -314,7 +319,7 @@ def candidate_block(
     in_full: bool = True,
 ) -> list[HintBlock]:
     """Return one candidate that is possible: what is done, what it loses, and the command that makes its plan."""
-    mark = "   <- recommended" if candidate.is_recommended and number is not None else ""
+    mark = "  (recommended)" if candidate.is_recommended and number is not None else ""
     reasons = [problem_summary(reason) if reason in known else reason for reason in candidate.because]
     blocks = [
         hint_block(loss_words(candidate.loss), label="data loss: ", style=loss_style(candidate.loss)),
@@ -362,7 +367,7 @@ def loss_words(loss: Loss) -> str:
     numbers += [count(loss.revisions, "revision")] if loss.revisions else []
     numbers += [count(loss.keys, "key")] if loss.keys else []
     missing = [number for number in numbers if number not in loss.text]
-    return plain(f"{loss.text} (total: {', '.join(missing)})" if missing else loss.text)
+    return plain(f"{loss.label} (total: {', '.join(missing)})" if missing else loss.label)
 
 
 def way_title(candidate: Candidate) -> str:
@@ -392,10 +397,14 @@ def assessment_document(assessment: Assessment, candidates: Sequence[Candidate])
             chosen_document(each, "cluster_id members revision last_written_at is_serving")
             for each in histories(assessment)
         ],
-        "candidates": [
-            each.model_dump(mode="json") | chosen_document(each, "needs because command") for each in candidates
-        ],
+        "candidates": [_candidate_document(each) for each in candidates],
     }
+
+
+def _candidate_document(candidate: Candidate) -> dict[str, object]:
+    """Return a candidate for JSON output. Programs match the flags in `needs`, so `--method` keeps the name `--way`."""
+    needs = [re.sub(r"^--method ", "--way ", flags) for flags in candidate.needs]
+    return candidate.model_dump(mode="json") | {"needs": needs} | chosen_document(candidate, "because command")
 
 
 def present_document(present: Present | None) -> dict[str, object] | None:
@@ -551,7 +560,7 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -
     if outcome.state is RecoveryState.FINISHED:
         yield "expected data loss", loss_words(report.planned_loss)
         if outcome.plan.way in (Way.RESTORE, Way.REBUILD):
-            yield "measured data loss", found_loss(report) or "the exact number of revisions is unknown"
+            yield "actual data loss", found_loss(report) or "unknown (cannot be measured)"
         if safety := report.safety_snapshot:
             yield (
                 "safety snapshot",
@@ -576,8 +585,8 @@ def past_page(outcome: RecoveryOutcome, present: Present | None, *, now: datetim
     when = f" {ago(ended_at, now=now)} ({moment(ended_at)})" if ended_at is not None else ""
     yield (
         (
-            f"nothing to do: recovery {plan.recovery_id} of {plan.cluster} already "
-            f"{'finished' if outcome.state is RecoveryState.FINISHED else 'ended with an abort'}{when}"
+            f"nothing to do: recovery {plan.recovery_id} of {plan.cluster} "
+            f"{'already finished' if outcome.state is RecoveryState.FINISHED else 'was already aborted'}{when}"
         ),
         "weak",
     )
@@ -598,7 +607,7 @@ def present_lines(cluster: str, present: Present | None) -> Page:
         f"current status of {cluster}: {present.data_warning or words}",
         style if present.is_well and not present.data_warning else "bad",
     )
-    yield present.reason
+    yield as_sentence(present.reason)
     if present.next_step:
         action = "Start an interactive recovery:" if present.is_down else "Assess the cluster:"
         yield hint_block(hint(action, ShellCommand(present.next_step)))

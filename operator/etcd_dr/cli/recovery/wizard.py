@@ -78,8 +78,10 @@ class Questions:
     def choose(self, question: str, answers: Sequence[str], *, default: str | None = None) -> str:
         """Return one of `answers`; an empty line is the default. `q` and the end of the input raise Cancelled."""
         choices = "/".join(f"[{answer}]" if answer == default else answer for answer in answers)
+        if default is not None or "no" not in answers:
+            choices += ", q to quit"
         while True:
-            said = self._line(f"{question} ({choices}, q to quit): ").lower()
+            said = self._line(f"{question} ({choices}): ").lower()
             if not said and default is not None:
                 return default
             if said in answers:
@@ -115,7 +117,7 @@ class Questions:
         draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))
         draw(self.screen, instruction_part(step.instruction))
         try:
-            return self.choose("Confirm when you have completed this step", ("done",)) == "done"
+            return self.choose("Enter 'done' after you have completed this step", ("done",)) == "done"
         except Cancelled:
             return False
 

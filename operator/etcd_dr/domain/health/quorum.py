@@ -238,7 +238,7 @@ def _held(ballot: Ballot) -> Quorum:
     refusing = f", {ballot.refusing} {ballot.refuse}" if ballot.refusing else ""
     reason = (
         f"{_out_of(ballot.agreeing, ballot.voters)} {for_count(ballot.agreeing, 'is', 'are')} active{refusing}, "
-        f"{needed} required"
+        f"and quorum requires {needed}"
     )
     if ballot.voters == 1:
         reason = "the only voting member is active"

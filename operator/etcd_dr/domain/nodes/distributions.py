@@ -70,7 +70,7 @@ RKE2 = Distribution(
     root="/var/lib/rancher/rke2",
     settings="/etc/rancher/rke2/config.yaml",
     join_port=9345,
-    stop="systemctl stop rke2-server; rke2-killall.sh",  # the unit's end leaves the containers, etcd among them (rke2#963)
+    stop="systemctl stop rke2-server\nrke2-killall.sh",  # the unit's end leaves the containers, etcd among them (rke2#963)
     kubectl="{root}/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
     told_in="/etc/rancher/rke2",
 )
@@ -167,8 +167,8 @@ class Server:
         return hint(
             f"Join {subject} to {first} as a new member.",
             f"Join one server at a time. The `server:` setting must point to {first} "
-            f"(https://ADDRESS:{own.join_port}). Otherwise, the server bootstraps an empty cluster. The following "
-            "command does nothing if `server:` is not set:",
+            f"(https://ADDRESS:{own.join_port}). Otherwise, the server bootstraps an empty cluster.",
+            f"Run this command on {subject} (it does nothing if `server:` is not set):",
             ShellCommand(f"grep -rqsE -e '{_NAMES_ANOTHER}' {own.told_in} && {away}{self.start}"),
         )
 

@@ -3,6 +3,7 @@
 - Ask for what a platform does or says, never for its name: then a new platform changes nothing where it is asked.
 - `Platform` is what holds where nothing is known; a platform's class says only what differs from it.
 - Commands are quoted so that they can be pasted. Each attribute documents whether it is a command or a hint.
+  Independent commands are on separate lines: fill them into a hint with `ShellCommand` or `fill_hint`.
 - What restarts something may hang with it. On a node timeout(1) ends that; talosctl has no such limit, and the
   machine that it is typed on may have no timeout(1), as macOS has none: there the advice says how long to wait
   (`RESTART_KUBELET`).
@@ -42,7 +43,7 @@ _KUBEADM_RENEWS: Mapping[str, str] = {
     "server": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-server")),
     "peer": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-peer")),
     "client": hint(
-        "On kubeadm, renew the certificate that it was copied from, for example:",
+        "On kubeadm, renew the original of the client certificate, for example:",
         ShellCommand("kubeadm certs renew etcd-healthcheck-client"),
     ),
 }
@@ -86,15 +87,15 @@ class Platform:
         "the etcd manifest (/etc/kubernetes/manifests/etcd.yaml) or systemd unit (`systemctl cat etcd`)"
     )
     """A noun phrase for the place where etcd's flags are set."""
-    start_and_log: ClassVar[str] = "systemctl cat etcd; journalctl -u etcd -n 50"
+    start_and_log: ClassVar[str] = "systemctl cat etcd\njournalctl -u etcd -n 50"
     """Commands for a node: how etcd is started there, and what its log says."""
     process_and_log: ClassVar[str] = (
-        "journalctl -u etcd --since -15min; crictl ps -a --name etcd; crictl logs $(crictl ps -aq --name etcd | "
+        "journalctl -u etcd --since -15min\ncrictl ps -a --name etcd\ncrictl logs $(crictl ps -aq --name etcd | "
         "head -1)"
     )
     """Commands for NODE: whether etcd runs there, and what it says."""
     renew_all: ClassVar[str] = hint(
-        "Use the same CA, the same names and the same files. To check a certificate, run:",
+        "Use the same CA, the same names (CN and SANs) and the same file paths. To check a certificate, run:",
         ShellCommand("openssl x509 -noout -subject -enddate -in CERT_FILE"),
     )
     """A hint that follows "Renew the certificates." if a member is down."""
@@ -124,10 +125,12 @@ class Platform:
     def make_room_by_hand(self) -> str:
         """Return the commands that end the alarm NOSPACE, for the shell of a node. They find out the revision themselves."""
         revision = f"$({self.on_any_member('endpoint status -w fields')} | sed -n s/.Revision..:.//p | tail -n 1)"
-        return (
-            f"{self.on_any_member(f'compaction --physical --command-timeout=10m {revision}')}; "
-            f"{self.on_any_member('defrag --cluster --command-timeout=10m')}; {self.on_any_member('alarm disarm')}"
+        steps = (
+            f"compaction --physical --command-timeout=10m {revision}",
+            "defrag --cluster --command-timeout=10m",
+            "alarm disarm",
         )
+        return "\n".join(map(self.on_any_member, steps))
 
     def on_any_member(self, words: str) -> str:
         """Return etcd's command, for whichever member is at hand."""
@@ -198,7 +201,7 @@ class Platform:
             ""
             if self.takes_any_etcd
             else (
-                f"Upgrade to a {self.distribution} release that includes this etcd "
+                f"Upgrade to a release of {self.distribution} that includes this etcd "
                 f"version{self.releases_with(release)}."
             )
         )
@@ -240,7 +243,7 @@ class Systemd(Platform):
     restart_etcd = "systemctl restart --no-block etcd"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 5, "stop_seconds": 5, "start_seconds": 3}
     settings = "the etcd systemd unit or its environment file (`systemctl cat etcd`)"
-    process_and_log = "systemctl status etcd; journalctl -u etcd --since -15min"
+    process_and_log = "systemctl status etcd\njournalctl -u etcd --since -15min"
 
     def renew(self, role: CertificateRole) -> str:
         return _RENEW[role]
@@ -256,9 +259,9 @@ class StaticPod(Platform):
         "/etc/kubernetes/manifests/etcd.yaml on the node (also change etcd.local.extraArgs in the kubeadm-config "
         "ConfigMap, from which kubeadm regenerates that file)"
     )
-    start_and_log = "cat /etc/kubernetes/manifests/etcd.yaml; crictl logs $(crictl ps -aq --name etcd | head -1)"
+    start_and_log = "cat /etc/kubernetes/manifests/etcd.yaml\ncrictl logs $(crictl ps -aq --name etcd | head -1)"
     process_and_log = (
-        "crictl ps -a --name etcd; tail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log; journalctl -u kubelet -n 50"
+        "crictl ps -a --name etcd\ntail -n 50 /var/log/pods/kube-system_etcd-*/etcd/*.log\njournalctl -u kubelet -n 50"
     )
     start_etcd = "ls /etc/kubernetes/manifests/etcd.yaml && systemctl restart --no-block kubelet"
     stop_etcd = "mv /etc/kubernetes/manifests/etcd.yaml /root/"
@@ -320,7 +323,8 @@ class StaticPod(Platform):
             "control-plane node:",
             ShellCommand("kubeadm token create --print-join-command"),
             ShellCommand("kubeadm init phase upload-certs --upload-certs"),
-            "If the joining node was part of a cluster before, reset it:",
+            "Next, log in to the joining node. If that node was part of a cluster before, reset it. Do not run this "
+            "command on any other node:",
             ShellCommand("kubeadm reset"),
             "Then run the join command on the joining node with these additional options:",
             ShellCommand("kubeadm join ... --control-plane --certificate-key KEY"),
@@ -336,12 +340,12 @@ class Pods(Platform):
         "place_bytes_per_second": 15e6, "fence_seconds": 0, "stop_seconds": 8, "start_seconds": 10, "election_seconds": 20
     }  # fmt: skip
     settings = "the StatefulSet's pod template or the Helm chart's values"
-    start_and_log = "kubectl -n NAMESPACE get pod POD -o yaml; kubectl -n NAMESPACE logs POD --tail=50"
-    process_and_log = "kubectl -n NAMESPACE describe pod POD; kubectl -n NAMESPACE logs POD --tail=50"
+    start_and_log = "kubectl -n NAMESPACE get pod POD -o yaml\nkubectl -n NAMESPACE logs POD --tail=50"
+    process_and_log = "kubectl -n NAMESPACE describe pod POD\nkubectl -n NAMESPACE logs POD --tail=50"
     start_etcd = "etcd-dr recover run --method start"
-    stop_etcd = "etcd-dr recover hold; kubectl -n NAMESPACE delete pod POD"
+    stop_etcd = "etcd-dr recover hold\nkubectl -n NAMESPACE delete pod POD"
     restart_etcd = "kubectl -n NAMESPACE delete pod POD"
-    renew_all = "Use the same CA, the same names and the same Secret."
+    renew_all = "Use the same CA, the same names (CN and SANs) and the same Secret."
 
     def etcdctl(self, endpoint: str, *words: str) -> str:
         return self.on_any_member(shlex.join([f"--endpoints={endpoint}", *words]))
@@ -376,7 +380,7 @@ class Talos(Platform):
     takes_any_etcd = False
     compacts = False
     settings = "cluster.etcd.extraArgs in the machine configuration (`talosctl -n NODE edit machineconfig`)"
-    process_and_log = "talosctl -e NODE -n NODE service etcd; talosctl -e NODE -n NODE logs etcd --tail 50"
+    process_and_log = "talosctl -e NODE -n NODE service etcd\ntalosctl -e NODE -n NODE logs etcd --tail 50"
     _COMMANDS: ClassVar[Mapping[tuple[str, ...], str]] = {
         ("defrag",): "defrag",
         ("alarm", "disarm"): "alarm disarm",
@@ -392,7 +396,7 @@ class Talos(Platform):
             return talosctl(host, "etcd", known)
         if words[:2] == ("endpoint", "hashkv"):
             # Talos' API has no HashKV; the files of two members at one revision say the same.
-            return f"{talosctl(host, 'etcd', 'snapshot', f'{host}.db')}; etcd-dr snapshot status {host}.db"
+            return f"{talosctl(host, 'etcd', 'snapshot', f'{host}.db')}\netcd-dr snapshot status {host}.db"
         return super().etcdctl(endpoint, *words)
 
     def downgrade(self, words: str) -> str:
@@ -428,10 +432,11 @@ class Talos(Platform):
         """Talos offers no such call (machine API, EtcdMember*)."""
         return hint(
             "Talos promotes a learner automatically, but only during the first ten minutes after it joins. If that "
-            "time has passed, remove the member and wipe its node so that the node joins again:",
+            "time has passed, remove the member:",
             ShellCommand(self.remove_member(member_id)),
+            "Then wipe its node so that the node joins again. If etcd has its own volume, add ETCD to "
+            "--system-labels-to-wipe:",
             ShellCommand("talosctl -n NODE reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"),
-            "If etcd has its own volume, add ETCD to the labels to wipe.",
         )
 
     def renew(self, role: CertificateRole) -> str:
@@ -466,7 +471,7 @@ class K3s(Platform):
     stop_etcd = "systemctl stop k3s"
     _SERVER: ClassVar[Server] = Server(K3S)
     settings = "etcd-arg in /etc/rancher/k3s/config.yaml or the flags of the k3s unit (`systemctl cat k3s`)"
-    process_and_log = "systemctl status k3s; journalctl -u k3s --since -15min"
+    process_and_log = "systemctl status k3s\njournalctl -u k3s --since -15min"
 
     def etcdctl(self, endpoint: str, *words: str) -> str:
         return self.on_any_member(shlex.join(words)).replace(self._SERVER.endpoint, endpoint)
@@ -483,11 +488,12 @@ class K3s(Platform):
         )
 
     def join_anew(self) -> str:
-        return self._SERVER.join_anew()
+        return self._SERVER.join_anew(subject="the affected server")
 
     def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - its release brings it
         return (
-            f"Install a {self.distribution} release that includes etcd {release}{self.releases_with(release)} on the "
+            f"Install a release of {self.distribution} that includes etcd {release}{self.releases_with(release)} on "
+            "the "
             "server."
         )
 
@@ -504,7 +510,7 @@ class Rke2(K3s):
 
     distribution = "RKE2"
     settings = "etcd-arg in /etc/rancher/rke2/config.yaml"
-    process_and_log = "systemctl status rke2-server; journalctl -u rke2-server --since -15min"
+    process_and_log = "systemctl status rke2-server\njournalctl -u rke2-server --since -15min"
     start_etcd = "systemctl start --no-block rke2-server"
     stop_etcd = RKE2.stop
     _SERVER: ClassVar[Server] = Server(RKE2)

@@ -374,8 +374,7 @@ def closed_webhooks(webhooks: Sequence[ClosedWebhook]) -> Difference:
         summary="required admission webhooks are unavailable and block every write that they apply to: "
         f"{webhook_words(webhooks)}",
         after=hint(
-            "If writes are rejected, set failurePolicy to Ignore until the webhooks are running again. The previous "
-            "value was Fail:",
+            "If writes are rejected, change failurePolicy from Fail to Ignore until the webhooks are running again:",
             switch_off(webhooks),
         ),
         hinders=False,

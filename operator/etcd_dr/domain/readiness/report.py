@@ -179,7 +179,7 @@ class Answer(StrEnum):
 
     @property
     def words(self) -> str:
-        return {"yes-but": "yes, with reservations", "unknown": "no evidence"}.get(self.value, self.value)
+        return {"yes-but": "yes, with warnings", "unknown": "no evidence"}.get(self.value, self.value)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -545,12 +545,13 @@ def judge_voters(
     able = [m for m in voters if m.verdict.may_vote_again]
     lost = [m for m in voters if m.verdict.is_lost_for_good]
     unknown = [m for m in voters if m not in able and m not in lost]
-    counted = (
-        f"quorum requires {needed} of {count(len(voters), 'voting member')}: {_count(able, 'with data')}, "
-        f"{_count(lost, 'lost')}"
+    sentences = (
+        f"quorum requires {needed} of {count(len(voters), 'voting member')}",
+        _about(able, "still has its data", "still have their data"),
+        _about(lost, "is lost", "are lost"),
+        _about(unknown, "is in an unknown state", "are in an unknown state"),
     )
-    if unknown:
-        counted += f", {_count(unknown, 'unknown')}"
+    counted = ". ".join(filter(None, sentences))
     if len(able) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in able):
         return QuorumFinding(
             QuorumStatus.LOST_FOR_GOOD,
@@ -578,9 +579,12 @@ def _not_seen(blinded: str) -> QuorumFinding:
     )
 
 
-def _count(members: Sequence[MemberAssessment], what: str) -> str:
-    names = f" ({', '.join(member.name for member in members)})" if members else ""
-    return f"{len(members)} {what}{names}"
+def _about(members: Sequence[MemberAssessment], singular: str, plural: str) -> str:
+    """Return a sentence about these members without a final period, or an empty string if there are none."""
+    if not members:
+        return ""
+    names = ", ".join(member.name for member in members)
+    return f"Member {names} {singular}" if len(members) == 1 else f"Members {names} {plural}"
 
 
 def _would_tell(member: MemberAssessment) -> str:

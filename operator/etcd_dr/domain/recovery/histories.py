@@ -170,10 +170,8 @@ def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
     others = _others(assessment)
     if not others:
         return loss
-    text = (
-        f"{loss.text}. The new cluster also excludes the data of {' and '.join(map(str, others))}. That data is "
-        "moved aside"
-    )
+    own = "none from the recovered cluster history" if loss == NO_LOSS else loss.text
+    text = f"{own}. The new cluster excludes the data of {' and '.join(map(str, others))}. That data is moved aside"
     return Loss(seconds=loss.seconds, text=text)
 
 

@@ -72,9 +72,11 @@ def writes_after_restore_point(
         return LaterWrites(unknown_because="the cluster was restored or bootstrapped again after this snapshot")
     if assessment.setback is not None or not all(shares_history(assessment, member, base) for member in members):
         return LaterWrites(unknown_because="the members' data and the snapshot are from different cluster histories")
-    if members and all(_was_created_after(member, base) for member in members):
-        # A cluster that was bootstrapped again keeps its IDs, and can catch up with the snapshot's revision.
-        return LaterWrites(unknown_because="every member's data directory was created after the snapshot")
+    if may_have_been_bootstrapped_since(assessment, base):
+        return LaterWrites(
+            unknown_because="the cluster may have been bootstrapped again since the snapshot. The members' data "
+            "directories were created at about the time of the snapshot or later"
+        )
     highest = _highest_revision(assessment, snapshots, members, [base, *later])
     lower_bound = assessment.revisions_between(revision, highest)
     if lower_bound is None:
@@ -109,6 +111,15 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
     cluster_id = None if assessment.is_talos else member.history  # Talos does not report etcd's cluster ID
     position = _Position(cluster_id, member.revision, member.applied_index)
     return _fit_one_history(assessment, position, _Position.of_snapshot(snapshot))
+
+
+def may_have_been_bootstrapped_since(assessment: Assessment, snapshot: Snapshot) -> bool:
+    """Return whether every inspected data directory was created in the same second as the snapshot, or later.
+
+    A cluster that was bootstrapped again keeps its IDs, and can catch up with the snapshot's revision.
+    """
+    members = [member for member in assessment.members if member.is_witness and member.revision is not None]
+    return bool(members) and all(_was_created_after(member, snapshot) for member in members)
 
 
 def follows_recovery(assessment: Assessment, member: MemberAssessment, snapshot: Snapshot) -> bool:

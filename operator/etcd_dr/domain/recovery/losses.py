@@ -56,12 +56,23 @@ class Loss(KeptRecord):
     text: str
 
     @property
+    def label(self) -> str:
+        """The text as it is displayed."""
+        return loss_label(self.text)
+
+    @property
     def summary(self) -> str:
-        """The first sentence of `text`."""
-        return self.text.partition(". ")[0]
+        """The first sentence of `label`."""
+        return self.label.partition(". ")[0]
 
 
-NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="none")
+NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="nothing")
+"""Programs match this text in JSON output and in stored records. Use `loss_label` to display it."""
+
+
+def loss_label(text: str) -> str:
+    """Return the text of a loss as it is displayed."""
+    return "none" if text == NO_LOSS.text else text
 
 
 def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites, *, pace: float | None) -> Loss:
@@ -81,7 +92,7 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     if last_write is not None:
         text += f". The last write was at {moment(last_write)}"
     elif not assessment.is_held:
-        text += ". The time of the last write is unknown, so this duration is measured up to now"
+        text += ". This upper limit is the age of the snapshot, because the time of the last write is unknown"
     estimate = f". At the highest observed write rate, that is about {pace * seconds:,.0f} revisions" if pace else ""
     return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.clause or estimate))
 

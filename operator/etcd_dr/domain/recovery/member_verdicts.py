@@ -349,7 +349,7 @@ class _Case:
             before = f" (the cluster was previously at revision {revision})" if revision else ""
             emptiness = f"{data.directory} contains only a newly initialized database without any keys{before}"
         explanation = hint(
-            "Check on the node that the data disk is mounted:",
+            "An unmounted disk looks the same as a wiped disk. Check on the node that the data disk is mounted:",
             ShellCommand(f"findmnt -T {data.directory}"),
         )
         if state.pods is not None:

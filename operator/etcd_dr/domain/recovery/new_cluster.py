@@ -375,7 +375,7 @@ def build_members(plan: StepList, new: NewCluster) -> None:
     if new.bump_revision and new.source.revision is None:
         texts["why"] = (
             "the official etcdutl creates the data for a new cluster and bumps the revision to "
-            f"{new.bump_revision}, or by at least {LEAST_BUMP}"
+            f"{new.bump_revision} or by {LEAST_BUMP}, whichever gives the higher revision"
         )
     for member in new.expected.members:
         plan.add(

@@ -22,6 +22,7 @@ from etcd_dr.domain.recovery.histories import history_text, loss_of_going_back, 
 from etcd_dr.domain.recovery.later_writes import (
     LaterWrites,
     follows_recovery,
+    may_have_been_bootstrapped_since,
     shares_history,
     writes_after_restore_point,
     writes_missing_on,
@@ -54,13 +55,12 @@ from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.domain.text import count, moment
 from etcd_dr.hints import ShellCommand, hint
 
-_WOULD_THROW_AWAY = "the cluster has quorum, and a new cluster would discard its current data"
+_WOULD_THROW_AWAY = "this method would discard the current data of a cluster that still has quorum"
 _WOULD_GIVE_UP_THE_REST = (
-    "a majority of the members have data, although some earlier data is missing. A new cluster would discard their data"
+    "a majority of the members have data, although some earlier data is missing. This method would discard their data"
 )
 _WOULD_NOT_BE_STARTED = (
-    "a majority of the members have their data and only need to be started. A new cluster would discard all later "
-    "writes"
+    "a majority of the members have their data and only need to be started. This method would discard all later writes"
 )
 _UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
 
@@ -359,7 +359,7 @@ def _other_readings(assessment: Assessment) -> Iterator[str]:
     if empty and not assessment.is_talos:
         yield (
             f"check that the data disk is mounted on {', '.join(empty)}. If it is not, mount it instead of "
-            "restoring a snapshot"
+            "restoring a snapshot. That avoids the data loss"
         )
 
 
@@ -443,6 +443,8 @@ def _against_stored(
                 "be compared"
             ),
         )
+    if may_have_been_bootstrapped_since(assessment, snapshot):
+        return (f"{survivor.name} is at revision {survivor.revision}, and {choice.words} is at revision {stored}",)
     if survivor.revision == stored:
         return (f"{survivor.name} and {choice.words} are at the same revision",)
     if survivor.revision > stored:

@@ -168,7 +168,9 @@ def refusal_of(
     if is_asked_for:
         problem = combine_problems(map(_why_not_ready, candidates))
     elif not any(c.command for c in candidates):
-        problem = f"no recovery method is possible: {_why_nothing(assessment, candidates)}"
+        problem = (
+            f"no recovery method is possible with the available information: {_why_nothing(assessment, candidates)}"
+        )
     else:
         problem = f"cannot choose a recovery method automatically: {_why_nothing(assessment, candidates)}"
     possible = [_offer(c, stated=problem) for c in candidates if c.command]
@@ -211,8 +213,8 @@ def _offer(candidate: Candidate, *, stated: str) -> str:
     """Return a hint with a method's data loss and command. Reasons that are already `stated` are omitted."""
     reasons = [summary for summary in map(problem_summary, candidate.because) if summary not in stated]
     return hint(
-        f"Data loss with the {_name(candidate)}: {candidate.loss.text}.",
-        *(f"This method requires confirmation: {reason}." for reason in reasons),
+        f"Data loss with the {_name(candidate)}: {candidate.loss.label}.",
+        *(f"Confirmation required: {reason}." for reason in reasons),
         "To plan this recovery, run:",
         ShellCommand(candidate.command),
     )

@@ -258,8 +258,8 @@ def _why_not_from_node(assessment: Assessment, member: MemberAssessment) -> str:
     if launch is None:
         return hint(
             member.node_state.value.why_no_launch,
-            "If the etcd manifest or unit was moved, move it back. If this is a new machine, add it to the cluster "
-            "manually.",
+            "If the etcd manifest or unit was moved, move it back.",
+            "Use the following steps only if this is a new machine.",
             _for_a_new_machine(assessment, member),
         )
     if launch.problem:

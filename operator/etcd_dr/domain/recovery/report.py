@@ -422,7 +422,7 @@ def _summary(report: RecoveryReport) -> str:
         f"{report.target}"
     ).rstrip() + (
         f"\n- Recovery time (from confirmation to verification): {seconds}\n{kubernetes}- Expected data loss: "
-        f"{report.planned_loss.text}\n- Measured data loss: {found_loss(report) or 'unknown'}\n{ids}- Plan: "
+        f"{report.planned_loss.label}\n- Actual data loss: {found_loss(report) or 'unknown'}\n{ids}- Plan: "
         f"{report.plan_digest}, created by {report.made_by}"
     )
 
@@ -536,7 +536,8 @@ def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
         if lost:
             found.append(
                 hint(
-                    f"If {lost} comes back, its old data could let it join the new cluster.",
+                    f"If a member that was declared lost ({lost}) comes back, its old data could let it join the new "
+                    "cluster.",
                     "Unless the node belongs to another running cluster, wipe it before it can reach the other nodes:",
                     ShellCommand(wipe_etcd("NODE", labels_anywhere(assessment))),
                 )

@@ -27,6 +27,7 @@ from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.histories import history_text
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
+from etcd_dr.domain.recovery.losses import loss_label
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import RecoveryReport, found_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus, WatchedRecovery, WatchedState
@@ -417,7 +418,7 @@ def _conditions(
     if plan is None:
         yield Condition("Planned", holds=False, reason=reason, message=message)
     else:
-        told = f"{plan.summary}. Data loss: {plan.loses}"
+        told = f"{plan.summary}. Data loss: {loss_label(plan.loses)}"
         yield Condition("Planned", holds=True, reason=reason_of(plan.way), message=told)
         yield approval or Condition(
             "Approved", holds=True, reason="Approved", message=f"plan {plan.digest} is approved"

@@ -21,7 +21,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from etcd_dr.domain.cluster import id_text, quorum_size
 from etcd_dr.domain.health.faults import FAULTS, has_only_its_log
-from etcd_dr.domain.health.log_causes import Cause
+from etcd_dr.domain.health.log_causes import Cause, fill_hint
 from etcd_dr.domain.nodes.platforms import platform_named
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
@@ -287,7 +287,9 @@ def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
             expected_seconds=size / rates.defragment_bytes_per_second + rates.election_seconds,
             effects=tuple(
                 NodeEffect(
-                    node=m.node or m.name, effect=f"defragment {m.name}, which does not respond during defragmentation"
+                    node=m.node or m.name,
+                    effect="defragment the database, one member at a time. A member does not respond while it is "
+                    "being defragmented",
                 )
                 for m in answering
             ),
@@ -372,11 +374,12 @@ def _repairs_by_hand(assessment: Assessment) -> Iterator[Candidate]:
 def _instruction(assessment: Assessment, member: MemberAssessment) -> str:
     """Return what a person does, with the commands of the platform."""
     platform, launch = platform_named(assessment.platform), member.launch
-    told = FAULTS[member.cause].by_hand.format(
-        platform=platform,
-        place=launch.forces_new_cluster if launch else "the etcd flags",
-        directory=member.data.directory if member.data else "DATA_DIR",
-    )
+    facts = {
+        "platform": platform,
+        "place": launch.forces_new_cluster if launch else "the etcd flags",
+        "directory": member.data.directory if member.data else "DATA_DIR",
+    }
+    told = fill_hint(FAULTS[member.cause].by_hand, facts)
     is_reloaded = member.cause is Cause.FORCES_NEW_CLUSTER and platform.reload
     return hint(told, "Then reload the settings:", ShellCommand(platform.reload)) if is_reloaded else told
 

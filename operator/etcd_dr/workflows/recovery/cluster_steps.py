@@ -363,9 +363,9 @@ def _agreement(step: steps.VerifyCluster, work: Work, differing: set[str]) -> Fa
                 f"the member lists differ: {told}",
                 subject=work.plan.cluster,
                 next_step=hint(
-                    "The nodes have formed two separate clusters. Do not wipe any node. Inspect both clusters, then "
-                    "decide which one to keep:",
+                    "The nodes have formed two separate clusters. Do not wipe any node. Inspect both clusters:",
                     ShellCommand("etcd-dr doctor"),
+                    "Then decide which cluster to keep.",
                 ),
             )
         differing.add(told)

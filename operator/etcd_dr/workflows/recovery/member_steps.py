@@ -119,8 +119,9 @@ class _ByNode:
                 f"etcd failed to join the cluster: {talos.etcd.text}",
                 subject=self.place,
                 next_step=hint(
-                    "Talos stopped retrying after 30 minutes. Reboot the node, then resume the recovery:",
+                    "Talos stopped retrying after 30 minutes. Reboot the node:",
                     ShellCommand(f"talosctl reboot --nodes {self.place}"),
+                    "Then resume the recovery.",
                     "On Talos 1.13 and earlier, a partially added member blocks the join. To check for such a "
                     "member, run:",
                     ShellCommand("etcd-dr doctor"),

@@ -54,7 +54,8 @@ def check_this_machine(step: steps.Preflight | steps.TalosPreflight, work: Work)
     facts, free_bytes = find_tool(work), work.place.free_bytes()
     if step.local_bytes_needed and free_bytes < step.local_bytes_needed + MARGIN_BYTES:
         raise LocalStorageFull(
-            f"not enough local disk space: the recovery requires {step.local_bytes_needed} bytes, but only "
+            f"not enough local disk space: the recovery requires {step.local_bytes_needed + MARGIN_BYTES} bytes, but "
+            "only "
             f"{free_bytes} bytes are free",
             subject=str(work.place.directory),
             next_step="Free disk space, or resume with --state-dir DIRECTORY to use another state directory.",

@@ -16,6 +16,7 @@ from etcd_dr.domain.recovery.candidate import Candidate, Way
 from etcd_dr.domain.recovery.estimates import built_bytes
 from etcd_dr.domain.recovery.new_cluster import choose_new_members
 from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
 from etcd_dr.domain.recovery.talos import choose_target, local_bytes_needed
 from etcd_dr.domain.snapshots.catalogue import Snapshot
@@ -84,7 +85,7 @@ def check_plan(
     preflights = [step for step in plan.steps if isinstance(step, Preflight | TalosPreflight)]
     yield _check_local_disk(sum(step.local_bytes_needed for step in preflights), ports)
     if candidate.needs:
-        reasons, flags = "; ".join(candidate.because), " ".join(candidate.needs)
+        reasons, flags = combine_problems(candidate.because), " ".join(candidate.needs)
         yield warned("plan", reasons, f"The restore will ask you to confirm these options: {flags}")
     else:
         yield passed("plan", f"{count(len(plan.steps), 'step')} on {', '.join(plan.driven_nodes)}")

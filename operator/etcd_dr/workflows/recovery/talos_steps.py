@@ -452,8 +452,9 @@ def _check_others(step: steps.TalosBootstrap, work: Work) -> None:
                 "cannot bootstrap another node while this node still has etcd data",
                 subject=name,
                 next_step=hint(
-                    "This node was either bootstrapped separately or not wiped. Inspect it, then create a new plan:",
+                    "This node was either bootstrapped separately or not wiped. Inspect the node:",
                     ShellCommand("etcd-dr doctor"),
+                    "Then create a new plan.",
                 ),
                 context={"service": service_text(talos)},
             )
@@ -556,9 +557,9 @@ def _served(step: steps.TalosBootstrap, work: Work) -> Facts:
             f"the node is running member {member_id}, but the plan expects {', '.join(sorted(expected))}",
             subject=step.node,
             next_step=hint(
-                "A different cluster is running on this node. Inspect the node before you wipe anything, then "
-                "create a new plan:",
+                "A different cluster is running on this node. Inspect the node before you wipe anything:",
                 ShellCommand("etcd-dr doctor"),
+                "Then create a new plan.",
             ),
         )
     return {"member_id": member_id, "raft_term": status.raft_term, "database_bytes": status.db_size_bytes}

@@ -43,7 +43,7 @@ def test_summary_is_one_line_with_verdict_and_worst_findings() -> None:
     summary = judged("of 9; silence m2 m3 m4 m5").summary
 
     assert summary.startswith(
-        "WARNING prod: has quorum but no fault tolerance (5 of 9 voting members are active, 5 required); m2"
+        "WARNING prod: has quorum but no fault tolerance (5 of 9 voting members are active, and quorum requires 5); m2"
     )
     assert summary.endswith("; m2, m3, m4, m5: etcd is not responding: no answer")
     assert "\n" not in summary
@@ -52,7 +52,9 @@ def test_summary_is_one_line_with_verdict_and_worst_findings() -> None:
 def test_summary_counts_the_findings_that_it_omits():
     findings = tuple(Finding(f"test.{number}", Severity.WARNING, f"problem {number}", "") for number in range(4))
 
-    assert replace(judged(""), findings=findings).summary.endswith("problem 2; 1 more finding")
+    assert replace(judged(""), findings=findings).summary.startswith(
+        "WARNING prod: problem 0; problem 1; problem 2; 1 more finding; has quorum"
+    )
 
 
 def test_summary_of_a_wiped_cluster_states_the_data_loss_instead_of_the_quorum() -> None:

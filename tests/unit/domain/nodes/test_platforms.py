@@ -39,6 +39,20 @@ def test_no_finding_of_a_silent_cluster_names_another_platform(platform: str) ->
     assert not (platform == "systemd" and ("crictl" in said or "kubeadm" in said))
 
 
+@pytest.mark.parametrize("name", ["talos", "static-pod", "systemd", "local", "pods", "k3s", "rke2", ""])
+def test_independent_commands_are_on_separate_lines(name: str) -> None:
+    platform = platform_named(name)
+    commands = [
+        platform.process_and_log,
+        platform.start_and_log,
+        platform.stop_etcd,
+        platform.make_room_by_hand(),
+        platform.etcdctl("https://10.0.0.2:2379", "endpoint", "hashkv"),
+    ]
+
+    assert [command for command in commands if ";" in command] == []
+
+
 def test_etcdctl_of_kubeadm_runs_in_the_container() -> None:
     """kubeadm installs no etcdctl on a node; etcd's image has one."""
     command = platform_named("static-pod").etcdctl("https://10.0.0.1:2379", "defrag")

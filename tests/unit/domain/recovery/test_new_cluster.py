@@ -56,7 +56,10 @@ def planned(
 
 @pytest.mark.parametrize(
     ("revision", "told"),
-    [(51, "The revision is bumped by 2000000"), (None, "bumps the revision to 2000000, or by at least 1000000")],
+    [
+        (51, "The revision is bumped by 2000000"),
+        (None, "bumps the revision to 2000000 or by 1000000, whichever gives the higher revision"),
+    ],
 )
 def test_plan_says_how_far_revisions_move_up(revision: int | None, told: str) -> None:
     """Talos tells no revision of a survivor: then the plan has the one to reach, which is no distance."""
