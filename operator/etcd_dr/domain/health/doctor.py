@@ -205,7 +205,7 @@ class DoctorReport:
         if worst:
             about = f"{worst[0].member}: " if worst[0].member else ""
             more = f" (and {count(len(worst) - 1, 'more finding')})" if len(worst) > 1 else ""
-            text += f"; {about}{worst[0].summary}{more}"
+            text = f"{about}{worst[0].summary}{more}; {text}"
         return f"{self.severity.upper()} {self.cluster}: {text}"
 
 
