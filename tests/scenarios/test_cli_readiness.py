@@ -94,7 +94,7 @@ def test_objectives_are_told_with_the_figures_behind_them(cli: CommandLine) -> N
     out, document = cli("objectives").out, cli("objectives", "-o", "json").document
 
     assert out.startswith(("RPO met", "RPO at risk"))
-    assert all(said in out for said in ("RTO unknown", "2 h", "which exceeds the objective", "etcd-dr drill run"))
+    assert all(said in out for said in ("RTO unknown", "2 h", "(exceeds the RPO)", "etcd-dr drill run"))
     assert list(differences(examples()["objectives"], document)) == []
 
 

@@ -115,11 +115,14 @@ def _figures(report: ObjectivesReport) -> Facts:
     elif rpo.projected is not None:
         yield "projected data loss", f"{long_duration(rpo.projected)} just before the next snapshot"
     if rpo.schedule_takes is not None and rpo.covered_until is None:
-        slow = ", which exceeds the objective" if rpo.schedule_is_too_slow else ""
-        yield "data loss by schedule", f"at most {long_duration(rpo.schedule_takes)} if every run succeeds{slow}"
+        slow = " (exceeds the RPO)" if rpo.schedule_is_too_slow else ""
+        yield (
+            "scheduled worst case",
+            f"up to {long_duration(rpo.schedule_takes)} of data loss if every scheduled snapshot succeeds{slow}",
+        )
     if rto.measured is not None and rto.drilled_at is not None:
         yield (
-            "restore time in drill",
+            "measured restore time",
             f"{long_duration(rto.measured)} (snapshot {rto.snapshot_id}, {moment(rto.drilled_at)})",
         )
 
@@ -197,13 +200,13 @@ def _readiness_figures(readiness: Readiness) -> Facts:
     yield "as of", moment(readiness.as_of) if readiness.as_of else "never"
     if rpo is not None and rpo.age is not None:
         worst = (
-            f" now, and {duration(rpo.projected)} just before the next snapshot is verified" if rpo.projected else ""
+            f" now, rising to {duration(rpo.projected)} before the next snapshot is verified" if rpo.projected else ""
         )
         if rpo.covered_until is not None:
             worst = f" (changes are recorded up to {moment(rpo.covered_until)})"
         yield "data loss", f"at most {duration(rpo.age)}{worst}"
     if estimate is not None:
-        told = "estimated from typical rates; no drill has measured it"
+        told = "estimated from typical rates, not measured by a drill"
         if estimate.drilled_at:
             told = f"based on a drill {ago(estimate.drilled_at, now=readiness.judged_at)}"
         yield "recovery time", f"about {duration(timedelta(seconds=estimate.seconds))}, excluding manual steps ({told})"

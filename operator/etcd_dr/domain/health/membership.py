@@ -34,7 +34,8 @@ _ANY_PLATFORM = Platform()
 _SWITCHED = re.compile(r"\b([0-9a-f]{1,16}) switched to configuration voters=\(([\d ]*)\)(?: learners=\(([\d ]*)\))?")
 _HAS_SETTLED = re.compile(r"starting a new election|became leader|elected leader|ready to serve client requests")
 _CORRECTED_AT_A_START = hint(
-    "etcd 3.6 corrects this when a member starts. To check whether it has, take a new snapshot:",
+    "etcd 3.6 corrects this record when a member starts. To check whether the record was corrected, take a new "
+    "snapshot:",
     ShellCommand("etcd-dr snapshot save"),
 )
 _WAIT_FOR_EACH = hint("After each restart, wait until the member is healthy:", ShellCommand("etcd-dr health"))
@@ -253,8 +254,8 @@ def _clear_removed(minor: tuple[int, int], commands: Platform) -> str:
         )
     if minor == (3, 6):
         return hint(
-            "Do not remove these members yet. On etcd 3.6, `member remove` would crash every member and prevent it "
-            "from starting again. Take a snapshot first:",
+            "Do not remove these members yet. On etcd 3.6, `member remove` would crash all members, and they would "
+            "fail to restart. Take a snapshot first:",
             ShellCommand("etcd-dr snapshot save"),
             "Next, make every member write a new raft snapshot, which will include the stale members.",
             commands.renew_raft_snapshots(),
@@ -266,8 +267,8 @@ def _clear_removed(minor: tuple[int, int], commands: Platform) -> str:
         "These releases remove stale members from the database at startup. If a member already runs one of them, a "
         "restart is enough.",
         _WAIT_FOR_EACH,
-        "If a stale member is still in the cluster's member list, which can happen after running 3.6, remove it by "
-        "ID while all members run 3.5:",
+        "If the cluster has run etcd 3.6, a stale member may still be in the member list. In that case, remove the "
+        "member by ID while all members run 3.5:",
         ShellCommand(remove),
         _CHECK_AGAIN,
     )
@@ -281,8 +282,8 @@ def _restart_twice(commands: Platform) -> str:
     return hint(
         f"Before you upgrade to etcd 3.6, restart each member with {_repairing(commands)}, one member at a time.",
         _WAIT_FOR_EACH,
-        "After all members run that release, restart the affected members once more. A database corrects its record "
-        "of a member only when that member starts, and only on these releases.",
+        "After all members run that release, restart the affected members once more. Only these releases correct "
+        "the membership record in a member's database, and they do so only at startup.",
         _CHECK_AGAIN,
     )
 

@@ -214,7 +214,7 @@ def decide(ballot: Ballot, *, inspect_nodes: str = _ASK_THE_NODES) -> Quorum:
         (ballot.any_names_a_leader, f"{answer} and reported a leader, but no linearizable read succeeded", _ASK_LONGER),
         (
             True,
-            f"{answer}, {needed} {for_count(needed, 'is', 'are')} required, and no responding member has a leader",
+            f"{answer} (quorum requires {needed}), and no responding member has a leader",
             "",
         ),
     )

@@ -25,7 +25,7 @@ from etcd_dr.domain.snapshots.judgement import Judgement
 from etcd_dr.domain.snapshots.keys import KeysAtHand, NeededKey, missing_for_the_next, needed_keys
 from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options, plugin_of
 from etcd_dr.domain.snapshots.retention import Stay
-from etcd_dr.domain.text import count, for_count, long_duration, moment
+from etcd_dr.domain.text import count, long_duration, moment
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
@@ -171,8 +171,8 @@ def signer_check(catalogue: Catalogue) -> KitCheck:
         )
     if later := [each for each in others if each.taken_at > newest.taken_at]:
         what = (
-            f"the newest usable snapshot is {newest.id}; {count(len(later), 'newer snapshot')} "
-            f"{for_count(len(later), 'has', 'have')} no signature that the kit trusts"
+            f"the newest usable snapshot is {newest.id}, because the kit cannot verify a trusted signature on "
+            f"{count(len(later), 'newer snapshot')}"
         )
         return warned("signers", what, anew)
     return passed("signers", f"{newest.id} is {newest.vouching.summary}")
@@ -257,12 +257,9 @@ def _beginning(facts: KitFacts) -> Iterator[str]:
     yield f"Snapshot store: {facts.store_said}"
     yield (
         "\nThis break-glass kit contains no secrets. A recovery requires access to the store, the keys listed "
-        "below, and access to"
+        "below, and access to the nodes. It does not require the Kubernetes API or the operator."
     )
-    yield (
-        "the nodes. It does not require the Kubernetes API or the operator.\n\nTest the kit regularly on the "
-        "machine that you would recover from: `etcd-dr kit check .`"
-    )
+    yield "\nTest the kit regularly on the machine that you would recover from: `etcd-dr kit check .`"
 
 
 def _needed(facts: KitFacts) -> Iterator[str]:
@@ -272,15 +269,15 @@ def _needed(facts: KitFacts) -> Iterator[str]:
         yield from (f"  - `{recipient}`" for recipient in facts.recipients)
         if plugins := sorted({plugin_of(recipient) for recipient in facts.recipients} - {""}):
             beside = "".join(f" and `age-plugin-{name}`" for name in plugins if name != "pq")
-            yield f"- `age` 1.3 or later{beside} on PATH. At least one of these keys does not work otherwise."
+            yield f"- `age` 1.3 or later{beside} on PATH (required for at least one of these keys)."
     else:
         yield "- No key is required, because the newest snapshot is unencrypted."
     for each in facts.other_keys:
         newest = f"{each.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
         keys = " or ".join(f"`{_code(recipient)}`" for recipient in each.recipients)
         yield (
-            f"- The private key for {keys}, to decrypt {each.snapshot_count} of {count(each.total, 'snapshot')} "
-            f"(most recent: {newest})."
+            f"- The private key for {keys}, which is required for {each.snapshot_count} of "
+            f"{count(each.total, 'snapshot')}. The most recent of these is from {newest}."
         )
     if facts.next_recipients:
         keys = " or ".join(f"`{recipient}`" for recipient in facts.next_recipients)
@@ -350,15 +347,15 @@ def _steps(facts: KitFacts) -> Iterator[str]:
     yield "```"
     if facts.covered_until is not None:
         yield (
-            "\nAll changes between snapshots are recorded. Without `--at`, a recovery restores to the last second "
-            "that is in the store."
+            "\nAll changes between snapshots are recorded. Without `--at`, a recovery restores to the latest "
+            "point in time that is in the store."
         )
-        yield "To undo an accidental deletion, specify the second before the deletion."
+        yield "To undo an accidental deletion, specify a time one second before the deletion."
+    yield "\nDo not start, wipe or reinstall a node manually until you have read the output of `recover assess`."
     yield (
-        "\nDo not start, wipe or reinstall a node manually until you have read the output of `recover assess`. A "
-        "member that is only"
+        "A member that is merely down has not lost any data. A member that has lost its data can be replaced while "
+        "the other members are running."
     )
-    yield "down has lost no data. A member that has lost its data can be replaced while the other members are running."
 
 
 def _members(facts: KitFacts) -> Iterator[str]:
@@ -416,11 +413,8 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
             "can add a "
             "snapshot to it."
         )
-    yield (
-        "\nDownload `data` from the newest folder in `snapshots/` that contains a `manifest.json`. The `stages` "
-        "field of the manifest"
-    )
-    yield "lists how `data` was compressed and encrypted. Then run:"
+    yield "\nDownload `data` from the newest folder in `snapshots/` that contains a `manifest.json`."
+    yield "The `stages` field of the manifest lists how `data` was compressed and encrypted. Then run:"
     yield "\n```sh"
     decrypt = "age -d -i /PATH/TO/KEY data | zstd -d" if facts.is_encrypted else "zstd -d < data"
     yield f"{decrypt} > etcd.db"
@@ -433,11 +427,11 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
     if facts.covered_until is not None:
         yield (
             "\nThese commands restore the state at the time of the snapshot. To restore to a later revision, apply "
-            "the change log before you"
+            "the change log before you restore."
         )
         yield (
-            "restore. Download the newest folder in `changes/` whose name does not sort after the snapshot's name, "
-            "and save it as `STRETCH`:"
+            "In `changes/`, find the newest folder whose name is equal to or sorts before the snapshot's name. "
+            "Download that folder, save it as `STRETCH`, and run:"
         )
         yield "\n```sh\nmkdir plain"
         decrypt = " | age -d -i /PATH/TO/KEY" if facts.is_encrypted else ""
@@ -483,12 +477,9 @@ _OWN_RESTORES = {
         "```",
         (
             "\nStop all servers, then run the last command on one of them. The other servers must then join the "
-            "cluster again. You cannot restore"
+            "cluster again. You cannot restore without the server token."
         ),
-        (
-            "without the server token. See `etcd-dr docs watching` for the full procedure. Print that page now and "
-            "keep it with this kit."
-        ),
+        "See `etcd-dr docs watching` for the full procedure. Print that page now and keep it with this kit.",
     ),
 }
 """What restores with a command of its own, and raises no revisions: so the file has them raised."""

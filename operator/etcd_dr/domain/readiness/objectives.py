@@ -290,7 +290,7 @@ def _rto_status(
 ) -> tuple[ObjectiveStatus, str]:
     text = f"a restore would take about {long_duration(expected)}"
     if growth > 1.05:
-        text += f" now that the database has grown by {growth - 1:.0%} since the drill"
+        text += f", allowing for {growth - 1:.0%} database growth since the drill"
     if basis is RtoBasis.DRILL_WITHOUT_FETCHING:
         text += ", including an estimated download time"
     if objective is None:

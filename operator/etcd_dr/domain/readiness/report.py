@@ -339,18 +339,7 @@ class MonthlyReport:
     def summary(self) -> str:
         """The answer in one sentence."""
         if not self.taken:
-            why = (
-                (
-                    ", because the "
-                    f"{for_count(len(self.unsigned), 'only backup found has', f'{len(self.unsigned)} backups found have')} "
-                    "no trusted signature"
-                )
-                if self.unsigned
-                else ""
-            )
-            why = ", because the store has no records that go back to this month" if self.history is None else why
-            is_unknown = self.answer is Answer.UNKNOWN
-            return f"There is no evidence of backups{why}." if is_unknown else f"No backup was taken. {self._gap_words}"
+            return self._no_backups_summary
         told = "Backups were taken, verified and restored"
         if not self.proven:
             told = "Backups were taken, but none was verified"
@@ -360,6 +349,21 @@ class MonthlyReport:
         drills = [f"{self.passed} of {count(len(self.drills), 'drill')} passed"] if self.drills else []
         numbers = ", ".join([f"{self.taken} taken", f"{self.proven} verified", *drills])
         return f"{told}: {numbers}. {self._gap_words}"
+
+    @property
+    def _no_backups_summary(self) -> str:
+        if self.answer is not Answer.UNKNOWN:
+            return f"No backup was taken. {self._gap_words}"
+        if self.history is None:
+            return "There is no evidence of backups, because the store has no records that go back to this month."
+        if self.unsigned:
+            return for_count(
+                len(self.unsigned),
+                "There is no evidence of backups, because the only backup found has no trusted signature.",
+                f"There is no evidence of backups, because the {len(self.unsigned)} backups found have no trusted "
+                "signature.",
+            )
+        return "There is no evidence of backups."
 
     @property
     def _gap_words(self) -> str:
@@ -387,8 +391,8 @@ class MonthlyReport:
             yield f"The month is not over. This report covers the period up to {when(self.until)}."
         if since is None and self.taken:
             yield (
-                "This month's backups were added to the store later. It is unknown what could have been restored at "
-                "the time."
+                "This month's backups were added to the store at a later date, so it is unknown which backups "
+                "were available during the month."
             )
         elif since is None:
             yield "The store has no records that go back to this month, so the month cannot be assessed."
@@ -400,24 +404,29 @@ class MonthlyReport:
         if since is not None and lines_since > since + _SLACK and not self.terms.policy.is_empty:
             before = f"before {when(lines_since)} " if self.lines_since is not None else ""
             yield (
-                f"Backups that were deleted from the store {before}left no record, so there may have been more "
-                "backups than this report counts. Periods that they may have covered are shown as “no "
-                "evidence”, not as gaps."
+                f"Backups deleted from the store {before}left no record, so this report may undercount the "
+                "backups. Periods that deleted backups may have covered are shown as “no evidence” instead of "
+                "as gaps."
             )
         if self.unsigned:
-            has, are = ("has", "It is") if len(self.unsigned) == 1 else ("have", "They are")
-            backups = count(len(self.unsigned), "backup")
-            yield f"{backups} from this month {has} no trusted signature. {are} not counted as evidence."
+            yield for_count(
+                len(self.unsigned),
+                "1 backup from this month has no trusted signature. It is not counted as evidence.",
+                f"{len(self.unsigned)} backups from this month have no trusted signature. They are not counted as "
+                "evidence.",
+            )
         if self.taken and not self.signers:
             yield (
                 "Backup signatures were not checked, because no trusted signer is configured. Anyone with write "
                 "access to the store could have created the backups that this report counts."
             )
         if self.vanished:
-            yield (
-                f"{count(len(self.vanished), 'backup')} from this month "
-                f"{for_count(len(self.vanished), 'is', 'are')} missing from the store. Signed records refer to "
-                f"{for_count(len(self.vanished), 'it', 'them')}, but there is no record of a deletion."
+            yield for_count(
+                len(self.vanished),
+                "1 backup from this month is missing from the store. A signed record shows that it existed, but "
+                "there is no record of its deletion.",
+                f"{len(self.vanished)} backups from this month are missing from the store. Signed records show that "
+                "they existed, but there is no record of their deletion.",
             )
 
 

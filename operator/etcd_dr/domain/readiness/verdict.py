@@ -410,7 +410,8 @@ def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readin
     if source.manifest.is_encrypted and not was_opened and not has_key:
         yield _reservation(
             "key.never_tried",
-            "no snapshot decryption is on record, so it is unknown whether the private key is available",
+            "there is no record of a successful snapshot decryption, so it is unknown whether the private key is "
+            "available",
             hint(
                 "A kit check or a dry run tests the key but does not record the result. To record a test, run this "
                 "command on a machine that has the private key:",
@@ -536,7 +537,7 @@ def _level(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
             ),
         )
     if sum(s.is_proven and facts.stored.counts(s) for s in facts.stored.snapshots) == 1:
-        yield _note("snapshot.only_one", "there is only one verified snapshot, so there is no fallback")
+        yield _note("snapshot.only_one", "there is only one verified snapshot, so there is none to fall back on")
 
 
 @_rule

@@ -46,7 +46,7 @@ class KeyCounter:
             except EtcdError as error:
                 if isinstance(error, AccessDenied) or endpoint == order[-1]:
                     raise
-        raise AssertionError("a connector has endpoints")
+        raise AssertionError("the connector must have at least one endpoint")
 
     def _count_at(self, endpoint: str, row: MemberHealth | None, *, looks_for_events: bool) -> KeyReading:
         with closing(self.connector.connect(endpoint)) as member:

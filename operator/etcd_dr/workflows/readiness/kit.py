@@ -179,7 +179,7 @@ def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator
         next_step = f"Copy these files to this machine, or correct their paths in {CONFIG_NAME}."
         yield failed("files", f"cannot read {', '.join(missing)}", next_step)
     else:
-        yield passed("files", f"all files that {CONFIG_NAME} refers to are readable ({count(len(needed), 'file')})")
+        yield passed("files", f"all files referenced in {CONFIG_NAME} are readable ({count(len(needed), 'file')})")
 
 
 def _sums_check(directory: Path) -> KitCheck:
@@ -192,7 +192,7 @@ def _sums_check(directory: Path) -> KitCheck:
         return failed("kit", f"the kit in {directory} is incomplete: {error}"[:300], MAKE_ANEW)
     changed = sorted(name for name, digest in found.items() if wanted.get(name) != digest)
     if changed:
-        words = f"modified since the kit was created: {', '.join(changed)}"
+        words = f"these files were modified after the kit was created: {', '.join(changed)}"
         return warned(
             "kit",
             words,
@@ -289,9 +289,12 @@ def _snapshot_checks(
     age = judge_age(newest.taken_at, now=now, interval=ports.interval, thresholds=ports.terms.thresholds)
     yield judged_check("snapshot age", age)
     problem = try_key(newest, ports.archive, decoder=ports.decoder)
-    how = "an available key decrypts" if newest.manifest.is_encrypted else "no key is needed for"
-    yield _fault("key", problem) if problem else passed("key", f"{how} {newest.id}")
-
+    if problem:
+        yield _fault("key", problem)
+    elif newest.manifest.is_encrypted:
+        yield passed("key", f"an available key decrypts {newest.id}")
+    else:
+        yield passed("key", f"no key is needed for {newest.id}")
     log = _read_log(ports)
 
     def stay_of(needed: NeededKey) -> Stay | None:
@@ -380,8 +383,8 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
     yield warned(
         "lock",
         f"cannot write to the store: {problem}",
-        "With these credentials, a recovery requires --without-store and cannot prevent a concurrent recovery. Keep "
-        "credentials with write access next to the kit. See `etcd-dr docs security`.",
+        "With these credentials, you must run a recovery with --without-store, which does not prevent concurrent "
+        "recoveries. Store credentials that have write access together with the kit. See `etcd-dr docs security`.",
     )
 
 

@@ -40,7 +40,7 @@ _ASSESS = hint(
 _LOST = Code(
     "quorum.lost",
     "critical",
-    "No linearizable read succeeds, and too few voting members respond or follow the same leader.",
+    "Linearizable reads fail, and too few voting members respond or agree on a leader.",
     "Restart the unreachable voting members with their existing data. See `etcd-dr docs runbooks/quorum`.",
 )
 
@@ -49,15 +49,15 @@ _LOST = Code(
 def lost(seen: ClusterRound) -> Iterator[Found]:
     if seen.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
         silent = sorted(row.label for row in seen.view.listed if not row.member.is_learner and row.seen is None)
-        whom = (
-            "the only voting member back online with its data"
+        bring_back = (
+            "Bring the only voting member back online with its data."
             if seen.quorum.voters == 1
-            else "the voting members back online with their data"
+            else "Bring the voting members back online with their data."
         )
         look = seen.commands.see_the_process()
         next_step = hint(
-            f"Bring {whom}. No acknowledged write is lost as long as the data directories are intact. Check etcd on "
-            "each unreachable node:",
+            f"{bring_back} No acknowledged write is lost as long as the data directories are intact. Check etcd "
+            "on each unreachable node:",
             ShellCommand(look),
             _ASSESS,
         )
@@ -95,7 +95,7 @@ def lost_by_the_nodes(seen: TalosObservation) -> Iterator[Found]:
         "quorum.unknown",
         "unknown",
         "The quorum status cannot be determined from this machine.",
-        "Follow the hint in the finding. Usually, you need to inspect the nodes.",
+        "Follow the next step shown with the finding. In most cases, you need to inspect the nodes.",
     )
 )
 def unknown(seen: ClusterRound) -> Iterator[Found]:
@@ -144,7 +144,7 @@ def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "quorum.view_partial",
         "warning",
-        "The members confirm quorum, but fewer than a majority respond to etcd-dr.",
+        "The cluster has quorum, but etcd-dr can reach fewer than a majority of the members.",
         "Check the network between this machine and the members.",
     )
 )
@@ -246,7 +246,7 @@ def several_leaders(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "member.isolated",
         "warning",
-        "A member responds but has no leader, while other members have one.",
+        "A member responds but reports no leader, although other members have a leader.",
         "Check the member's peer port and peer certificate.",
         may_pass=True,
     )
@@ -254,7 +254,7 @@ def several_leaders(seen: ClusterRound) -> Iterator[Found]:
 def isolated(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
     if not status.leader_id and any(other.leader_id for other in _who_elect(seen)):
         yield Found(
-            "the member responds but has no leader, while other members have one",
+            "the member responds but reports no leader, although other members have a leader",
             hint(
                 "Check the network and the peer certificates between this member and the others. To show the "
                 "member's status, run:",
@@ -344,8 +344,8 @@ def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
                 "If this cluster was restored, take a snapshot. etcd-dr then compares the data with the store and "
                 "resumes backups:",
                 ShellCommand("etcd-dr snapshot save"),
-                "If this is a different cluster, give it its own name. Otherwise, the endpoints are wrong. Check "
-                "which members they point to:",
+                "If this is a different cluster, configure a different cluster name for it. If neither case "
+                "applies, the endpoints are wrong. Check which members they point to:",
                 ShellCommand("etcd-dr members"),
             ),
             evidence={
@@ -480,7 +480,11 @@ def alarms(seen: ClusterRound) -> Iterator[Found]:
     for alarm, endpoints in raised_alarms(seen.view).items():
         code = {"NOSPACE": "alarm.nospace", "CORRUPT": "alarm.corrupt"}.get(alarm.kind, "alarm.other")
         if alarm.kind == "NOSPACE":
-            cure = f"Follow the steps for the alarm on {full}. They also clear this alarm." if full else make_room(seen)
+            cure = (
+                f"Follow the steps for the NOSPACE alarm on {full}. Those steps also clear this alarm."
+                if full
+                else make_room(seen)
+            )
             summary, next_step = told(Cause.NO_SPACE, make_room=cure)
             full = full or seen.view.label(alarm.member_id)
         elif alarm.kind == "CORRUPT":
@@ -563,7 +567,10 @@ def diverged_by_hash(seen: ClusterRound) -> Iterator[Found]:
         yield Found(
             f"the data on {listing(odd)} differs from the data on the majority of members"
             if odd
-            else f"the data on {listing(hashes)} differs, and there is no majority to show which copy is correct",
+            else (
+                f"the members {listing(hashes)} have different data, and there is no majority to show which copy is "
+                "correct"
+            ),
             _compare_hashes(seen, seen.view.answering[0].endpoint if seen.view.answering else "URL"),
             evidence={member: f"hash {found} at revision {revision}" for member, found in hashes.items()}
             | {"revision": revision, "compact_revision": compacted, "snapshot_id": newest.id if newest else None},
@@ -618,7 +625,7 @@ def data_of_several_clusters(seen: HostsObservation) -> Iterator[Found]:
         "`talosctl etcd members` shows different members on different nodes.",
         "Bootstrapping twice creates two clusters. Take a snapshot of both, keep one cluster, and wipe the "
         "nodes of the other. Do not wipe both.",
-        "EtcdMemberList with query_local on every node, compared by member ID.",
+        "The member IDs that each node reports locally (EtcdMemberList with query_local).",
     )
 )
 def differing_views(seen: TalosObservation) -> Iterator[Found]:

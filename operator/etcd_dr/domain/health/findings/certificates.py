@@ -32,7 +32,7 @@ _AUTHORITY_OF = {
     "etcd-certfile": "trusted-ca-file",  # kube-apiserver's, which etcd has to accept
 }
 _URLS_OF = {"cert-file": "advertise-client-urls", "peer-cert-file": "initial-advertise-peer-urls"}
-_FILES = "On each node, etcd's certificates and the client certificate that kube-apiserver uses for etcd."
+_FILES = "The etcd certificates and kube-apiserver's etcd client certificate on each node."
 
 
 _CLIENT_OF_ETCD = "etcd-certfile"
@@ -79,13 +79,14 @@ def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_Shown]:
     Code(
         "certificate.expiring",
         "warning, critical, info",
-        "A certificate expires within 30 days (critical: 7), or a CA certificate within 90 days (critical: 30).",
+        "A certificate expires within 30 days, or a CA certificate expires within 90 days. The severity is "
+        "`critical` within 7 days, or within 30 days for a CA certificate.",
         "Renew the certificate. See `etcd-dr docs runbooks/certificates`.",
     ),
     Code(
         "certificate.not_yet_valid",
         "critical, info",
-        "A certificate is not valid yet. The cause is more often a wrong clock than a wrong certificate.",
+        "A certificate is not valid yet. This usually means that a clock is wrong.",
         "Check the clocks first.",
     ),
 )
@@ -206,7 +207,7 @@ def _renewal(seen: HostsObservation, node: NodeReport, certificate: HostCertific
     if certificate.is_authority or certificate.flag not in _USES:
         return "This is a CA certificate. Plan its renewal, because it affects every certificate that the CA signed."
     presented, by_kubeadm = _USES[certificate.flag]
-    renew = "Renew it with the same CA and the same names, and save it to the same file."
+    renew = "Renew the certificate with the same CA and the same names, and save it to the same file."
     if seen.has_kubelet:
         renew = hint("Renew the certificate:", ShellCommand(node.command(f"kubeadm certs renew {by_kubeadm}")))
     said = hint(f"{presented}. After it expires, existing connections keep working, but new connections fail.", renew)
@@ -291,7 +292,7 @@ def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "cert.foreign",
         "critical",
         'etcd reports "tls: bad certificate" on one node.',
-        "Either the certificate or the CA was replaced without the other. Install a matching pair.",
+        "The certificate and the CA do not match, because only one of them was replaced. Install a matching pair.",
         "The certificate's issuer key ID, compared with the CA on the same node.",
     )
 )

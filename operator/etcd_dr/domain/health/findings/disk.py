@@ -135,10 +135,9 @@ def make_room(seen: ClusterRound) -> str:
         (
             not commands.compacts,
             (
-                "kube-apiserver compacts the history within five minutes after the alarm is "
-                "disarmed. Defragment again "
-                "after that. If etcd's certificates are also configured, `etcd-dr recover plan` covers all of these "
-                "steps."
+                "kube-apiserver compacts the history within five minutes after the alarm is disarmed. "
+                "Defragment again after that compaction. If you also configure etcd's certificates, `etcd-dr "
+                "recover plan` covers all of these steps."
             ),
         ),
         (silent, f"Defragment each unreachable member ({silent}) as soon as it responds."),
@@ -169,7 +168,7 @@ def _is_alive(endpoint: EndpointObservation, status: MemberStatus) -> bool:
     Code(
         "db.near_quota",
         "warning, critical",
-        "The database uses 75% (critical: 85%) of its quota.",
+        "The database uses at least 75% of its quota. The severity is `critical` at 85%.",
         "Delete unneeded data, compact, and defragment. See `etcd-dr docs runbooks/space`.",
     )
 )
@@ -274,7 +273,8 @@ def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: Member
     Code(
         "disk.slow_fsync",
         "info, warning, critical",
-        "The 99th percentile of WAL fsync latency exceeds 10 ms (warning: 0.5 s, critical: 1 s).",
+        "The 99th percentile of WAL fsync latency exceeds 10 ms. The severity is `warning` above 0.5 s and "
+        "`critical` above 1 s.",
         "Give etcd a dedicated disk.",
         may_pass=True,
     )
@@ -287,7 +287,7 @@ def slow_fsync(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatu
     Code(
         "disk.slow_commit",
         "info, warning",
-        "The 99th percentile of backend commit latency exceeds 25 ms (warning: 0.25 s).",
+        "The 99th percentile of backend commit latency exceeds 25 ms. The severity is `warning` above 0.25 s.",
         "Give etcd a dedicated disk.",
         may_pass=True,
     )
@@ -352,7 +352,8 @@ def _latency(
         "After a reboot, a member waits for the other members or starts with empty data.",
         "The member's data is on an unmounted disk. Mount the disk first. Do not restore a snapshot or "
         "remove a member.",
-        "/etc/fstab, compared with the mounted file systems, if the data directory is empty or newly initialized.",
+        "The entries in /etc/fstab, compared with the mounted file systems. This check runs only if the data "
+        "directory is empty or newly initialized.",
     )
 )
 def data_not_mounted(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
@@ -402,7 +403,7 @@ def data_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if moved:
         said += f"; member data was found in {moved}"
         first = hint(
-            f"Before you do anything else, check the data in {moved} and how to move it back:",
+            f"Before you do anything else, inspect the data in {moved} and find out how to move it back:",
             ShellCommand("etcd-dr recover assess"),
         )
     if aside:
@@ -561,7 +562,7 @@ def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
             f"{data.directory} is on a file system of type {disk.filesystem}"
             + (", so a reboot deletes its data" if is_lost else ""),
             hint(
-                "Give etcd a dedicated local disk that persists synced writes. To show the current mount, run:",
+                "Give etcd a dedicated local disk with durable storage. To show the current mount, run:",
                 ShellCommand(node.command(f"findmnt -T {data.directory}")),
             ),
             severity=Severity.CRITICAL if is_lost else Severity.WARNING,

@@ -54,7 +54,7 @@ def forces_new_cluster(seen: ClusterRound, endpoint: EndpointObservation, _: Mem
     Code(
         "members.lists_differ",
         "warning",
-        "A member's member list differs from the list of the most up-to-date member.",
+        "A member reports a different member list than the most up-to-date member.",
         "Wait a few seconds. If the problem persists, the member is partitioned or was restored separately.",
         may_pass=True,
     )
@@ -66,7 +66,7 @@ def lists_differ(seen: ClusterRound, endpoint: EndpointObservation, _: MemberSta
     here, there = _rows(shown), _rows(reference)
     if here.keys() != there.keys():
         yield Found(
-            "the member list on this member differs from the list on the most up-to-date member",
+            "this member reports a different member list than the most up-to-date member",
             hint(
                 "The member should catch up within seconds. If it does not, it is partitioned or was restored "
                 "separately. To show its member list, run:",
@@ -134,9 +134,9 @@ def _start_or_remove(seen: ClusterRound, member: Member) -> str:
             ShellCommand("etcd-dr recover assess"),
         )
     return hint(
-        f"{start} This restores quorum.",
-        "If no machine has that address, you can rebuild the cluster from the existing data. Run this command to "
-        "find the member's name, then run it again with --lost NAME:",
+        f"{start} Starting the member restores quorum.",
+        "If no machine has that address, you can rebuild the cluster from the existing data. Run the following "
+        "command to find the member's name, then repeat it with --lost NAME:",
         ShellCommand("etcd-dr recover assess"),
     )
 
@@ -226,7 +226,7 @@ def never_votes(seen: ClusterRound) -> Iterator[Found]:
             if seen.quorum.verdict.is_held:
                 by_hand = hint(ShellCommand(seen.commands.remove_member(member_id)), seen.commands.join_anew())
                 way_out = hint(
-                    "Replace the member with a recovery:",
+                    "Plan a recovery to replace the member:",
                     ShellCommand("etcd-dr recover plan"),
                     "To replace it manually instead, remove it by ID and then add it again:",
                     by_hand,
@@ -280,7 +280,7 @@ def unwatched(seen: ClusterRound) -> Iterator[Found]:
         if row.seen is None and not row.tried and row.has_started and row not in out_of_reach:
             urls = listing(row.member.client_urls)
             yield Found(
-                "the member is not monitored, because no queried endpoint points to it",
+                "the member is not monitored, because none of the queried endpoints belongs to it",
                 f"Add the member's client URL to etcd.endpoints ({urls or 'the member does not advertise one'}).",
                 member=row.label,
                 evidence={"client_urls": urls, "is_learner": row.member.is_learner},
@@ -335,7 +335,7 @@ def members_without_nodes(seen: HostsObservation) -> Iterator[Found]:
         "node.no_member",
         "warning",
         "A node runs an etcd instance that is not a cluster member.",
-        "Rejoin the node with a recovery plan, which moves its old data aside.",
+        "Plan a recovery to rejoin the node to the cluster. The recovery moves the node's old data aside.",
         "The member list, compared with each node's member ID, peer URLs and name.",
     )
 )
@@ -452,9 +452,9 @@ def ghosts(seen: TalosObservation) -> Iterator[Found]:
         "etcd.learner",
         "info, warning",
         'A third node does not come up, or etcd reports "rpc not supported for learner" or "too many learner members".',
-        "Talos tries to promote a learner for ten minutes after it joins, and never after a reboot "
-        "(siderolabs/talos#13710). Remove a stuck learner by ID and wipe its EPHEMERAL partition. The node "
-        "then joins again.",
+        "Talos tries to promote a learner only during the first ten minutes after it joins, and does not retry "
+        "after a reboot (siderolabs/talos#13710). Remove a stuck learner by ID and wipe its EPHEMERAL partition. "
+        "The node then rejoins the cluster.",
         "The learners in EtcdMemberList, and how long their etcd service has been running.",
     )
 )
@@ -470,8 +470,9 @@ def talos_learner(seen: TalosObservation) -> Iterator[Found]:
         minutes = (seen.taken_at - started[-1]).total_seconds() / 60 if started else None
         is_stuck = minutes is not None and minutes > 11
         next_step = hint(
-            "Wait. Talos promotes learners one at a time, within ten minutes of joining. In released versions, each "
-            "promotion takes two minutes or longer (siderolabs/talos#14097). Then check again:",
+            "Wait for Talos to promote the learner. Talos promotes learners one at a time, within ten minutes after "
+            "they join. In released versions of Talos, each promotion takes at least two minutes "
+            "(siderolabs/talos#14097). Then check again:",
             ShellCommand("etcd-dr doctor"),
         )
         if is_stuck:

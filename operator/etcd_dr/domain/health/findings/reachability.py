@@ -31,10 +31,9 @@ _PEER_MIN_SAMPLES = 20
     Code(
         "access.local_fault",
         "unknown",
-        "A problem on this machine prevents etcd-dr from querying the members, such as an unusable file "
-        "or a client certificate that is expired or not yet valid. It is reported once, not for each "
-        "member.",
-        "Fix the file that the finding names.",
+        "A problem on this machine prevents etcd-dr from querying the members. For example, a file is unusable, or "
+        "the client certificate is expired or not yet valid. The problem is reported once for the whole cluster.",
+        "Fix the file that is listed in the finding.",
     )
 )
 def local_fault(seen: ClusterRound) -> Iterator[Found]:
@@ -98,7 +97,7 @@ def _silent(
     evidence |= {name: said for name, said in told.items() if said}
     if health is not None and NO_LEADER in health.reason:
         return Found(
-            "the member is running and waiting for quorum, and rejects all authentication until then",
+            "the member is running, but cannot authenticate clients until the cluster has quorum",
             hint(
                 "This member needs no repair. Bring the other members back online. To see what data each member "
                 "still has, run:",
@@ -112,14 +111,14 @@ def _silent(
     if member_id is not None and failure.code == MemberTimeout.code and (fault := _peer_fault(seen, member_id)):
         evidence["peer_certificate"] = fault
         next_step = (
-            f"The member's peer certificate {fault}, so it cannot connect to the other members. It does not respond "
-            "to clients until it can. Reissue the certificate from the CA in --peer-trusted-ca-file. See `etcd-dr "
-            "docs runbooks/certificates`."
+            f"The member's peer certificate {fault}, so the member cannot connect to its peers. It will not respond "
+            "to clients until it is connected. Reissue the certificate from the CA in --peer-trusted-ca-file. See "
+            "`etcd-dr docs runbooks/certificates`."
         )
     if member_id is None and seen.view.listed and all(row.seen for row in seen.view.listed):
         next_step = hint(
-            "Every listed member responds at another URL. Remove this endpoint from etcd.endpoints. If its member "
-            "was removed and you want it to rejoin, run:",
+            "All cluster members respond at other URLs. Remove this endpoint from etcd.endpoints. If the endpoint "
+            "belongs to a removed member that you want to add again, run:",
             ShellCommand("etcd-dr recover assess"),
         )
     return Found(
@@ -160,8 +159,8 @@ def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
         return failure.next_step or refused[failure.code]
     if failure.code == MemberTimeout.code:
         return hint(
-            "After a start, etcd does not respond until it has reached a majority of the members. Other possible "
-            "causes are a hung process, a stalled disk, or a firewall that drops packets.",
+            "After etcd starts, it does not respond until it has connected to a majority of the members. Other "
+            "possible causes are a hung process, a stalled disk, or a firewall that drops packets.",
             f"Check etcd on {host}:",
             ShellCommand(by_hand),
         )
@@ -288,8 +287,9 @@ def metrics_unread(seen: ClusterRound) -> Iterator[Found]:
         url, tells_quota = without[0].endpoint, all(status.db_quota_bytes for _, status in seen.view.statuses)
         page = f"http://{urlsplit(url).hostname}:2381"
         yield Found(
-            f"{'' if tells_quota else 'quota, '}disk and peer network checks were skipped: cannot read /metrics at "
-            f"the client {for_count(len(without), 'URL', 'URLs')} of {listing(map(seen.view.label_of, without))}",
+            f"skipped the {'' if tells_quota else 'quota, '}disk and peer network checks, because /metrics is not "
+            f"readable at the client {for_count(len(without), 'URL', 'URLs')} of "
+            f"{listing(map(seen.view.label_of, without))}",
             hint(
                 "etcd serves metrics at the address in --listen-metrics-urls. Set that address in the "
                 f'configuration, for example `health.http_urls: {{"{url}": "{page}"}}`.',
@@ -408,8 +408,8 @@ def _round_trips(peer: int, metrics: MemberMetrics) -> Histogram:
     Code(
         "member.applied_lag",
         "warning, critical",
-        "A member has at least 1000 (critical: 5000) committed entries that it has not applied. At 5000, "
-        "etcd rejects requests.",
+        "A member has not yet applied 1000 or more committed entries. At 5000, etcd rejects requests and the "
+        "severity is `critical`.",
         "Check for a slow disk or a very large request.",
         may_pass=True,
     )
@@ -448,8 +448,8 @@ def revision_lag(seen: ClusterRound) -> Iterator[Found]:
     if ahead.is_leader and 1 < len(behind) > len(lags) // 2:
         names = listing(seen.view.label_of(endpoint) for _, endpoint, _ in behind)
         yield Found(
-            f"{names} are up to {count(max(lag for lag, *_ in behind), 'revision')} behind this member, which is the "
-            "leader",
+            f"the followers {names} lag behind this leader by up to "
+            f"{count(max(lag for lag, *_ in behind), 'revision')}",
             hint(
                 "Either the leader replicates too slowly, or the followers joined recently and are catching up. "
                 "Wait for them to catch up, and check the leader's log:",
@@ -504,7 +504,8 @@ def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         "warning",
         "The login succeeds, but a command hangs.",
         "Check for a stalled disk or an unresponsive container runtime. Treat a node in this state as down.",
-        "A sequence of commands on the node. Results from before the hang are kept.",
+        "The output of several commands on the node. If a command hangs, the results of the earlier commands are "
+        "still used.",
     ),
     Code(
         "host.denied",
@@ -520,7 +521,7 @@ def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         'ssh hangs or reports "connection refused".',
         "Bring the node back online. A node that responds to ping but not to ssh is usually out of memory or "
         "blocked on disk I/O.",
-        "A login with your ssh client, limited by --timeout.",
+        "An SSH login with your ssh client, which must succeed within --timeout.",
     ),
 )
 def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:

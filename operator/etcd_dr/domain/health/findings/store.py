@@ -47,7 +47,7 @@ from etcd_dr.hints import ShellCommand, hint
 _SETTLED = timedelta(minutes=1)
 """By then every member that follows has applied what a snapshot has."""
 _CHECKED = "The change log in the store, and the operator that records it."
-_RUNBOOK = "Find out what blocks the recording. See `etcd-dr docs runbooks/changes`."
+_RUNBOOK = "Find out why changes are not being recorded. See `etcd-dr docs runbooks/changes`."
 _MOST_NAMED = 5
 _RTO_CODES = {
     ObjectiveStatus.BROKEN: "objective.rto_broken",
@@ -60,8 +60,8 @@ _RTO_CODES = {
     Code(
         "snapshot.hidden",
         "critical, warning",
-        "Delete markers hide snapshots that etcd-dr did not delete. The severity is `warning` if a newer verified "
-        "snapshot is still listed.",
+        "Snapshots are hidden by delete markers that etcd-dr did not create. The severity is `warning` if a newer "
+        "verified snapshot is still listed.",
         "Restore the snapshots with `etcd-dr snapshot undelete`, and find out who deleted them.",
     ),
     Code(
@@ -86,14 +86,14 @@ def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         lifecycle.EXPIRES,
         "warning",
-        "A lifecycle rule of the bucket deletes snapshots or change log segments that the configuration keeps.",
-        "Exclude the cluster's prefix from the rule, or make the rule apply later.",
+        "A bucket lifecycle rule deletes snapshots or change log segments before their configured retention ends.",
+        "Exclude the cluster's prefix from the rule, or increase the rule's expiration period.",
     ),
     Code(
         lifecycle.ARCHIVES,
         "warning",
-        "A lifecycle rule of the bucket moves snapshots or change log segments that the configuration keeps to an "
-        "archive storage class. A recovery cannot read them there.",
+        "A bucket lifecycle rule moves snapshots or change log segments to an archive storage class before their "
+        "configured retention ends. A recovery cannot read archived objects.",
         "Exclude the cluster's prefix from the rule, or use a storage class with instant access.",
     ),
     Code(
@@ -114,8 +114,8 @@ def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "store.marker_damaged",
         "critical",
-        "`cluster.json`, which records the cluster that owns the snapshots, is unreadable or belongs to "
-        "another cluster. No snapshots can be saved.",
+        "Snapshots cannot be saved, because `cluster.json` is unreadable or belongs to another cluster. This file "
+        "records which cluster owns the snapshots.",
         "If the snapshots belong to this cluster, delete the file. The next `etcd-dr snapshot save` recreates it.",
     )
 )
@@ -158,9 +158,9 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "snapshot.never",
         "critical, warning, info",
-        "There is no verified snapshot. The severity is `info` if there is no schedule or during the "
-        "first two schedule intervals, and `critical` after that. For external backups with an unknown "
-        "schedule, it is `warning` after 36 hours.",
+        "There is no verified snapshot. The severity is `info` for the first two schedule intervals, and `critical` "
+        "after that. Without a schedule, the severity is `info`. For external backups with an unknown schedule, it "
+        "is `warning` after 36 hours.",
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
     )
 )
@@ -189,9 +189,9 @@ def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | N
     Code(
         "snapshot.clock",
         "warning, info",
-        "The newest verified snapshot has a timestamp in the future. The severity is `info` if the store "
-        "shows that the clock of the machine that took the snapshot was wrong. Otherwise, this machine's "
-        "clock may be wrong, and snapshot ages are unknown.",
+        "The newest verified snapshot has a timestamp in the future. If the store shows that the snapshot was taken "
+        "on a machine with a wrong clock, the severity is `info`. Otherwise, this machine's clock may be wrong, and "
+        "snapshot ages are unknown.",
         "Compare the clocks of both machines with `timedatectl`. The next snapshot clears the finding.",
     )
 )
@@ -207,9 +207,9 @@ def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     Code(
         "snapshot.stale",
         "warning, critical, info",
-        "The newest verified snapshot is older than 1.5 (critical: 2) schedule intervals. Without a "
-        "schedule, a snapshot older than a day is reported as `info`. For external backups with an "
-        "unknown schedule, the severity is `warning` after 36 hours.",
+        "The newest verified snapshot is older than 1.5 schedule intervals. The severity is `critical` after two "
+        "intervals. Without a schedule, a snapshot older than a day is reported as `info`. For external backups "
+        "with an unknown schedule, the severity is `warning` after 36 hours.",
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
     )
 )
@@ -241,7 +241,7 @@ def _too_old(facts: SnapshotFacts | None, now: datetime) -> Judgement | None:
         "snapshot.unreadable",
         "warning",
         "Some manifests or verification records in the store cannot be read.",
-        "Run `etcd-dr snapshot list` to see which ones.",
+        "Run `etcd-dr snapshot list` to list the unreadable records.",
     )
 )
 def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
@@ -286,8 +286,8 @@ def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "drill.stale",
         "warning, info",
         "No drill has passed within `drill.max_age` (default: two intervals of `drill.cron`). A recovery from a "
-        "snapshot counts as a drill. The severity is `info` until the first drill is due. Not reported if neither "
-        "setting is configured or there is no snapshot to test.",
+        "snapshot counts as a drill. The severity is `info` until the first drill is due. This check is skipped if "
+        "neither setting is configured or there is no snapshot to test.",
         "Run `etcd-dr drill list` to see earlier results, and `etcd-dr drill run` to run a drill.",
     ),
 )
@@ -360,7 +360,7 @@ def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
         )
         if begun is not None:  # then retention keeps it
             keep = hint(
-                "If the cluster was emptied intentionally, confirm that by pinning the first snapshot of the new data:",
+                "If the cluster was emptied intentionally, confirm that by pinning the first snapshot taken afterward:",
                 ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
             )
         yield Found(
@@ -424,8 +424,8 @@ def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
     failure = seen.snapshots.keys_failure if seen.snapshots is not None else None
     if failure is not None:
         yield Found(
-            "no permission to count keys, so a mass deletion is not detected until the next snapshot: "
-            f"{failure.message}",
+            "mass deletions are not detected until the next snapshot, because etcd-dr lacks permission to count "
+            f"keys: {failure.message}",
             hint(
                 "Grant the role read permission on all keys:",
                 ShellCommand("etcdctl role grant-permission ROLE read '' --prefix"),
@@ -446,14 +446,14 @@ def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "backup.none",
         "critical, warning, info",
-        "There is no snapshot to recover from. The severity follows the rules of `snapshot.never`.",
+        "There is no snapshot to recover from. The severity is the same as for `snapshot.never`.",
         "Take a snapshot now, before you attempt any repair.",
         "The list of snapshots in the store.",
     ),
     Code(
         "backup.old",
         "warning, critical, info",
-        "The newest verified snapshot is older than the limits of `snapshot.stale`.",
+        "The newest verified snapshot is too old. The age limits are the same as for `snapshot.stale`.",
         "Take a snapshot. A restore discards all writes made after its snapshot.",
         "The list of snapshots in the store.",
     ),
@@ -494,8 +494,8 @@ def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
     Code(
         "objective.rpo_at_risk",
         "warning",
-        "`objectives.rpo` will be exceeded before the next snapshot is verified. Also reported if 80% of the RPO "
-        "has elapsed and snapshots are failing or none is scheduled.",
+        "`objectives.rpo` will be exceeded before the next snapshot is verified. This finding is also reported "
+        "after 80% of the RPO has elapsed if snapshots are failing or are not scheduled.",
         "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`.",
     ),
 )
@@ -512,7 +512,7 @@ def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "objective.schedule_too_slow",
         "warning",
-        "The longest interval of the schedule plus the time to take a snapshot exceeds `objectives.rpo`.",
+        "The longest interval between scheduled snapshots, plus the time to take a snapshot, exceeds `objectives.rpo`.",
         "Enable continuous recording (`changes: {enabled: true}`), take snapshots more often, or "
         "increase `objectives.rpo`.",
     )
@@ -520,16 +520,16 @@ def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     rpo = facts.objectives.rpo if facts.objectives else None
     if rpo and rpo.schedule_is_too_slow and rpo.schedule_takes is not None and rpo.objective is not None:
-        first = "Set a more frequent schedule in schedule.cron"
+        advice = "Set a more frequent schedule in schedule.cron or increase objectives.rpo."
         if facts.may_record:
-            first = (
+            advice = (
                 f"Enable continuous recording with `{RECORD_CHANGES}` in etcd-dr.yaml. Alternatively, set a more "
-                "frequent schedule in schedule.cron"
+                "frequent schedule in schedule.cron or increase objectives.rpo."
             )
         yield Found(
-            f"the schedule can lose {exceeding_duration(rpo.schedule_takes, rpo.objective)} of writes even if every "
-            f"run succeeds (RPO: {long_duration(rpo.objective)})",
-            hint(f"{first} or increase objectives.rpo. For details, run:", ShellCommand("etcd-dr objectives")),
+            f"the snapshot schedule allows up to {exceeding_duration(rpo.schedule_takes, rpo.objective)} of data "
+            f"loss even if every snapshot succeeds (RPO: {long_duration(rpo.objective)})",
+            hint(f"{advice} For details, run:", ShellCommand("etcd-dr objectives")),
             evidence={
                 "schedule_seconds": rpo.schedule_takes.total_seconds(),
                 "objective_seconds": rpo.objective.total_seconds(),
@@ -601,32 +601,32 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "changes.stopped",
         "warning, info",
-        "Continuous recording is enabled, but no changes are being recorded. The severity is `info` if recording "
-        "is disabled and the store has a change log that has stopped.",
+        "Continuous recording is enabled, but no changes are being recorded. If recording is disabled and the store "
+        "still has an inactive change log, the severity is `info`.",
         _RUNBOOK,
         _CHECKED,
     ),
     Code(
         "changes.behind",
         "warning",
-        "The newest entry in the change log is older than both three minutes and six times `changes.interval`. "
-        "Later changes are not in any store.",
+        "The change log has not been updated for three minutes or six times `changes.interval`, whichever is "
+        "longer. Changes made since the last update are not in any store.",
         _RUNBOOK,
         _CHECKED,
     ),
     Code(
         "changes.gap",
         "warning, info",
-        "Point-in-time recovery is not possible for some period. The severity is `warning` while the gap is open, "
-        "and `info` for one day after the next snapshot closes it.",
+        "The change log has a gap, so point-in-time recovery is not possible for that period. The severity is "
+        "`warning` until the next snapshot closes the gap, and then `info` for one day.",
         "Use a snapshot to restore to that period. Run `etcd-dr snapshot list` to find one.",
         _CHECKED,
     ),
     Code(
         "changes.disagrees",
         "warning",
-        "The most recently compared snapshot does not match the change log. That part of the change log is never "
-        "used for a recovery.",
+        "The change log did not match a snapshot in the most recent comparison. The affected part of the change log "
+        "will not be used for a recovery.",
         "The snapshot's verification results are still valid. For possible causes, see `etcd-dr docs "
         "runbooks/changes`.",
         _CHECKED,
@@ -634,8 +634,8 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "changes.waiting",
         "warning",
-        "Changes are buffered on disk until they can be uploaded, and use 80% of `changes.max_waiting_bytes`. At "
-        "the limit, they are discarded.",
+        "Changes that are waiting on disk to be uploaded have reached 80% of `changes.max_waiting_bytes`. If they "
+        "reach the limit, they are discarded.",
         "Find out why uploads to the store fail. See `etcd-dr docs runbooks/store`.",
         _CHECKED,
     ),
@@ -663,8 +663,8 @@ def lossy_member(seen: ClusterRound, _endpoint: EndpointObservation, status: Mem
     if known is None or not known.terms.is_enabled or version is None or not version.may_lose_events:
         return
     yield Found(
-        f"etcd {version} can silently drop watch events after a compaction, which the next snapshot would detect as "
-        "a gap in the change log",
+        f"etcd {version} can silently drop watch events after a compaction; if it does, the next snapshot detects a "
+        "gap in the change log",
         "Upgrade the member to the latest patch release of its minor version.",
         evidence={"version": str(version)},
     )
@@ -699,7 +699,8 @@ def lossy_member(seen: ClusterRound, _endpoint: EndpointObservation, status: Mem
     Code(
         "signature.older",
         "info",
-        "Snapshots from before signing was enabled are not selected automatically until they are signed.",
+        "Some snapshots were taken before signing was enabled. etcd-dr does not select them automatically until you "
+        "sign them.",
         "Review the snapshots, then sign them with `etcd-dr snapshot sign --all`.",
     ),
 )

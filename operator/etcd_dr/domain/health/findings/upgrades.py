@@ -71,7 +71,7 @@ def under_way(seen: UpgradeSurvey) -> Iterator[Found]:
     Code(
         "upgrade.cluster_unwell",
         "critical, warning",
-        "The cluster cannot tolerate the downtime of the member that is being upgraded.",
+        "The cluster cannot tolerate taking a member offline for the upgrade.",
         "Bring all members back online and clear all alarms first. A single-member cluster is "
         "unavailable during the upgrade.",
         "A health check of all members.",
@@ -125,18 +125,27 @@ _REPAIRED = {(3, 6): EtcdVersion(3, 5, 26)}
 """The first release that repairs by itself what is known to stop this upgrade, where the guide asks for a newer one.
 What 3.5.32 adds is an `etcdutl check v2store` that reads the log as well."""
 _KNOWN_BAD: Sequence[tuple[Minor, int, Severity, str]] = (
-    ((3, 5), 3, Severity.CRITICAL, "can silently lose writes if a member is killed under load (etcd#13766)"),
+    (
+        (3, 5),
+        3,
+        Severity.CRITICAL,
+        "etcd {version} can silently lose writes if a member is killed under load (etcd#13766)",
+    ),
     (
         (3, 6),
         5,
         Severity.WARNING,
         (
-            "can crash at startup after members were replaced (etcd#20340), and keeps the "
-            "old storage version if the "
-            "cluster was created with 3.4 (etcd#20495)"
+            "etcd {version} can crash at startup after members are replaced (etcd#20340), and does not "
+            "update the storage version of a cluster that was created with 3.4 (etcd#20495)"
         ),
     ),
-    ((3, 6), 9, Severity.INFO, "can use more than twice as much memory as 3.5 in a large cluster (etcd#21355)"),
+    (
+        (3, 6),
+        9,
+        Severity.INFO,
+        "etcd {version} can use more than twice as much memory as 3.5 in a large cluster (etcd#21355)",
+    ),
 )
 """Of a minor, the first patch without the fault."""
 
@@ -155,10 +164,10 @@ def patch(seen: UpgradeSurvey) -> Iterator[Found]:
     asked_for = _ASKED_FOR.get(seen.minors[0]) if seen.minors else None
     if asked_for is not None and seen.knows_patch and seen.running < asked_for:
         yield _older_than_asked(seen, asked_for, _REPAIRED.get(seen.minors[0], asked_for))
-    for minor, first_good, severity, what in _KNOWN_BAD:
+    for minor, first_good, severity, summary in _KNOWN_BAD:
         if seen.coming.minor == minor and seen.coming.is_before(first_good):
             yield Found(
-                f"etcd {seen.coming} {what}",
+                summary.format(version=seen.coming),
                 hint(
                     f"Upgrade to {minor_text(minor)}.{first_good} or later instead.",
                     seen.commands.choose_release(f"{minor_text(minor)}.{first_good}"),
@@ -179,12 +188,12 @@ def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: Etc
     wanted = asked_for if is_to_be_had else repaired
     what = (
         f"the members run etcd {seen.running}, but etcd's upgrade guide requires {asked_for} or a later {line} "
-        f"release before {minor_text(seen.minors[0])}"
+        f"release before an upgrade to {minor_text(seen.minors[0])}"
     )
     evidence = {"running": str(seen.running), "least": str(asked_for)}
     if seen.running >= repaired:
         return Found(
-            f"{what}; this affects only v2 API data, because {repaired} and later repair the known database problems",
+            f"{what}; only v2 API data is affected, because etcd {repaired} and later fix the known database problems",
             hint(
                 "If this check read the WAL and the raft snapshot of every member, no action is needed. Otherwise, "
                 f"run this command on each node with etcdutl {asked_for} or later:",
@@ -212,9 +221,9 @@ def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: Etc
     Code(
         "upgrade.setting_gone",
         "critical, warning",
-        "The target release does not support a setting. As a command-line flag, the setting prevents "
-        "etcd from starting. Anywhere else, it is silently ignored.",
-        "Switch to the new name before the upgrade. etcd 3.6 accepts both names.",
+        "The target release does not support one of the current settings. If the setting is a command-line flag, "
+        "etcd fails to start. Otherwise, etcd silently ignores it.",
+        "Rename the setting before the upgrade. etcd 3.6 accepts both the old and the new name.",
         "The node's manifest or systemd unit, its environment file, and its --config-file.",
     )
 )
@@ -226,8 +235,9 @@ def settings(seen: UpgradeSurvey) -> Iterator[Found]:
                 on.setdefault(gone, []).append(member.label)
     for gone, members in on.items():
         yield Found(
-            f"etcd {seen.coming} does not support {gone.said}"
-            + (" and will fail to start" if gone.ends_etcd else " and will silently ignore it"),
+            f"etcd {seen.coming} does not support {gone.said} and will fail to start"
+            if gone.ends_etcd
+            else f"etcd {seen.coming} does not support {gone.said} and will silently ignore it",
             f"{_instead_of(gone, running=seen.running)}. The setting is in {seen.commands.settings}.",
             evidence={"members": listing(members), "written_as": gone.written.value},
             about=gone.name,

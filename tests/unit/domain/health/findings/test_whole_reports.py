@@ -167,7 +167,7 @@ SUMMARIES = {
     "a tie names nobody": (
         "hashes 1 2",
         "members.diverged",
-        "m1, m2 differs, and there is no majority to show which copy is correct",
+        "m1, m2 have different data, and there is no majority to show which copy is correct",
     ),
     "what would be lost": ("rpo 2 ages=[3]", "objective.rpo_broken", "3 h"),
 }
