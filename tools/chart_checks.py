@@ -313,7 +313,7 @@ def _kinds() -> dict[str, Kind]:
         ),
         "host": Kind(
             pattern=r"^[^-\s]\S*$",
-            mistake="is not a valid host; use an IP address, a host name or a Host from the ssh configuration",
+            mistake="is not a valid host; use an IP address, a host name or a host alias from the ssh configuration",
             right=("10.0.0.1", "fe80::1%eth0"),
             wrong=("a b", "-x", ""),
         ),

@@ -23,8 +23,8 @@ commonLabels: {}
 
 # Contents of etcd-dr.yaml (see docs/reference/configuration.md). The configuration is stored in a ConfigMap, so it
 # refers to secrets only by file path. Keep a copy outside the cluster, because you need it for a recovery. The chart
-# sets operator.listen, scratch_dir and page.listen, names the leases after the release, and sets pods.image to its own
-# image.
+# sets operator.listen, scratch_dir and page.listen. It also derives the lease names from the release name, and sets
+# pods.image to the operator's image.
 config: {}
 #  clusters:
 #    - name: prod
@@ -60,22 +60,23 @@ storeCredentials:
   secretName: ""
 
 # Key for signing snapshots, mounted at /etc/etcd-dr/signing. Signatures distinguish your snapshots from forged ones
-# (see docs/security.md#signatures). They are enforced only after you add the public key to config.trust.signers.
+# (see docs/security.md#signatures). Signatures are enforced only after you add the public key to config.trust.signers.
 signing:
   # Generate a signing key in a Secret that is kept when the release is upgraded or uninstalled. Requires Helm to have
-  # access to the cluster. `helm template` and Argo CD would generate a new key each time, so they fail with
-  # instructions for creating the Secret manually.
+  # access to the cluster. With `helm template` or Argo CD, rendering fails instead of generating a new key each time.
+  # The error explains how to create the Secret manually.
   create: false
   # Name of an existing Secret with the key signing.key (alias: existingSecret).
   secretName: ""
-  # Nodes that each have their own signing key, such as [cp1, cp2, cp3], so that a leaked key can be revoked
-  # individually. The Secret stores each key under the node's name. If empty, all replicas share one key.
+  # Names of nodes that each use a separate signing key, such as [cp1, cp2, cp3]. Separate keys let you revoke a leaked
+  # key without replacing the others. The Secret stores each key under the node's name. If empty, all replicas share one
+  # key.
   nodes: []
 
 # Talos Linux settings (see docs/talos.md). Also set `talos: {}` for the cluster in config.
 talos:
-  # Create a talos.dev ServiceAccount. Talos generates a Secret with a talosconfig from it, which the chart mounts in
-  # the pod. Talos must allow the roles for the release namespace (see deploy/talos).
+  # Create a talos.dev ServiceAccount. Talos then generates a Secret with a talosconfig, which the chart mounts in the
+  # pod. The Talos machine configuration must allow the release namespace to request the roles (see deploy/talos).
   serviceAccount: false
   # Talos roles to request. os:etcd:backup allows only taking snapshots. Add os:reader to run `etcd-dr doctor` in the
   # pod.
@@ -93,13 +94,13 @@ extraVolumeMounts: []
 
 # Volume for the temporary copy of the database that is used to verify a snapshot.
 scratch:
-  # Size limit of the emptyDir. The pod is evicted if it exceeds the limit. Allow the size of the largest database for
-  # each of config.operator.snapshot_workers. For scheduled drills, add twice that size plus 200 MB. For each cluster
-  # with a change log (config.clusters[].changes), add changes.max_waiting_bytes (default: 1 GiB) plus 0.5 GiB, to
-  # buffer changes while the store is unreachable.
+  # Size limit of the emptyDir. The pod is evicted if it exceeds the limit. Set it to at least the size of the largest
+  # database multiplied by config.operator.snapshot_workers. For scheduled drills, add twice the database size plus 200
+  # MB. For each cluster with a change log (config.clusters[].changes), add changes.max_waiting_bytes (default: 1 GiB)
+  # plus 0.5 GiB, to buffer changes while the store is unreachable.
   sizeLimit: 8Gi
-  # Set to "Memory" to keep the volume off the disk. Its contents, including buffered changes, then count toward the
-  # memory limit.
+  # Set to "Memory" to store the volume in memory instead of on disk. Its contents, including buffered changes, then
+  # count toward the memory limit.
   medium: ""
 
 # CRDs for requesting snapshots and drills with kubectl (EtcdSnapshot, EtcdDrill). The CRDs, the RBAC rules and the
@@ -119,10 +120,11 @@ rbac:
 # pods). With rbac.create, the chart creates a Role in each StatefulSet's namespace that covers the StatefulSet, pods,
 # PVCs and the resources listed here.
 statefulSets:
-  # Secrets with the StatefulSet's certificates and environment variables that the operator may read, such as
+  # Secrets that the operator may read to get the StatefulSet's certificates and environment variables, such as
   # [apisix/etcd-tls]. A name without a namespace applies to the namespace of every StatefulSet.
   secrets: []
-  # ConfigMaps with the StatefulSet's environment variables that the operator may read, in the same format as secrets.
+  # ConfigMaps that the operator may read to get the StatefulSet's environment variables. Uses the same format as
+  # `secrets`.
   configMaps: []
   # Create a ClusterRole to list PersistentVolumes, so that etcd-dr can warn about volumes that are deleted with their
   # PVCs.
@@ -149,7 +151,7 @@ recovery:
   # uninstalled.
   volume:
     # Size of the PVC. Each retained recovery needs space for a copy of every member's data. A running recovery also
-    # needs space for one database per member, plus one more.
+    # needs (number of members + 1) times the database size.
     size: 20Gi
     # Storage class of the PVC. Defaults to the cluster's default storage class.
     storageClassName: ""
@@ -168,8 +170,8 @@ serviceAccount:
   # Annotations for the service account, such as eks.amazonaws.com/role-arn for cloud permissions.
   annotations: {}
 
-# Number of replicas. `auto` means two if `config.kubernetes` is set, and one if it is not set or if the recovery volume
-# is ReadWriteOnce. Multiple replicas require leases, which assign each cluster to one replica. Without leases, every
+# Number of replicas. `auto` means two, or one if `config.kubernetes` is not set or the recovery volume is
+# ReadWriteOnce. Multiple replicas require leases, which assign each cluster to one replica. Without leases, every
 # replica would take every snapshot.
 replicas: auto
 # Pod anti-affinity between replicas: preferred or required. With required, the second replica stays pending if only one
@@ -178,7 +180,7 @@ spread: preferred
 # Update strategy of the Deployment, such as {type: Recreate}. By default, the old pod runs until the new pod is ready,
 # unless the two cannot run at the same time (hostNetwork, or a PVC in extraVolumes).
 strategy: {}
-# Applies only if there are multiple replicas.
+# PodDisruptionBudget for the operator. Applies only if there are multiple replicas.
 podDisruptionBudget:
   # Create a PodDisruptionBudget that allows at most one unavailable replica.
   enabled: true
@@ -218,9 +220,9 @@ hostNetwork: false
 
 # Resources of the operator container and the `helm test` pod. A snapshot uses at most 200 MB of memory plus reclaimable
 # file cache, measured with databases of up to 8 GB and 12 million keys (see docs/cost.md). Each additional worker
-# (config.operator.snapshot_workers, default: 2) uses about 100 MB. Recording changes uses from 4 MB for an idle cluster
-# to 100 MB at thousands of writes per second. A scheduled drill runs etcd in this pod, so add the memory that one
-# member of that cluster uses.
+# (config.operator.snapshot_workers, default: 2) uses about 100 MB. The change log uses between 4 MB (idle cluster) and
+# 100 MB (thousands of writes per second). A scheduled drill runs etcd in this pod, so add the memory that one member of
+# that cluster uses.
 resources:
   # Resource requests of the container.
   requests: {cpu: 50m, memory: 192Mi, ephemeral-storage: 256Mi}
@@ -270,7 +272,8 @@ networkPolicy:
   # Egress rules (NetworkPolicyEgressRule). If empty, egress is not restricted, because the store can be at any address.
   egress: []
 
-# Disabled by default. Enabled objects are skipped only if Helm knows that the cluster lacks the monitoring.coreos.com/v1 API.
+# Prometheus operator resources, all disabled by default. If Helm detects that the cluster lacks the
+# monitoring.coreos.com/v1 API, these resources are skipped even if enabled.
 metrics:
   # Scrape the metrics through the Service.
   serviceMonitor:
@@ -324,9 +327,10 @@ metrics:
     runbookUrl: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks
     # Maximum age of the newest verified snapshot, in schedule intervals. The alert becomes critical at twice this age.
     staleIntervals: 1.5
-    # Minutes that a cluster can be without any verified snapshot before an alert fires.
+    # Minutes without any verified snapshot before an alert fires.
     firstSnapshotMinutes: 30
-    # Minimum number of verified snapshots. Applies once the store has at least this many snapshots.
+    # Minimum number of verified snapshots. The alert can fire only if the store has at least this many snapshots in
+    # total.
     minRestorePoints: 2
     # Maximum deviation of the newest snapshot's key count from the weekly average, as a fraction.
     sizeAnomalyShare: 0.5
@@ -340,9 +344,9 @@ metrics:
     revisionLag: 10000
     # Fraction of etcd's quota that a database can use before a warning fires.
     databaseFullShare: 0.8
-    # Days before a certificate expires at which a warning fires.
+    # Fire a warning if a certificate expires within this many days.
     certificateWarningDays: 30
-    # Days before a certificate expires at which a critical alert fires.
+    # Fire a critical alert if a certificate expires within this many days.
     certificateCriticalDays: 7
     # Maximum age of the last successful drill, in days. Applies if neither drill.max_age nor drill.cron is set.
     drillDays: 8

@@ -1,5 +1,5 @@
-# Several external etcd clusters, monitored from any node. Access to the store uses an IAM role for the service account
-# (IRSA). The AWS webhook mounts the token automatically.
+# Backs up and monitors several external etcd clusters. The operator can run on any node. Access to the store uses an
+# IAM role for the service account (IRSA). The AWS webhook mounts the token automatically.
 #
 # Object Lock prevents the deletion of snapshots, and signatures detect forged snapshots (see docs/security.md). To
 # install, run:

@@ -1,6 +1,6 @@
 # Talos Linux, accessed through the machine API (port 50000). No etcd certificate or host path is required. First apply
-# the machine config patch for your Talos version, which allows pods in the namespace to request the role (see
-# deploy/talos/README.md). Then run:
+# the machine config patch for your Talos version, which allows pods in the namespace to request the os:etcd:backup role
+# (see deploy/talos/README.md). Then run:
 #
 #   kubectl create namespace etcd-dr
 #   kubectl label namespace etcd-dr pod-security.kubernetes.io/enforce=restricted

@@ -410,9 +410,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: EtcdSnapshot requests an on-demand snapshot and reports the result.
-          With the label etcd-dr.io/record, it instead represents a snapshot in the
-          store, as of the last time the store was read. Deleting an EtcdSnapshot
-          does not delete anything from the store.
+          An EtcdSnapshot with the label etcd-dr.io/record is not a request. It describes
+          an existing snapshot, as of the last time the operator read the store. Deleting
+          an EtcdSnapshot does not delete anything from the store.
         properties:
           apiVersion:
             type: string
@@ -467,10 +467,10 @@ spec:
             description: The status of the snapshot. Set by the operator.
             properties:
               caution:
-                description: '`none`, or the reason why the snapshot is probably not
-                  the one to restore. `emptied-cluster` means that it was taken after
+                description: The reason why you probably should not restore this snapshot,
+                  or `none`. `emptied-cluster` means that the snapshot was taken after
                   the cluster had lost its data. `before-recovery` marks the safety
-                  snapshot of a recovery.'
+                  snapshot of a recovery.
                 type: string
               claimedBy:
                 description: The operator process that handles this request.

@@ -394,9 +394,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: EtcdSnapshot requests an on-demand snapshot and reports the result.
-          With the label etcd-dr.io/record, it instead represents a snapshot in the
-          store, as of the last time the store was read. Deleting an EtcdSnapshot
-          does not delete anything from the store.
+          An EtcdSnapshot with the label etcd-dr.io/record is not a request. It describes
+          an existing snapshot, as of the last time the operator read the store. Deleting
+          an EtcdSnapshot does not delete anything from the store.
         properties:
           apiVersion:
             type: string
@@ -451,10 +451,10 @@ spec:
             description: The status of the snapshot. Set by the operator.
             properties:
               caution:
-                description: '`none`, or the reason why the snapshot is probably not
-                  the one to restore. `emptied-cluster` means that it was taken after
+                description: The reason why you probably should not restore this snapshot,
+                  or `none`. `emptied-cluster` means that the snapshot was taken after
                   the cluster had lost its data. `before-recovery` marks the safety
-                  snapshot of a recovery.'
+                  snapshot of a recovery.
                 type: string
               claimedBy:
                 description: The operator process that handles this request.
@@ -934,8 +934,8 @@ spec:
           alert: EtcdDRStoredObjectDamaged
           annotations:
             description: Store {{ $labels.store }} contains damaged objects of cluster {{ $labels.cluster
-              }} ({{ $value }} in total). They differ from the uploaded data or from the members'
-              data, or cannot be parsed.
+              }} ({{ $value }} in total). These objects cannot be parsed, or do not match the
+              uploaded data or the members' data.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/snapshots.md
             summary: Stored snapshot of etcd cluster {{ $labels.cluster }} is damaged.
           expr: max by (cluster, store) (etcd_dr_catalog_corrupt_objects) > 0
@@ -959,8 +959,8 @@ spec:
           alert: EtcdDRSnapshotVanished
           annotations:
             description: Snapshots of cluster {{ $labels.cluster }} are missing from store {{
-              $labels.store }} ({{ $value }} in total). Signed records list them, and no deletion
-              was recorded.
+              $labels.store }} ({{ $value }} in total). The snapshots are listed in signed records,
+              and etcd-dr has no record of deleting them.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/signatures.md
             summary: Snapshots of etcd cluster {{ $labels.cluster }} are missing from the store.
           expr: max by (cluster, store) (etcd_dr_snapshots_vanished) > 0
@@ -996,7 +996,7 @@ spec:
           annotations:
             description: A large share of the keys in cluster {{ $labels.cluster }} has been
               deleted. The last good snapshot is pinned, and a new snapshot of the remaining
-              data was taken. Do not restore before you have read the runbook.
+              data was taken. Do not restore until you have read the runbook.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/mass-deletion.md
             summary: Mass deletion of keys detected in etcd cluster {{ $labels.cluster }}.
           expr: max by (cluster, store) (etcd_dr_mass_deletion) == 1
@@ -1043,8 +1043,9 @@ spec:
         -
           alert: EtcdDRStoreUnreachableCritical
           annotations:
-            description: No etcd-dr replica can read store {{ $labels.store }}. Snapshots of
-              cluster {{ $labels.cluster }} cannot be uploaded, or downloaded for a recovery.
+            description: No etcd-dr replica can read store {{ $labels.store }}. New snapshots
+              of cluster {{ $labels.cluster }} cannot be uploaded, and existing snapshots cannot
+              be downloaded for a recovery.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/store.md
             summary: Snapshot store {{ $labels.store }} of etcd cluster {{ $labels.cluster }}
               is unreachable from all replicas.
@@ -1284,8 +1285,9 @@ spec:
         -
           alert: EtcdDRDrillFailed
           annotations:
-            description: The last drill of cluster {{ $labels.cluster }} failed. The test etcd
-              rejected the restored data, or its data differed from the snapshot.
+            description: The last drill of cluster {{ $labels.cluster }} failed. Either the
+              temporary etcd rejected the restored data, or the restored data did not match
+              the snapshot.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/drills.md
             summary: Restore drill of etcd cluster {{ $labels.cluster }} failed.
           expr: min by (cluster, store) (etcd_dr_drill_last_result) == 0
@@ -1325,7 +1327,7 @@ spec:
           annotations:
             description: Recovery {{ $labels.recovery }} of cluster {{ $labels.cluster }} has
               a failed step and has made no progress for {{ $value | humanizeDuration }}. The
-              cluster remains in the state that the step left it in. Resume or abort the recovery.
+              cluster may be only partially recovered. Resume or abort the recovery.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/recovery.md
             summary: Recovery of etcd cluster {{ $labels.cluster }} has a failed step.
           expr: time() - max by (cluster, recovery) (etcd_dr_recovery_step_started_timestamp_seconds)
@@ -1418,7 +1420,8 @@ spec:
           alert: EtcdDRWatchStale
           annotations:
             description: The last health check of cluster {{ $labels.cluster }} started {{ $value
-              | humanizeDuration }} ago. The reported quorum status is equally out of date.
+              | humanizeDuration }} ago. The reported quorum status has not been updated since
+              then.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/operator.md
             summary: Health checks of etcd cluster {{ $labels.cluster }} have stalled.
           expr: time() - max by (cluster) (etcd_dr_health_round_timestamp_seconds) > 10 * 60
@@ -1454,8 +1457,8 @@ spec:
           alert: EtcdDRSurvivalMode
           annotations:
             description: etcd-dr is running without the Kubernetes API. Health checks, metrics
-              and scheduled snapshots continue. Requests made with kubectl, verification and
-              drills are paused.
+              and scheduled snapshots continue. Verification, drills and requests made with
+              kubectl are paused.
             runbook_url: https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks/replicas.md
             summary: etcd-dr cannot reach the Kubernetes API.
           expr: max by (mode) (etcd_dr_leadership_mode{mode="survival"}) == 1

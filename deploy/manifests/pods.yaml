@@ -419,10 +419,10 @@ spec:
                 description: Allow a snapshot from a different etcd cluster.
                 type: boolean
               hold:
-                description: Before the assessment, block the scheduling of new and
-                  failing pods of the StatefulSet with a scheduling gate, so that
-                  no pod bootstraps an empty cluster. Setting this back to false removes
-                  the gate, unless a pod is waiting at the gate.
+                description: Block the scheduling of the StatefulSet's new and failing
+                  pods before the assessment, so that no pod bootstraps an empty cluster.
+                  This adds a scheduling gate. Setting this field back to false removes
+                  the scheduling gate, unless it is currently blocking a pod.
                 type: boolean
               intact:
                 description: Members that cannot be inspected and whose data you know
@@ -617,7 +617,7 @@ spec:
                 type: integer
               observedSpec:
                 description: The spec that the operator last processed. The operator
-                  acts only on fields that have changed since.
+                  acts only on fields that differ from this copy.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               options:
@@ -707,16 +707,16 @@ spec:
                   lost:
                     type: string
                   seconds:
-                    description: The time from the first step until etcd was verified.
+                    description: The time in seconds from the first step until the
+                      recovered cluster was verified.
                     type: number
                   setAside:
-                    description: The locations of the old data.
+                    description: The locations to which the old data was moved.
                     items:
                       type: string
                     type: array
                   stillOut:
-                    description: Members that this recovery did not return to the
-                      cluster.
+                    description: Members that have not been recovered yet.
                     items:
                       type: string
                     type: array
@@ -820,9 +820,9 @@ spec:
     schema:
       openAPIV3Schema:
         description: EtcdSnapshot requests an on-demand snapshot and reports the result.
-          With the label etcd-dr.io/record, it instead represents a snapshot in the
-          store, as of the last time the store was read. Deleting an EtcdSnapshot
-          does not delete anything from the store.
+          An EtcdSnapshot with the label etcd-dr.io/record is not a request. It describes
+          an existing snapshot, as of the last time the operator read the store. Deleting
+          an EtcdSnapshot does not delete anything from the store.
         properties:
           apiVersion:
             type: string
@@ -877,10 +877,10 @@ spec:
             description: The status of the snapshot. Set by the operator.
             properties:
               caution:
-                description: '`none`, or the reason why the snapshot is probably not
-                  the one to restore. `emptied-cluster` means that it was taken after
+                description: The reason why you probably should not restore this snapshot,
+                  or `none`. `emptied-cluster` means that the snapshot was taken after
                   the cluster had lost its data. `before-recovery` marks the safety
-                  snapshot of a recovery.'
+                  snapshot of a recovery.
                 type: string
               claimedBy:
                 description: The operator process that handles this request.

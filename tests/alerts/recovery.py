@@ -28,8 +28,8 @@ def _standing(name: str, written: Values) -> dict[str, Values]:
 def _failed_for(text: str) -> Fired:
     return Fired(
         "Recovery of etcd cluster prod has a failed step. "
-        f"Recovery {_ID} of cluster prod has a failed step and has made no progress for {text}. The cluster remains "
-        "in the state that the step left it in. Resume or abort the recovery.",
+        f"Recovery {_ID} of cluster prod has a failed step and has made no progress for {text}. The cluster may be "
+        "only partially recovered. Resume or abort the recovery.",
         PLACE,
     )
 

@@ -144,7 +144,7 @@ def test_definitions_that_a_person_applied_are_left_alone_and_take_the_examples(
     examples = yaml.safe_dump_all(yaml.safe_load(annotations["artifacthub.io/crdsExamples"]))
     site.ask("apply", "-f", CHART / "files" / "crds")
 
-    assert "belong to no release" in site.helm("install", "one", CHART, "--values", KUBEADM)
+    assert "are not managed by Helm" in site.helm("install", "one", CHART, "--values", KUBEADM)
     served = ("api-resources", "-o", "name")  # the list lags behind the definitions that the server has taken
     wait_for("the definitions", lambda: set(DEFINITIONS) <= set(site.ask(*served).stdout.split()), seconds=60)
     site.ask("create", "-n", "etcd-dr", "--dry-run=server", "-f", "-", said=examples)

@@ -95,8 +95,8 @@ groups:
         annotations:
           summary: Stored snapshot of etcd cluster {{ $cluster }} is damaged.
           description: >-
-            Store {{ $store }} contains damaged objects of cluster {{ $cluster }} ({{ $value }} in total). They differ
-            from the uploaded data or from the members' data, or cannot be parsed.
+            Store {{ $store }} contains damaged objects of cluster {{ $cluster }} ({{ $value }} in total). These objects
+            cannot be parsed, or do not match the uploaded data or the members' data.
           runbook_url: {{ $runbooks }}/snapshots.md
       # When a snapshot taken after signing was enabled has had no trusted signature for 5 minutes
       - alert: EtcdDRSnapshotUnsigned
@@ -118,8 +118,8 @@ groups:
         annotations:
           summary: Snapshots of etcd cluster {{ $cluster }} are missing from the store.
           description: >-
-            Snapshots of cluster {{ $cluster }} are missing from store {{ $store }} ({{ $value }} in total). Signed
-            records list them, and no deletion was recorded.
+            Snapshots of cluster {{ $cluster }} are missing from store {{ $store }} ({{ $value }} in total). The
+            snapshots are listed in signed records, and etcd-dr has no record of deleting them.
           runbook_url: {{ $runbooks }}/signatures.md
       # When the data in the newest snapshot differs from the data on the live members
       - alert: EtcdDRHashMismatch
@@ -157,7 +157,7 @@ groups:
           summary: Mass deletion of keys detected in etcd cluster {{ $cluster }}.
           description: >-
             A large share of the keys in cluster {{ $cluster }} has been deleted. The last good snapshot is pinned, and
-            a new snapshot of the remaining data was taken. Do not restore before you have read the runbook.
+            a new snapshot of the remaining data was taken. Do not restore until you have read the runbook.
           runbook_url: {{ $runbooks }}/mass-deletion.md
       # When configured companion files are missing from the newest snapshot
       - alert: EtcdDRCompanionsMissing
@@ -207,8 +207,8 @@ groups:
         annotations:
           summary: Snapshot store {{ $store }} of etcd cluster {{ $cluster }} is unreachable from all replicas.
           description: >-
-            No etcd-dr replica can read store {{ $store }}. Snapshots of cluster {{ $cluster }} cannot be uploaded, or
-            downloaded for a recovery.
+            No etcd-dr replica can read store {{ $store }}. New snapshots of cluster {{ $cluster }} cannot be uploaded,
+            and existing snapshots cannot be downloaded for a recovery.
           runbook_url: {{ $runbooks }}/store.md
       # When an object lock has blocked deletions for a day
       - alert: EtcdDRRetentionBlocked
@@ -443,8 +443,8 @@ groups:
         annotations:
           summary: Restore drill of etcd cluster {{ $cluster }} failed.
           description: >-
-            The last drill of cluster {{ $cluster }} failed. The test etcd rejected the restored data, or its data
-            differed from the snapshot.
+            The last drill of cluster {{ $cluster }} failed. Either the temporary etcd rejected the restored data, or
+            the restored data did not match the snapshot.
           runbook_url: {{ $runbooks }}/drills.md
       # When the last successful drill is older than `drill.max_age` (default: two intervals of `drill.cron`, or 8 days
       # if neither is set)
@@ -492,7 +492,7 @@ groups:
           summary: Recovery of etcd cluster {{ $cluster }} has a failed step.
           description: >-
             Recovery {{ $recovery }} of cluster {{ $cluster }} has a failed step and has made no progress for
-            {{ $duration }}. The cluster remains in the state that the step left it in. Resume or abort the recovery.
+            {{ $duration }}. The cluster may be only partially recovered. Resume or abort the recovery.
           runbook_url: {{ $runbooks }}/recovery.md
       # When an unfinished recovery has not written to its journal for 30 minutes, or a recovery did not release its
       # lock
@@ -585,8 +585,8 @@ groups:
         annotations:
           summary: Health checks of etcd cluster {{ $cluster }} have stalled.
           description: >-
-            The last health check of cluster {{ $cluster }} started {{ $duration }} ago. The reported quorum status is
-            equally out of date.
+            The last health check of cluster {{ $cluster }} started {{ $duration }} ago. The reported quorum status has
+            not been updated since then.
           runbook_url: {{ $runbooks }}/operator.md
       # When no replica has been the leader for a cluster for 10 minutes
       - alert: EtcdDRNoLeader
@@ -622,7 +622,7 @@ groups:
           summary: etcd-dr cannot reach the Kubernetes API.
           description: >-
             etcd-dr is running without the Kubernetes API. Health checks, metrics and scheduled snapshots continue.
-            Requests made with kubectl, verification and drills are paused.
+            Verification, drills and requests made with kubectl are paused.
           runbook_url: {{ $runbooks }}/replicas.md
       # When retention, verification, a drill or the cleanup of interrupted uploads has failed
       - alert: EtcdDRJobFailing

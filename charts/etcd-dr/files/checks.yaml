@@ -297,7 +297,7 @@ kinds:
     mistake: is not a valid HTTP header name; use a name such as X-Forwarded-User
   host:
     pattern: ^[^-\s]\S*$
-    mistake: is not a valid host; use an IP address, a host name or a Host from the ssh configuration
+    mistake: is not a valid host; use an IP address, a host name or a host alias from the ssh configuration
   file_name:
     pattern: ^[^/.-][^/]*$
     mistake: must be a file name without a directory; use a name such as etcd.yaml, and set the directory in manifests_dir

@@ -22,7 +22,7 @@
 {{- if not (or (hasKey . "talos") (include "etcd-dr.said" (list . "control_plane.pods.statefulset"))) }}{{ $usesSsh = true }}{{ end }}
 {{- end }}
 {{- if $usesSsh -}}
-on a control-plane node, or without sudo -E on a machine that can ssh to the nodes
+on a control-plane node, or on a machine with ssh access to the nodes (omit sudo -E there)
 {{- else -}}
 on any machine that can reach the cluster
 {{- end }}

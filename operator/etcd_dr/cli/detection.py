@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from etcd_dr.cli.run import Run
 
 _SSH_OPTIONS_HINT = (
-    "To change the login, add --ssh-user USER or --ssh-option OPTION. To select other nodes, add --ssh-node ADDRESS "
-    "for each one."
+    "To change the SSH login, add --ssh-user USER or --ssh-option OPTION. To select other nodes, add --ssh-node "
+    "ADDRESS for each node."
 )
 
 
@@ -100,7 +100,7 @@ def restore_with_distribution(server: Server) -> NothingPossible:
             ShellCommand("(cd k0s && tar -czf ../restore.tar.gz *) && k0s restore restore.tar.gz"),
         ]
     return NothingPossible(
-        f"this etcd is managed by {distribution.name} and must be restored with {distribution.name} commands",
+        f"this etcd cluster is managed by {distribution.name} and must be restored with {distribution.name} commands",
         next_step=hint("Follow these steps instead:", *steps, "For details, see `etcd-dr docs watching`."),
     )
 
@@ -128,9 +128,10 @@ def _raise_if_unusable(nodes: Sequence[DiscoveredNode]) -> None:
     if nodes:
         raise combine_errors(nodes)
     raise ConfigError(
-        "no nodes are configured, no etcd was detected on this machine, and no snapshot lists node addresses",
-        next_step="Run the command as root on a control-plane node, or specify --ssh-node ADDRESS for each node, "
-        "--statefulset NAMESPACE/NAME, --talosconfig FILE or --config FILE.",
+        "cannot find the etcd nodes in the configuration, on this machine or in a snapshot",
+        next_step="Run the command as root on a control-plane node. Alternatively, specify the cluster with "
+        "--ssh-node ADDRESS (once per node), --statefulset NAMESPACE/NAME, --talosconfig FILE or --config "
+        "FILE.",
     )
 
 

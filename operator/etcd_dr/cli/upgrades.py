@@ -28,7 +28,7 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.report import Severity
 from etcd_dr.domain.nodes.etcd import WrittenSettings
 from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.text import count
 from etcd_dr.domain.upgrades.member_records import DATABASE, LOG, RAFT_SNAPSHOT
 from etcd_dr.domain.upgrades.rehearsal import Rehearsal, rehearsal_document
 from etcd_dr.domain.upgrades.releases import ComingEtcd, Minor, coming_etcd, minor_text
@@ -87,7 +87,7 @@ _WHEN_SOUND = hint(
 )
 _NAMES = {
     WayName.OLD_PROGRAM: "run the old etcd version on the existing data",
-    WayName.DOWNGRADE: "enable a downgrade, then run the old etcd version",
+    WayName.DOWNGRADE: "enable etcd's downgrade mode, then run the old etcd version",
     WayName.SNAPSHOT: "restore the pre-upgrade snapshot",
 }
 
@@ -170,9 +170,11 @@ def check(run: Run, options: UpgradeCheck) -> int:
 def _seconds(text: str, *, such_as: str, most: float = inf) -> float:
     seconds = duration_option(text, "--timeout").total_seconds()
     if not 0 < seconds <= most:
-        limits = "greater than 0" if most == inf else "greater than 0 and at most 1 hour"
+        message = "the timeout must be greater than 0"
+        if most != inf:
+            message = "the timeout must be greater than 0 and at most 1 hour"
         raise UsageError(
-            f"the timeout must be {limits}",
+            message,
             subject="--timeout",
             next_step=f"Specify a duration, such as --timeout {such_as}.",
         )
@@ -199,11 +201,17 @@ def _place_to_keep(look: ClusterLook) -> Place:
     """Return where the way back is kept. Raises UsageError before anything is read from members."""
     if look.place is not None:
         return look.place
-    lacks, next_step = "no store is configured", "Specify a store with --store or in the configuration file."
     if look.store_problem:
-        lacks = f"the store is unavailable: {look.store_problem}"
-        next_step = hint("Check the store:", ShellCommand("etcd-dr snapshot list"))
-    raise UsageError(f"cannot take a rollback snapshot because {lacks}", subject="--keep", next_step=next_step)
+        raise UsageError(
+            f"cannot take a rollback snapshot because the store is unavailable: {look.store_problem}",
+            subject="--keep",
+            next_step=hint("Check the store:", ShellCommand("etcd-dr snapshot list")),
+        )
+    raise UsageError(
+        "cannot take a rollback snapshot because no store is configured",
+        subject="--keep",
+        next_step="Specify a store with --store or in the configuration file.",
+    )
 
 
 def _kept(look: ClusterLook, report: UpgradeReport) -> UpgradeReport:
@@ -212,8 +220,7 @@ def _kept(look: ClusterLook, report: UpgradeReport) -> UpgradeReport:
     first = [finding.code for finding in report.findings if finding.severity is Severity.CRITICAL]
     if first:
         raise UsageError(
-            "no rollback snapshot was taken because these critical findings must be fixed first: "
-            f"{', '.join(dict.fromkeys(first))}",
+            f"no rollback snapshot was taken; fix these critical findings first: {', '.join(dict.fromkeys(first))}",
             subject="--keep",
             next_step=hint(
                 "Show the findings and how to fix them:",
@@ -325,7 +332,7 @@ def _choose(look: ClusterLook, nodes: Mapping[int, SurveyedMember], name: str | 
     if name is not None and not named:
         known = ", ".join(row.label for row in rows) or "none"
         raise UsageError(
-            f"no responding member has this name or ID (responding members: {known})",
+            f"the member was not found or is not responding (responding members: {known})",
             subject=f"--member {name[:60]}",
             next_step=hint(
                 "Specify a responding member, or omit --member. To find out why a member is not responding, run:",
@@ -335,7 +342,7 @@ def _choose(look: ClusterLook, nodes: Mapping[int, SurveyedMember], name: str | 
     reached = [row for row in named or rows if row.member.id in nodes and _can_be_copied(nodes[row.member.id])]
     if name is not None and not reached:
         raise UsageError(
-            "cannot read the member's files on its node",
+            "cannot read the member's files from its node",
             subject=name,
             next_step=hint("Omit --member, or diagnose the node:", ShellCommand("etcd-dr doctor")),
         )
@@ -397,20 +404,20 @@ def _of_snapshot(
     """Return what the newest proven snapshot shows. Raises UsageError where there is none."""
     snapshot = look.catalogue.newest_proven if look.catalogue is not None else None
     if snapshot is None or look.place is None:
-        lacks = "no access to the nodes is configured, and no verified snapshot is available"
+        message = "cannot rehearse the upgrade: node access is not configured, and no verified snapshot is available"
         next_step = (
             "Configure the nodes (control_plane or talos), or copy the data directory of a stopped member to this "
             "machine and specify it with --from."
         )
         if nodes:
-            lacks = "no member's files can be read, and no verified snapshot is available"
+            message = "cannot rehearse the upgrade: no member could be copied, and no verified snapshot is available"
             next_step = hint(
-                "Find out why the files cannot be read:",
+                "Find out why the members' files cannot be read:",
                 ShellCommand(f"etcd-dr upgrade check --to {coming}"),
                 "Alternatively, take a snapshot:",
                 ShellCommand("etcd-dr snapshot save"),
             )
-        raise UsageError(f"cannot rehearse the upgrade: {lacks}", subject="upgrade rehearse", next_step=next_step)
+        raise UsageError(message, subject="upgrade rehearse", next_step=next_step)
     return rehearse_snapshot(
         coming, snapshot, look.place.layout, tools=look.ports, settings=look.target.drill, programs=ports.programs
     )
@@ -422,10 +429,10 @@ def _rehearsal_page(run: Run, rehearsal: Rehearsal, *, to: str) -> Page:
     yield ["", table(("STEP", "RESULT", "SECONDS", "DETAIL"), rows)]
     yield from (hint_block(run.paste.completed(each), label="warning: ") for each in rehearsal.warnings)
     if rehearsal.replaced:
-        yield f"settings replaced or omitted for the rehearsal: {', '.join(rehearsal.replaced)}"
+        yield f"these settings were replaced or omitted for the rehearsal: {', '.join(rehearsal.replaced)}"
     if rehearsal.passed is False:
         after = hint(
-            "Do not upgrade yet. Find the cause and how to fix it:", ShellCommand(f"etcd-dr upgrade check --to {to}")
+            "Do not upgrade yet. To find the cause and the fix, run:", ShellCommand(f"etcd-dr upgrade check --to {to}")
         )
         yield hint_block(run.paste.completed(after))
     yield hint_block(run.paste.completed(rehearsal.proves_not), label="limitations: ")
@@ -485,8 +492,7 @@ def _release_before_unknown(look: ClusterLook, report: StandingReport) -> UsageE
     return UsageError(
         said,
         next_step=hint(
-            f"If {', '.join(silent)} {for_count(len(silent), 'was', 'were')} upgraded first, to a version newer than "
-            f"{minor_text(newest)}, run:",
+            f"If the upgrade to a version newer than {minor_text(newest)} started with {', '.join(silent)}, run:",
             ShellCommand(f"etcd-dr upgrade back --to {minor_text(newest)}"),
             f"If all members were just upgraded to {minor_text(newest)}, run:",
             ShellCommand(before),
@@ -507,8 +513,7 @@ def _standing(look: ClusterLook, *, target: Minor | None) -> StandingReport:
     refusing = [each.endpoint for each in look.cluster.view.silent if refuses_us(each)]
     if refusing and not look.cluster.view.answering:
         raise AccessDenied(
-            f"cannot determine the etcd versions: {count(len(refusing), 'member')} "
-            f"{for_count(len(refusing), 'is running but denies', 'are running but deny')} access",
+            f"cannot determine the etcd versions because access was denied by {count(len(refusing), 'running member')}",
             subject=look.name,
             next_step=hint(
                 "Do not stop any member. Find out why access is denied, then retry with valid credentials and "
@@ -560,8 +565,7 @@ def _ways(look: ClusterLook, report: StandingReport, target: Minor) -> tuple[Way
     if not look.store_problem:
         return ways
     unasked = hint(
-        "Cannot determine whether a rollback snapshot exists because the store is unavailable: "
-        f"{look.store_problem}. Check the store:",
+        f"Cannot look for a rollback snapshot because the store is unavailable: {look.store_problem}. Check the store:",
         ShellCommand("etcd-dr snapshot list"),
     )
     return tuple(replace(way, why=unasked) if way.name is WayName.SNAPSHOT else way for way in ways)
@@ -580,7 +584,7 @@ def _standing_page(run: Run, look: ClusterLook, report: StandingReport) -> Page:
         yield ["", hint_block(report.advice.next_step)]
         yield from _kept_line(run, report.kept, report.progress)
         if look.store_problem:
-            yield f"not checked: the store: {look.store_problem}"
+            yield f"cannot check the store: {look.store_problem}"
     best = next((way for way in report.ways if way.is_open), None)
     for way in report.ways:
         yield ["", _way(way, is_best=way is best)]

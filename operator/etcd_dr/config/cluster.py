@@ -79,7 +79,7 @@ def check_cron(text: str) -> str:
         raise CorrectableValue(f'{text!r} has an unsupported {what} field; use "{" ".join(five).replace("?", "*")}"')
     if len(parts) != 5:
         comma = (
-            "; inside { }, quote the expression because YAML ends the value at a comma"
+            "; in a YAML flow mapping, a comma ends the value, so quote the expression"
             if 1 < len(parts) < 5 and said[-1].isdigit()
             else ""
         )
@@ -130,7 +130,8 @@ def _fields_for(text: str, interval: str) -> str:
 def _text(value: object) -> object:
     if isinstance(value, int | float):
         raise CorrectableValue(
-            'the cron expression must be quoted, as in "0,30 * * * *", because YAML ends the value at a comma'
+            'a cron expression that contains a comma must be quoted, as in "0,30 * * * *"; otherwise, YAML ends the '
+            "value at the comma"
         )
     return value
 
@@ -214,7 +215,7 @@ class DrillSection(Section):
     @classmethod
     def _objective_has_moved(cls, said: object) -> object:
         if isinstance(said, Mapping) and "objective" in said:
-            raise ValueError("drill.objective has been renamed; set objectives.rto in the cluster instead")
+            raise ValueError("drill.objective has been renamed; use clusters[].objectives.rto instead")
         return said
 
 
@@ -367,7 +368,7 @@ class RetentionSection(Section):
         if self.keep_within < interval:
             raise ValueError(
                 f"keep_within ({long_duration_text(self.keep_within)}) is shorter than the snapshot interval "
-                f"({duration_text(interval)}), so it would keep only the newest snapshot; increase it, or use "
+                f"({duration_text(interval)}), so only the newest snapshot would be kept; increase keep_within, or use "
                 "keep_last: 1"
             )
 
@@ -467,8 +468,9 @@ class ChangesSection(Section):
         """Retention removes what is older, so a word that was meant as `for ever` must not remove everything."""
         if keep < _SHORTEST_KEPT:
             raise CorrectableValue(
-                f"{long_duration_text(keep)} is shorter than the minimum of {long_duration_text(_SHORTEST_KEPT)}; "
-                "older changes are deleted, so to keep them long-term use a value such as 3650d"
+                f"{long_duration_text(keep)} is shorter than the minimum retention of "
+                f"{long_duration_text(_SHORTEST_KEPT)}; older changes are deleted, so use a large value such as "
+                "3650d to keep them"
             )
         return keep
 
@@ -520,19 +522,23 @@ class ClusterSection(Section):
             raise ValueError("etcd.endpoints is required; specify the client URLs of the members")
         if self.watch is None:
             if self.etcd is None and self.talos is None and self.pods is None:
-                raise ValueError("no connection to the cluster is configured; specify etcd, talos or both")
+                raise ValueError(
+                    "no connection to the cluster is configured; add an `etcd` section, a `talos` section or both"
+                )
             if not self.store:
-                raise ValueError("store is required; specify the name of an entry in stores")
+                raise ValueError("a store is required; set `store` to the name of an entry in `stores`")
         elif self.watch.drill is not None and self.drill.cron is not None:
             raise ValueError("watch.drill and drill.cron are mutually exclusive; remove one of them")
         self.retention.check_against(self.schedule)
         if self.upkeep.defragment != "never" and self.etcd is None and self.talos is None:
-            raise ValueError("upkeep requires a connection to the members; specify etcd or talos, or remove upkeep")
+            raise ValueError(
+                "maintenance (upkeep) requires a connection to the members; specify etcd or talos, or remove upkeep"
+            )
         if self.changes.enabled:
             self._can_record()
         if (self.companions.node_files or self.companions.kubeadm) and self.control_plane is None:
             raise ValueError(
-                "companions.node_files and companions.kubeadm require the nodes to be configured in control_plane"
+                "companions.node_files and companions.kubeadm require node access; configure control_plane"
             )
         return self
 
@@ -540,11 +546,11 @@ class ClusterSection(Section):
         """Raise ValueError where changes cannot be recorded."""
         if self.watch is not None:
             raise ValueError(
-                "the change log requires snapshots taken by etcd-dr, but this cluster uses external backups; remove "
-                "changes or watch"
+                "the change log cannot be used with external backups because it requires snapshots taken by "
+                "etcd-dr; remove `changes` or `watch`"
             )
         if self.etcd is None and self.pods is None:
             raise ValueError(
-                "the change log cannot be recorded through the Talos machine API; specify etcd with endpoints and a "
-                "client certificate, or remove changes"
+                "the change log cannot be recorded through the Talos machine API; set etcd.endpoints and a client "
+                "certificate, or remove `changes`"
             )

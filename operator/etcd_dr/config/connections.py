@@ -161,7 +161,7 @@ class NodeSection(Section):
             )
         text = text.removeprefix("[").removesuffix("]") if text is not None else None
         if text is not None and (not text or text.startswith("-") or any(c.isspace() for c in text)):
-            raise ValueError("must be a host name, an IP address or a Host from the ssh configuration")
+            raise ValueError("must be a host name, an IP address or a host alias from the ssh configuration")
         return text
 
 
@@ -299,11 +299,9 @@ class ControlPlaneSection(Section):
         if self.platform == "pods" and self.pods is None:
             raise ValueError("pods.statefulset (NAMESPACE/NAME) is required for the pods platform")
         if self.platform == "pods" and self.nodes:
-            raise ValueError(
-                "nodes cannot be set for the pods platform, which uses the pods of the StatefulSet; remove nodes"
-            )
+            raise ValueError("the pods platform gets its members from the StatefulSet; remove control_plane.nodes")
         if self.platform not in ("local", "pods") and not self.nodes:
-            raise ValueError("at least one node is required in nodes")
+            raise ValueError("control_plane.nodes must list at least one node")
         return self
 
     @property

@@ -143,8 +143,8 @@ def _from_file_by_set(config: Config, name: str | None, statefulset: str) -> Tar
     names = ", ".join(cluster.name for cluster in config.clusters)
     notes = [
         (
-            f"ignoring the configured clusters ({names}) because none of them specifies the StatefulSet "
-            f"{statefulset}. To use a configured cluster, add --cluster NAME."
+            f"no configured cluster uses the StatefulSet {statefulset}, so the configured clusters ({names}) are "
+            "ignored. To select a configured cluster, add --cluster NAME."
         )
     ]
     target = _settings(config, name=None, store=config.stores[0] if len(config.stores) == 1 else None)
@@ -192,7 +192,7 @@ def _with_pods(target: Target, pods: Layer, said: Said) -> Target:
     blame = kind("", subject="--statefulset" if "statefulset" in said else PODS_VARIABLES["statefulset"])
     if said.keys() & _TALOS.keys():
         raise UsageError(
-            "--talosconfig, --context and --nodes apply only to Talos, but this etcd runs in pods",
+            "--talosconfig, --context and --nodes apply only to Talos, but this etcd cluster runs in a StatefulSet",
             next_step="To specify a kubeconfig and its context, use --pods-kubeconfig FILE and --pods-context NAME.",
         )
     if target.talos is not None or (
@@ -200,7 +200,8 @@ def _with_pods(target: Target, pods: Layer, said: Said) -> Target:
     ):
         runs = f"in the StatefulSet {before.statefulset}" if before is not None else f"on the platform {target.runs_on}"
         raise kind(
-            f"{keys['statefulset']} conflicts with the configuration, in which cluster {target.name} runs {runs}",
+            f"cannot use the StatefulSet {keys['statefulset']} because cluster {target.name} is configured to run "
+            f"{runs}",
             subject=blame.subject,
             next_step=f"Omit either {blame.subject} or the cluster name.",
         )
@@ -332,14 +333,14 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
         by = "the command line" if by_command_line else "the configuration"
         where = "through Talos"
         if etcd is not None:
-            where = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through its StatefulSet"
+            where = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through the StatefulSet"
         notes.append(f"ignoring {_names(ignored)} because {by} takes precedence. Connecting to the cluster {where}.")
     if before is not None and before.endpoints and etcd is not None and not set(before.endpoints) & set(etcd.endpoints):
         kept = [name for name in ("cacert", "cert", "key", "username") if getattr(before, name) is not None]
         if kept := [name for name in kept if name not in flags]:
             notes.append(
-                "--endpoints matches none of the configured endpoints, but these configured settings still apply: "
-                f"{', '.join(kept)}"
+                "--endpoints overrides all configured endpoints, but these settings from the configuration still "
+                f"apply: {', '.join(kept)}"
             )
     return target.but(etcd_notes=tuple(notes), discovery=_discovery(flags, flags))
 
@@ -435,12 +436,16 @@ def _patient(section: _Section, key: str, said: Layer) -> _Section:
 def _trust_notes(target: Target, flags: Layer) -> Iterator[str]:
     """Say where nobody checks who answers, and where that was asked for in vain."""
     if target.etcd is not None and target.etcd.trusts_anyone:
-        sent = " and receive the password" if target.etcd.username is not None else ""
-        yield f"TLS certificate verification is disabled, so any server can impersonate a member{sent}"
+        if target.etcd.username is None:
+            yield "TLS certificate verification is disabled, so any server can impersonate a member"
+        else:
+            yield (
+                "TLS certificate verification is disabled, so any server can impersonate a member and receive the "
+                "password"
+            )
     elif "insecure_skip_tls_verify" in flags and target.talos is not None:
         yield (
-            "ignoring --insecure-skip-tls-verify because the cluster is accessed through Talos, whose node "
-            "certificates are always verified"
+            "ignoring --insecure-skip-tls-verify because connections through Talos always verify the node certificates"
         )
 
 

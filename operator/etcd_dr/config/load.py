@@ -205,7 +205,7 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
         raise ConfigError(
             _describe_errors(told),
             subject=subject,
-            next_step=f"For all keys, see `etcd-dr docs configuration`.{beside}",
+            next_step=f"For a list of configuration keys, see `etcd-dr docs configuration`.{beside}",
         ) from error
 
 
@@ -232,9 +232,9 @@ def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) 
             overrides.append(name)
         elif not _NOT_FIELDS.fullmatch(name.removeprefix(ENVIRONMENT_PREFIX)):
             raise ConfigError(
-                "the variable does not match any configuration key",
+                "the environment variable does not match any configuration key",
                 subject=name,
-                next_step="Separate the parts of the key's path with two underscores, as in ETCD_DR_LOG__LEVEL=debug.",
+                next_step="Separate nested keys with two underscores, as in ETCD_DR_LOG__LEVEL=debug.",
             )
     return overrides
 
@@ -295,7 +295,7 @@ def _spelled(item_name: object) -> str:
 
 def _nowhere(name: str) -> ConfigError:
     return ConfigError(
-        "the variable does not match any entry in the configuration",
+        "the environment variable does not match any entry in the configuration",
         subject=name,
         next_step="Refer to a list entry by its name or its index in the configuration file.",
     )

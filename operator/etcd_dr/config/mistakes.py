@@ -107,7 +107,7 @@ def _meant_key(parts: Sequence[str], missing: Sequence[str]) -> str:
     holders = [part for part in parts[:-1] if not part.isdigit()]
     outer, _ = _section_at(holders[:-1])
     if holders and outer is not None and key in outer.model_fields:
-        return f"move it up to the same level as {holders[-1]}"
+        return f"move this key up to the same level as {holders[-1]}"
     below = [name for name in known if (inner := _section_at([*parts[:-1], name])[0]) and key in inner.model_fields]
     meant = [
         *(f"{name}.{key}" for name in below if len(below) == 1),
@@ -158,7 +158,7 @@ def _in_full(section: type[BaseModel], key: str, value: object, *, is_optional: 
         if not own and _is_meant(section, name, value):
             also = [mistake for place, mistake in problems if not place]
             return "; ".join([f"use {begin}{_line(section, name, value, is_whole=not problems)}", *also])
-        hints += [f"as a value of {name}: {correction}" for correction in _corrections(section, name, value)]
+        hints += [f"invalid value for {name}: {correction}" for correction in _corrections(section, name, value)]
     if hints and not isinstance(value, bool):
         return hints[0]
     name = next(iter(required or fields))

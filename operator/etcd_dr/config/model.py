@@ -398,8 +398,8 @@ class Config(Section):
                     )
             if cluster.watch is not None and cluster.watch.store == cluster.store:
                 raise ValueError(
-                    f"cluster {cluster.name!r}: store must differ from watch.store, because verification results "
-                    "cannot be written to the read-only store of external backups"
+                    f"cluster {cluster.name!r}: `store` must differ from `watch.store`, because the store of "
+                    "external backups is read-only and cannot hold verification results"
                 )
             self.store_of(cluster)
             kept = cluster.companions
@@ -428,11 +428,11 @@ class Config(Section):
         if len(others) == 1:
             return others[0]
         which = (
-            f"Set store in the cluster to one of: {', '.join(each.name for each in others)}"
+            f"Set the cluster's `store` to one of: {', '.join(each.name for each in others)}"
             if others
             else (
-                "Add an entry such as {name: proofs, directory: {path: /var/lib/etcd-dr}} to stores, and set store: "
-                "proofs in the cluster"
+                "Define another store, such as {name: proofs, directory: {path: /var/lib/etcd-dr}}, and set the "
+                "cluster's `store` to its name"
             )
         )
         raise ValueError(

@@ -201,14 +201,14 @@ class Target:
         """Raise UsageError where another tool takes the snapshots of this cluster: then etcd-dr takes none."""
         if self.watch is not None:
             raise UsageError(
-                "etcd-dr does not take snapshots of this cluster because it is configured to monitor and verify "
-                "external backups",
+                "cannot take snapshots of this cluster because it is configured for external backups, which etcd-dr "
+                "only monitors and verifies",
                 subject=f"cluster {self.name}",
                 next_step=hint(
                     "To list the external backups, run:",
                     ShellCommand(f"etcd-dr watch --cluster {self.name}"),
-                    "To take snapshots with etcd-dr, add the cluster to the configuration again, under another name "
-                    "and without watch.",
+                    "To take snapshots with etcd-dr, configure a second entry for this cluster with a different "
+                    "name and no `watch` section.",
                 ),
             )
 

@@ -95,7 +95,7 @@ REFUSED = {
     "unknown threshold": (cluster("health: {thresholds: {changes_per_minute: 1}}"), "changes_per_minute"),
     "no way in": (
         "clusters: [{name: a, store: s}]\nstores: [{name: s, directory: {path: /s}}]",
-        "specify etcd, talos or both",
+        "add an `etcd` section, a `talos` section or both",
     ),
     "relative companion": (cluster("companions: {files: [pki]}"), "absolute"),
     "companion that climbs": (cluster("companions: {files: [/etc/../root]}"), "absolute"),
@@ -106,7 +106,7 @@ REFUSED = {
         "private keys",
     ),
     "drill in no minute": (cluster("drill: {cron: 61 * * * *}"), "drill.cron"),
-    "objective of a drill": (cluster("drill: {objective: 15m}"), "set objectives.rto"),
+    "objective of a drill": (cluster("drill: {objective: 15m}"), "use clusters[].objectives.rto"),
     "restore in no time": (cluster("objectives: {rto: 0s}"), "objectives.rto"),
     "more than all the time": (cluster("objectives: {rpo_share: 1.5}"), "objectives.rpo_share"),
     "fall of nothing": (cluster("tripwire: {fall_percent: 0}"), "tripwire.fall_percent"),
@@ -127,7 +127,7 @@ REFUSED = {
     "star in a block": (cluster("schedule:\n      cron: * * * * *   # always"), 'quoted; use cron: "* * * * *"'),
     "alias": (cluster("schedule:\n      cron: *daily"), 'use cron: "*daily"'),
     "at sign": (cluster("schedule: {cron: @daily}  # each night"), 'use cron: "@daily"'),
-    "comma": (cluster("schedule: {cron: 0,30 * * * *}"), "the cron expression must be quoted"),
+    "comma": (cluster("schedule: {cron: 0,30 * * * *}"), "expression that contains a comma must be quoted"),
     "yes is not 1": (cluster("snapshot: {attempts: yes}"), "clusters.prod.snapshot.attempts: must be a number"),
     "on is not 1": (cluster("verify: {fraction: on}"), "clusters.prod.verify.fraction: must be a number"),
     "nor in a threshold": (cluster("health: {thresholds: {quota_warning_ratio: yes}}"), "ratio: must be a number"),
@@ -177,7 +177,7 @@ REFUSED = {
     "schedule of a drill": (cluster("drill: {schedule: weekly}"), "(did you mean cron?)"),
     "too deep": (
         cluster("schedule: {cron: daily, retention: {keep_last: 3}}"),
-        "(move it up to the same level as schedule)",
+        "(move this key up to the same level as schedule)",
     ),
     "too shallow": (cluster("keep_last: 7"), "(did you mean retention.keep_last?)"),
     "no choice": ("log: {level: }", ", but is empty"),
@@ -218,7 +218,7 @@ REFUSED |= {
     f"control plane with {said}": (cluster(f"control_plane: {{platform: {said}}}"), words)
     for said, words in {
         f"docker, {NODES}": "platform",
-        "systemd": "at least one node is required",
+        "systemd": "nodes must list at least one node",
         "local": "local.root",
         "systemd, nodes: [{name: cp1}, {name: cp1}]": "names must be unique",
         "systemd, nodes: [{name: a, address: -oProxyCommand=x}]": "address",

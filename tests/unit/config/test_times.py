@@ -64,7 +64,7 @@ NO_SCHEDULES = {
     "TZ=UTC @daily": 'use cron: "@daily" and time_zone: UTC',
     **dict.fromkeys(["0 0 3 * * ?", "0 3 * * ? *", "0 3 * * * root", "03:00"], 'use "0 3 * * *"'),
     "24:00": 'use "0 0 * * *"',
-    "0 3": "inside { }, quote the expression",
+    "0 3": "a comma ends the value, so quote the expression",
     "@every 5h": 'use "0 */4 * * *"',
     "@every 90m": 'use "0 * * * *"',
     "@every 7d": '"0 0 * * 0" for weekly runs',

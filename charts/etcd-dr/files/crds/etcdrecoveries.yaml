@@ -58,9 +58,9 @@ spec:
                 hold:
                   type: boolean
                   description: >-
-                    Before the assessment, block the scheduling of new and failing pods of the StatefulSet with a
-                    scheduling gate, so that no pod bootstraps an empty cluster. Setting this back to false removes the
-                    gate, unless a pod is waiting at the gate.
+                    Block the scheduling of the StatefulSet's new and failing pods before the assessment, so that no pod
+                    bootstraps an empty cluster. This adds a scheduling gate. Setting this field back to false removes
+                    the scheduling gate, unless it is currently blocking a pod.
                 approved:
                   type: string
                   description: >-
@@ -150,7 +150,8 @@ spec:
                 observedSpec:
                   type: object
                   description: >-
-                    The spec that the operator last processed. The operator acts only on fields that have changed since.
+                    The spec that the operator last processed. The operator acts only on fields that differ from this
+                    copy.
                   x-kubernetes-preserve-unknown-fields: true
                 claimedBy: {type: string, description: The operator process that handles this request.}
                 startedAt: {type: string, format: date-time}
@@ -215,11 +216,11 @@ spec:
                 report:
                   type: object
                   properties:
-                    seconds: {type: number, description: The time from the first step until etcd was verified.}
+                    seconds: {type: number, description: The time in seconds from the first step until the recovered cluster was verified.}
                     lost: {type: string}
                     verified: {type: string}
-                    stillOut: {type: array, items: {type: string}, description: Members that this recovery did not return to the cluster.}
-                    setAside: {type: array, items: {type: string}, description: The locations of the old data.}
+                    stillOut: {type: array, items: {type: string}, description: Members that have not been recovered yet.}
+                    setAside: {type: array, items: {type: string}, description: The locations to which the old data was moved.}
                     afterwards: {type: array, items: {type: string}, description: The remaining manual steps.}
                     warnings: {type: array, items: {type: string}}
                 error:

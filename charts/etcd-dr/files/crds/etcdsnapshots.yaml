@@ -34,9 +34,9 @@ spec:
         openAPIV3Schema:
           type: object
           description: >-
-            EtcdSnapshot requests an on-demand snapshot and reports the result. With the label etcd-dr.io/record, it
-            instead represents a snapshot in the store, as of the last time the store was read. Deleting an EtcdSnapshot
-            does not delete anything from the store.
+            EtcdSnapshot requests an on-demand snapshot and reports the result. An EtcdSnapshot with the label
+            etcd-dr.io/record is not a request. It describes an existing snapshot, as of the last time the operator read
+            the store. Deleting an EtcdSnapshot does not delete anything from the store.
           required: [spec]
           properties:
             apiVersion: {type: string}
@@ -109,9 +109,9 @@ spec:
                 caution:
                   type: string
                   description: >-
-                    `none`, or the reason why the snapshot is probably not the one to restore. `emptied-cluster` means
-                    that it was taken after the cluster had lost its data. `before-recovery` marks the safety snapshot
-                    of a recovery.
+                    The reason why you probably should not restore this snapshot, or `none`. `emptied-cluster` means
+                    that the snapshot was taken after the cluster had lost its data. `before-recovery` marks the safety
+                    snapshot of a recovery.
                 proofs:
                   type: array
                   maxItems: 16

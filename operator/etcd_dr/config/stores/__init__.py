@@ -86,8 +86,9 @@ class StoreSection(Section):
         if self.name == SAID or self.prefix == (bare := self.prefix.strip(STRAY)):
             return ""
         return (
-            f"the prefix of store {self.name} starts or ends with a space, a quotation mark or a line break, which "
-            f"becomes part of the snapshot paths. If the store has no snapshots yet, change the prefix to {bare!r}."
+            f"the prefix of store {self.name} starts or ends with a space, a quotation mark or a line break. That "
+            "character becomes part of the snapshot paths. If the store has no snapshots yet, change the prefix to "
+            f"{bare!r}."
         )
 
     def pasteable(self, url: str) -> str:
@@ -162,7 +163,7 @@ def read_store(text: str, *, known: Sequence[StoreSection] = ()) -> SaidStore:
             return SaidStore(section, folder_of=_folder_of(section, is_url=True))
         return SaidStore(section, folder_of=section.around(), note=_left_out(text, url) or _not_filled_in(word))
     if spelled := next(filter(None, (each.respelled(kind, rest) for each in KINDS)), ""):
-        directory = f", or ./{word} for the directory of that name" if is_directory(word) else ""
+        directory = f", or ./{word} if you meant the local directory" if is_directory(word) else ""
         raise ValueError(f"unsupported bucket URL format; use {spelled}{directory}")
     raise ValueError(
         f"unsupported store type {scheme[1][:20]!r}; use a directory path, "
@@ -214,8 +215,8 @@ def _read_path(text: str, word: str, *, known: Sequence[StoreSection]) -> SaidSt
         return SaidStore(section, folder_of=_folder_of(section))
     return SaidStore(
         section,
-        doubt=f"the store is ambiguous: it could be the bucket s3://{word} or the directory ./{word}, which does not "
-        "exist",
+        doubt=f"the store is ambiguous: the directory ./{word} does not exist, and the name could also refer to the "
+        f"bucket s3://{word}",
         next_step=f"To use the bucket, specify s3://{word}. To use the directory, create it and specify ./{word}.",
     )
 
@@ -230,8 +231,8 @@ def _read_name(word: str, directory: StoreSection, named: StoreSection) -> SaidS
     return SaidStore(
         directory,
         doubt=f"the store is ambiguous: it could be {here} or {configured}",
-        next_step=f"To use the directory, specify ./{word}. To use the configured store, rename the directory, or "
-        "omit the store if the cluster already uses it.",
+        next_step=f"To use the directory, specify ./{word}. To use the configured store, rename the directory. If "
+        "that store is already the cluster's store, you can omit the store name instead.",
     )
 
 
@@ -272,8 +273,8 @@ def _left_out(text: str, url: str) -> str:
     if not ending or "?" in url:
         return ""
     return (
-        f"ignoring the trailing {ending!r}. If it is part of the prefix of existing snapshots, encode it as "
-        f"{quote(ending)}"
+        f"ignoring the trailing {ending!r} in the store URL. If existing snapshots have it in their prefix, encode "
+        f"it as {quote(ending)}"
     )
 
 
