@@ -75,12 +75,16 @@ def rewritten(database: EtcdDatabase) -> EtcdDatabase:
         pytest.param(None, lambda _: EtcdDatabase(), None, "", id="empty under its id"),
         pytest.param(None, lambda _: EtcdDatabase(), NEW_ID, "is empty", id="began anew"),
         pytest.param(None, rewritten, NEW_ID, "no data that can be compared", id="nothing to compare"),
-        pytest.param(None, other, NEW_ID, "different data", id="another cluster"),
-        pytest.param(None, other, None, "different data", id="another cluster with the same id"),
+        pytest.param(None, other, NEW_ID, "data does not match snapshot", id="another cluster"),
+        pytest.param(None, other, None, "data does not match snapshot", id="another cluster with the same id"),
         pytest.param(
-            kubernetes("a"), lambda _: kubernetes("b"), None, "different data", id="another Kubernetes, same id"
+            kubernetes("a"),
+            lambda _: kubernetes("b"),
+            None,
+            "data does not match snapshot",
+            id="another Kubernetes, same id",
         ),
-        pytest.param(kubernetes("a"), other, None, "different data", id="no Kubernetes any more"),
+        pytest.param(kubernetes("a"), other, None, "data does not match snapshot", id="no Kubernetes any more"),
         pytest.param(kubernetes("a"), lambda _: kubernetes(""), None, "", id="namespaces encrypted since"),
     ],
 )

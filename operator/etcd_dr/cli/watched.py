@@ -162,7 +162,7 @@ def _usual_place() -> str:
     found = max(filter(is_directory, USUAL_PLACES), key=_written_last, default=None)
     if found is None:
         raise UsageError(
-            "no known backup directory was found on this machine, or access requires root",
+            "no default backup directory was found on this machine (root permissions may be required)",
             next_step=hint(
                 "On a k3s or RKE2 server, run the command as root. Otherwise, specify the directory or bucket that "
                 "contains the backups:",
@@ -371,7 +371,10 @@ def _notes(found: _Watched) -> Iterator[str]:
         yield hint(f"cannot run the drill: {found.drilled}.", found.drilled.next_step)
     elif found.drilled is not None and found.drilled.is_restorable:
         took = duration(timedelta(seconds=found.restored_seconds or found.drilled.duration_seconds))
-        yield f"drill passed: etcd {found.drilled.record.started_with} served the newest good backup after {took}"
+        yield (
+            "drill passed: the newest good backup was restored and running on etcd "
+            f"{found.drilled.record.started_with} in {took}"
+        )
     elif good is not None and found.drilled is None:
         yield found.here(
             hint("To test a restore on a temporary etcd member, run:", ShellCommand("etcd-dr watch --drill"))
@@ -403,7 +406,7 @@ def _unread(found: _Watched) -> Iterator[str]:
     for what, number in ledger.passed_over.items():
         if what == OWN_SNAPSHOTS and found.said:
             yield hint(
-                f"{count(number, 'file')} {for_count(number, 'belongs', 'belong')} to snapshots created by etcd-dr. "
+                f"{count(number, 'snapshot file')} created by etcd-dr {for_count(number, 'was', 'were')} skipped. "
                 "For details, run:",
                 ShellCommand(f"etcd-dr snapshot list --store{found.said}"),
             )

@@ -55,7 +55,7 @@ _RAISES_NOTHING = (
     "--raised first."
 )
 _LARGER_THAN_QUOTA = (
-    "With the changes applied, the file exceeds etcd's default quota (2 GiB), so etcd would reject all writes. "
+    "After the changes are applied, the file exceeds etcd's default quota (2 GiB), so etcd would reject all writes. "
     "Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` on it before any client "
     "writes."
 )
@@ -244,8 +244,8 @@ def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalo
     else:
         note = (
             f"etcd {server} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
-            f"file with --raised, or restore it with 3.4.27, 3.5.10 or later and --bump-revision {bump} "
-            "--mark-compacted."
+            "file with --raised. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, and add "
+            f"--bump-revision {bump} --mark-compacted."
         )
     topology, token = snapshot.manifest.topology, f"restored-{place.context.clock.now():%Y%m%dT%H%M%SZ}"
     if sum(not member.is_learner for member in topology) < 2:

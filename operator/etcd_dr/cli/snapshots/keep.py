@@ -234,8 +234,8 @@ def _without_moments(lost: Sequence[tuple[datetime, datetime]]) -> str:
 def _acknowledge(run: Run, place: Place, snapshot_id: SnapshotId, options: SnapshotDelete) -> None:
     if not options.dry_run:
         what = (
-            f"Snapshot {snapshot_id} is missing from the store. Its removal will be acknowledged, and it will no "
-            "longer be reported"
+            f"Snapshot {snapshot_id} is missing from the store. It will be recorded as intentionally removed and "
+            "will no longer be reported as missing"
         )
         confirm(run, what, cluster=place.cluster, yes=options.yes)
         acknowledge_vanished(place.archive, snapshot_id, by=whoami())

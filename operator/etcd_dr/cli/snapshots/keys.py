@@ -154,7 +154,7 @@ def _opened(path: Path, mode: int) -> int:
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     except FileExistsError as error:
         raise UsageError(
-            "the file already exists and was not overwritten, because it may be a key that existing snapshots need",
+            "refusing to overwrite the existing file: it may contain a key that is needed for existing snapshots",
             subject=str(path),
             next_step=hint("Specify a different file:", ShellCommand("etcd-dr keygen --to NEW-FILE")),
         ) from error
@@ -219,9 +219,7 @@ def _question(sound: int, removed: int) -> str:
     """Return what the person says with a yes."""
     said = []
     if sound:
-        said.append(
-            f"{count(sound, 'snapshot')} will be signed, and recoveries will trust {for_count(sound, 'it', 'them')}"
-        )
+        said.append(f"{count(sound, 'snapshot')} will be signed and then trusted for recovery")
     if removed:
         said.append(f"{count(removed, 'missing snapshot')} will be recorded as intentionally removed")
     return ". ".join(said)
@@ -273,7 +271,7 @@ def _why_closed(examined: Examined) -> str:
 
 def _row(examined: Examined, age: str) -> tuple[Cell, ...]:
     manifest = examined.snapshot.manifest
-    found = ("stored data only", "doubtful") if _why_closed(examined) else ("intact", "good")
+    found = ("checksum only", "doubtful") if _why_closed(examined) else ("intact", "good")
     if examined.problem:
         found = (f"DAMAGED: {examined.problem}", "bad")
     signer = signer_word(examined.snapshot)

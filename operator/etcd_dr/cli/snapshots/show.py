@@ -164,7 +164,7 @@ def draw_covered(run: Run, log: ChangeLog | None, catalogue: Catalogue, *, now: 
         return
     covered = log.covered(catalogue.snapshots)[::-1]
     if not covered:
-        yield "point-in-time recovery is not available: the change log does not continue from any of these snapshots"
+        yield "point-in-time recovery is not available: none of these snapshots is a base snapshot for the change log"
         return
     widest = replace(covered[0], since=covered[-1].since)
     yield f"the change log covers {widest.words(now=now)}"
@@ -186,7 +186,11 @@ def moment_facts(found: Moment) -> Iterator[tuple[str, Cell]]:
         return
     first, last = found.segments[0].name.first, found.segments[-1].name.last
     yield "point in time", f"{moment(found.at)} (the snapshot below plus later changes)"
-    upto = f"up to revision {found.revision}" if found.revision is not None else f"at most revisions {first} to {last}"
+    upto = (
+        f"up to revision {found.revision}"
+        if found.revision is not None
+        else f"revisions {first} to {last} (upper bound)"
+    )
     yield "changes", f"{upto}, {size(sum(each.size_bytes for each in found.segments))} stored"
     yield "", ""
 

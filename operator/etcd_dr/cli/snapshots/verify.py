@@ -277,7 +277,7 @@ def _phase_rows(record: DrillRecord) -> Iterator[tuple[Cell, ...]]:
 def _moment_words(moment: DrilledMoment) -> str:
     said = {
         ProofResult.PASSED: "restorable",
-        ProofResult.FAILED: "NOT RESTORABLE (the snapshot itself is restorable)",
+        ProofResult.FAILED: "NOT RESTORABLE (only the base snapshot is restorable)",
         ProofResult.INCONCLUSIVE: "inconclusive",
     }
     behind = f"point in time at revision {moment.revision} ({count(moment.changes, 'change')} after the snapshot)"

@@ -131,9 +131,9 @@ class _Choice:
         if found.unsure is not None:
             began, ended = map(time_document, found.unsure)
             yield (
-                f"using the state at {began}, because the exact times of the changes between {began} and {ended} "
-                "are unknown. Another process took over the recording or the clock was adjusted during that "
-                "period"
+                f"using the state at {began}, because the changes between {began} and {ended} have no exact "
+                "timestamps. During that period, either another process took over the recording or the clock "
+                "was adjusted"
             )
 
     def _wrong_clock(self) -> Iterator[str]:
@@ -142,8 +142,8 @@ class _Choice:
         end = max(span.until for span in self.log.spans)
         if self.now is not None and is_ahead(end, now=self.now):
             yield (
-                f"the change log ends at {time_document(end)}, {long_duration(end - self.now)} ahead of this "
-                "machine's clock. If this clock is wrong, specify an absolute date and time"
+                f"the change log ends at {time_document(end)}, which is {long_duration(end - self.now)} ahead of "
+                "this machine's clock. If the clock is wrong, specify an absolute date and time"
             )
 
     def _last_before(
@@ -168,8 +168,8 @@ class _Choice:
         missing = revisions_between(written_in(self.catalogue.snapshots), after=at, up_to=asked)
         if missing is None:
             yield (
-                f"revision {asked} was never written, because a recovery bumped the revision. Using the last "
-                f"revision before it, {at}"
+                f"revision {asked} does not exist, because a recovery skipped it with a revision bump. Using "
+                f"revision {at}, the last revision before the bump"
             )
         else:
             yield (

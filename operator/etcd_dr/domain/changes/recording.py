@@ -372,7 +372,7 @@ def _standstill(known: KnownChanges, proven_at: datetime) -> Iterator[Finding]:
         if known.seen_at - proven_at > limit:
             code, said = (
                 "changes.stopped",
-                "continuous recording is enabled, but the store has no change log that continues from a snapshot",
+                "continuous recording is enabled, but the store has no change log with a base snapshot",
             )
             next_step = (
                 "Check that the operator is running, and check its log for errors about the change log. See "
@@ -398,12 +398,11 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
         begin, end, severity = gap.since, known.seen_at, Severity.WARNING
         length = long_duration(max(end - begin, timedelta(0)))
         said = (
-            f"point-in-time recovery is not available for the time since {moment(begin)} ({length} so far): "
-            f"{gap.reason}"
+            f"point-in-time recovery is not available for any time after {moment(begin)} ({length} ago): {gap.reason}"
         )
         next_step = hint(
-            "The next snapshot ends the gap. The operator takes a snapshot automatically. If it does not, take one "
-            "manually:",
+            "The gap ends with the next snapshot, which the operator takes automatically. If no snapshot appears, "
+            "take one manually:",
             ShellCommand("etcd-dr snapshot save"),
         )
     elif last is not None and known.seen_at - last[1] < _RECENT:
@@ -411,8 +410,8 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
         why = f": {gap.reason}" if gap is not None and gap.until is not None and abs(gap.until - end) < _RECENT else ""
         said = f"the change log has a gap from {moment(begin)} to {moment(end)} ({long_duration(end - begin)}){why}"
         next_step = hint(
-            "Recording has resumed from a new snapshot. Only snapshots are available for the time of the gap. List "
-            "them:",
+            "Recording has resumed from a new snapshot. Within the gap, you can restore only from snapshots. List "
+            "the snapshots:",
             ShellCommand("etcd-dr snapshot list"),
         )
     else:

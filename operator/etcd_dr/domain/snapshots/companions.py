@@ -242,8 +242,9 @@ def closed_secrets(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest]
     return ClosedSecrets(
         files=tuple(each.name for each in wrong),
         is_everywhere=right is None,
-        summary=f"{_said(first.name)} decrypts {first.opened} of {first.tried} sampled Secrets and other encrypted "
-        f"objects ({first.problem}). An API server that starts with this file cannot read {closed}{more}",
+        summary=f"{_said(first.name)} can decrypt {first.opened} of the {first.tried} encrypted objects that were "
+        f"sampled, such as Secrets ({first.problem}). An API server that starts with this file cannot read "
+        f"{closed}{more}",
         next_step=hint(
             "Do not restart kube-apiserver until the file contains the missing key. A running API server may still "
             "have the key in memory.",
@@ -282,15 +283,18 @@ def _wrong(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
 
 
 def _way_to_the_key(right: str | None, others: Iterable[Manifest]) -> str:
-    add = "Copy its keys into the affected file, before any keys with the same name. Do not remove any key."
+    add = (
+        "Copy the keys from that file into the affected file, and list them before any keys with the same name. Do "
+        "not remove any key."
+    )
     if right is not None:
         return f"{_said(right)} decrypts all sampled objects. {add}"
     for other in others:
         stored = {file.name for file in other.companions.files} if other.companions else set()
         if any(each.opens_all and each.name in stored for each in other.key_files):
             return hint(
-                f"Snapshot {other.id} contains a file that decrypted all sampled objects at that time. {add} Pin "
-                "that snapshot and fetch the file:",
+                f"Snapshot {other.id} contains a file that could decrypt all sampled objects when the snapshot was "
+                f"taken. {add} Pin the snapshot and fetch the file:",
                 ShellCommand(f"etcd-dr snapshot pin {other.id}"),
                 ShellCommand(f"etcd-dr snapshot fetch {other.id} --companions NEW-DIRECTORY"),
             )

@@ -124,7 +124,7 @@ def judge_clock(catalogue: Catalogue, *, now: datetime) -> Judgement | None:
         whose = likely_wrong(said_at, others=catalogue.snapshots[0].taken_at, now=now)
         return Judgement(
             Severity.WARNING,
-            f"{told}, so the potential data loss is unknown ({whose})",
+            f"{told}, so the potential data loss cannot be determined ({whose})",
             next_step=hint(COMPARE_CLOCKS, "Then take a new snapshot:", _SAVE),
             code="snapshot.clock",
         )
@@ -180,7 +180,7 @@ def judge_age(
     elif is_external:
         limit = _external_age_limit(thresholds)
         severity = Severity.WARNING
-        wanted = f"the backup schedule is unknown, so the limit is {hours(limit)}"
+        wanted = f"the default limit of {hours(limit)} applies because the backup schedule is unknown"
     summary = f"the newest {noun} is {hours(age)} old"
     if age < limit:
         return Judgement(Severity.OK, summary, age=age, limit=limit)
@@ -267,7 +267,7 @@ def judge_drills(
     if good_at is None:
         watched = time_since(watching_since, now=now) if watching_since is not None else None
         severity = Severity.INFO if watched is not None and watched <= limit else Severity.WARNING
-        summary = "restoring a snapshot is untested: no drill has passed yet"
+        summary = "restores are untested: no drill has passed yet"
         return Judgement(severity, summary, _REHEARSE, code="drill.never", limit=limit)
     age = time_since(good_at, now=now)
     if age is not None and age <= limit:
@@ -322,12 +322,13 @@ def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
     if new:
         yield Judgement(
             Severity.WARNING,
-            f"{count(len(new), 'unsigned snapshot')} {for_count(len(new), 'was', 'were')} stored {when}. The writer "
-            "either has no signing key or is not one of your machines",
+            f"found {count(len(new), 'unsigned snapshot')} stored {when}. The machine that wrote to the store either "
+            "has no signing key or is not yours",
             hint(
                 f"Check where the {for_count(len(new), 'snapshot', 'snapshots')} came from:",
                 ShellCommand(f"etcd-dr snapshot show {new[0].id}"),
-                "If the writer is yours, set trust.signing_key there, and sign each of its snapshots by ID:",
+                "If one of your machines took the snapshots, set trust.signing_key on that machine. Then sign each "
+                "of those snapshots by ID:",
                 ShellCommand(f"etcd-dr snapshot sign {new[0].id}"),
             ),
             code="signature.missing",
@@ -353,9 +354,11 @@ def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
     if broken:
         yield Judgement(
             Severity.CRITICAL,
-            f"{_named(broken)} "
-            f"{for_count(len(broken), 'has an invalid signature. It was', 'have invalid signatures. They were')} "
-            "modified or copied from another location",
+            for_count(
+                len(broken),
+                f"snapshot {broken[0].id} has an invalid signature. It was modified or copied from another location",
+                f"{len(broken)} snapshots have invalid signatures. They were modified or copied from another location",
+            ),
             hint(
                 f"Do not use {for_count(len(broken), 'this snapshot', 'these snapshots')} until you know who wrote "
                 "to the store. Show the details:",
@@ -418,10 +421,6 @@ def _named(snapshots: Sequence[Snapshot]) -> str:
     return f"snapshot {snapshots[0].id}" if len(snapshots) == 1 else f"{len(snapshots)} snapshots"
 
 
-def _them(snapshots: Sequence[Snapshot]) -> str:
-    return "it" if len(snapshots) == 1 else "them"
-
-
 def _ids(snapshots: Sequence[Snapshot]) -> tuple[str, ...]:
     return tuple(str(each.id) for each in snapshots)
 
@@ -459,8 +458,8 @@ def _alarms(newest: Manifest) -> Iterator[Judgement]:
     if kinds:
         yield Judgement(
             Severity.WARNING if "CORRUPT" in kinds else Severity.INFO,
-            f"the newest snapshot contains the {' and '.join(kinds)} {for_count(len(kinds), 'alarm', 'alarms')}. A "
-            "cluster that is restored from it manually rejects writes",
+            f"the newest snapshot contains the {' and '.join(kinds)} {for_count(len(kinds), 'alarm', 'alarms')}. If "
+            "you restore this snapshot manually, the cluster will reject writes",
             hint(
                 "`etcd-dr recover run` clears alarms automatically. After a manual restore, fix the cause, then "
                 "clear the alarms:",
@@ -531,8 +530,8 @@ def _lost_tolerance(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[Ju
     if before >= 3 > max(then, now) and now:
         yield Judgement(
             Severity.INFO,
-            f"the cluster has only {count(now, 'voting member')}, down from {before} on "
-            f"{recent[0].taken_at.astimezone(UTC):%Y-%m-%d}. It loses quorum if one member fails",
+            f"the cluster has only {count(now, 'voting member')} (it had {before} on "
+            f"{recent[0].taken_at.astimezone(UTC):%Y-%m-%d}). It will lose quorum if one member fails",
             hint(
                 "If this was not intended, add the missing members again. Check the members and the recovery methods:",
                 ShellCommand("etcd-dr members"),
@@ -567,10 +566,10 @@ def _in_clear(recent: Sequence[Snapshot]) -> Iterator[Judgement]:
     if clear:
         yield Judgement(
             Severity.INFO,
-            f"{count(len(clear), 'snapshot')} {for_count(len(clear), 'is', 'are')} unencrypted "
-            f"({for_count(len(clear), '', 'newest: ')}{clear[-1].id}), although earlier "
-            "snapshots are encrypted. Anyone with read access to the store can read all "
-            f"Secrets in {_them(clear)}",
+            f"found {count(len(clear), 'unencrypted snapshot')} "
+            f"({for_count(len(clear), '', 'newest: ')}{clear[-1].id}), "
+            "although earlier snapshots are encrypted. Anyone with read access to the store can read all Secrets "
+            "in an unencrypted snapshot",
             hint(
                 "Check the encryption settings:",
                 ShellCommand("etcd-dr config check"),

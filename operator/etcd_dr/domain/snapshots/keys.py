@@ -63,13 +63,16 @@ class NeededKey:
     @property
     def summary(self) -> str:
         few, at = self.snapshot_count, f"{self.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
-        which = f"(taken {at}) needs" if few == 1 else f"(newest taken {at}) need"
-        needs = f"{few} of {count(self.total, 'snapshot')} {which} the private key for {' or '.join(self.recipients)}"
+        taken = f"taken {at}" if few == 1 else f"newest taken {at}"
+        needs = (
+            f"the private key for {' or '.join(self.recipients)} is required to decrypt {few} of "
+            f"{count(self.total, 'snapshot')} ({taken})"
+        )
         if self.is_at_hand is False:
-            return f"{needs}, which is not available"
+            return f"{needs}. That key is not available"
         if self.untold:
-            return f"{needs}. Cannot determine whether {' or '.join(self.untold)} contains that key"
-        return f"{needs}, which differs from {self.key_in_use}"
+            return f"{needs}. That key may be in {' or '.join(self.untold)}, but this cannot be verified"
+        return f"{needs}. That key is different from {self.key_in_use}"
 
     @property
     def next_step(self) -> str:

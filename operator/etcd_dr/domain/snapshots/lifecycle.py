@@ -95,18 +95,18 @@ def retained_snapshots(
     if policy.is_empty:
         reason = "etcd-dr keeps all snapshots because no retention is configured"
     elif policy.keep_last and interval is None:
-        reason = "retention.keep_last keeps them regardless of their age"
+        reason = "retention.keep_last keeps snapshots regardless of their age"
     elif has_pins:
         reason = "etcd-dr keeps pinned snapshots regardless of their age"
     else:
         setting, max_age = max(max_ages.items(), key=lambda item: item[1])
-        reason = f"retention.{setting} keeps them for up to {_format_days(max_age)}"
+        reason = f"retention.{setting} keeps snapshots for up to {_format_days(max_age)}"
     return RetainedObjects("snapshots", layout.snapshots, max_age, reason)
 
 
 def retained_changes(layout: ClusterLayout, keep: timedelta) -> RetainedObjects:
     """Return how long the change log is kept."""
-    reason = f"changes.keep keeps them for {_format_days(keep)}"
+    reason = f"changes.keep retains the change log for {_format_days(keep)}"
     return RetainedObjects("change log segments", layout.changes, keep, reason)
 
 
@@ -148,7 +148,7 @@ def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> Lif
     if action.after_days is not None:
         when = f"after {count(action.after_days, 'day')}"
     else:
-        when = f"from {action.from_date:%Y-%m-%d} on, regardless of their age"
+        when = f"starting on {action.from_date:%Y-%m-%d}, regardless of their age"
     next_step = f"Change the rule so that it does not match {retained.folder}"
     if retained.max_age is not None:
         next_step += f", or so that it applies after more than {_format_days(retained.max_age)}"

@@ -205,13 +205,14 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: st
         )
     if quorum_revision is None and not _progress(observed):
         warnings.append(
-            f"the snapshot may not contain the latest writes: no permission to query the progress of {observed.label}"
+            f"the snapshot may not contain the latest writes: permission to check whether {observed.label} is up to "
+            "date was denied"
         )
         reason = "role and progress unknown"
     elif quorum_revision is None:
         warnings.append(
-            "the snapshot may not contain the latest writes: no quorum responded, so it contains the local data of "
-            f"{observed.label}"
+            f"the snapshot may not contain the latest writes: it was taken from the local data of {observed.label}, "
+            "because no quorum was reachable"
         )
         reason = f"{observed.role.word}, at {_progress(observed)}, no quorum"
     else:

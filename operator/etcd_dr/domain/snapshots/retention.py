@@ -178,7 +178,7 @@ class RetentionPlan:
 
     def freeing(self, size_bytes: int) -> RetentionPlan:
         """Return the plan with as many of its removals as make so much room, the oldest first."""
-        enough = KeepReason(ReasonCode.ENOUGH_ROOM, "enough space is freed without removing this snapshot")
+        enough = KeepReason(ReasonCode.ENOUGH_ROOM, "removing older snapshots frees enough space")
         decisions, freed = [], 0
         for each in self.decisions:
             goes = not each.is_kept and freed < size_bytes
@@ -249,7 +249,8 @@ def _decisions(
             peculiar.append(
                 KeepReason(
                     ReasonCode.MISDATED,
-                    f"the time is based only on the file's date, which conflicts with snapshot {other.id}",
+                    "timestamp is unreliable: it comes from the file's modification time and conflicts with "
+                    f"snapshot {other.id}",
                 )
             )
         reasons[snapshot.manifest.id] += peculiar
@@ -277,7 +278,8 @@ def _without_claims(decision: RetentionDecision, newest: Snapshot | None) -> Ret
         return decision
     reasons = [reason for reason in decision.reasons if reason.code not in _CLAIMED]
     outlived = KeepReason(
-        ReasonCode.BEYOND, f"unsigned, and its own metadata can retain it for at most {LONGEST_CLAIM.days} days"
+        ReasonCode.BEYOND,
+        f"unsigned snapshot is more than {LONGEST_CLAIM.days} days older than the newest verified snapshot",
     )
     return _decision(decision.snapshot, reasons or [outlived])
 
@@ -328,8 +330,8 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
             return None
         return KeepReason(
             ReasonCode.CLOCK_BEHIND,
-            f"revision {mine.database.revision} is higher than the revision of the newest verified snapshot, so a "
-            "clock was wrong",
+            f"possible clock error: revision {mine.database.revision} is higher than the revision of the newest "
+            "verified snapshot",
         )
 
     yield from (restore_point, unproven_gap, clock_behind, _evidence(judged))
@@ -450,7 +452,7 @@ def _within(judged: Sequence[Snapshot], length: timedelta) -> _Rule:
         if newest is None or snapshot.taken_at >= newest - length:
             return KeepReason(ReasonCode.WITHIN, f"within {duration(length)} of the newest verified snapshot")
         return KeepReason(
-            ReasonCode.BEYOND, f"within: more than {duration(length)} older than the newest verified snapshot"
+            ReasonCode.BEYOND, f"more than {duration(length)} older than the newest verified snapshot (keep_within)"
         )
 
     return rule
@@ -470,8 +472,8 @@ class Stay:
 
     def __str__(self) -> str:
         if self.until is not None:
-            return f"retention keeps the last of these snapshots until about {self.until:%Y-%m-%d}"
-        return f"retention will never remove the last of these snapshots ({self.why})"
+            return f"the retention policy keeps at least one of these snapshots until about {self.until:%Y-%m-%d}"
+        return f"the retention policy keeps at least one of these snapshots indefinitely ({self.why})"
 
 
 def expected_stay(

@@ -411,7 +411,9 @@ def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None
         and (until is None or snapshot.taken_at <= until)
     ]
     if hidden:
-        told.append(hint(f"delete markers hide {count(len(hidden), 'newer snapshot')}, up to {hidden[-1]}.", _UNDELETE))
+        told.append(
+            hint(f"delete markers hide {count(len(hidden), 'newer snapshot')} (newest: {hidden[-1]}).", _UNDELETE)
+        )
     lost_ids = catalogue.lost_ids.difference(hidden)
     gone = sorted(each for each in lost_ids if each > str(after.id) and (not last or each[: len(last)] <= last))
     if gone:
@@ -459,7 +461,7 @@ def _at_revision(catalogue: Catalogue, revision: int, by: datetime | None) -> Se
     candidates = [s for s in candidates if own is None or not own.leaves_out(s, revision_of(s))]
     if not candidates:
         lowest = sorted(catalogue.snapshots, key=revision_of)[:1]
-        raise _not_found(catalogue, f"no snapshot is at or below revision {revision}", near=lowest)
+        raise _not_found(catalogue, f"no snapshot was taken at or before revision {revision}", near=lowest)
     found = candidates[-1] if by is not None else max(candidates, key=lambda s: (revision_of(s), s.order))
     at = revision_of(found)
     if at == revision:

@@ -80,7 +80,10 @@ def _time_of_day(text: str, now: datetime) -> tuple[datetime, str] | None:
     elif datetime.combine(today, found, zone or UTC) <= now:
         day, assumed = today, [*assumed, "today"]
     else:
-        day, assumed = today - timedelta(days=1), [*assumed, "yesterday, because that time has not been reached today"]
+        day, assumed = (
+            today - timedelta(days=1),
+            [*assumed, "yesterday, because that time is still in the future today"],
+        )
     return datetime.combine(day, found, zone or UTC).astimezone(UTC), ", ".join(assumed)
 
 

@@ -173,8 +173,8 @@ def undo_step(fall: KeyFall) -> str:
 def pin_reason(fall: KeyFall, *, earlier: Pin | None = None) -> str:
     """Return the words of the pin. What `earlier` said is kept, unless it was a fall, too."""
     reason = (
-        f"mass deletion: {fall.keys_before} keys at {fall.before_at:%Y-%m-%d %H:%M} UTC, "
-        f"{fall.keys_after} at {fall.at:%Y-%m-%d %H:%M} UTC ({-fall.percent:.0f} %)"
+        f"mass deletion: the key count dropped from {fall.keys_before} at {fall.before_at:%Y-%m-%d %H:%M} UTC to "
+        f"{fall.keys_after} at {fall.at:%Y-%m-%d %H:%M} UTC ({-fall.percent:.0f}%)"
     )
     if earlier is None or earlier.fall is not None:
         return reason

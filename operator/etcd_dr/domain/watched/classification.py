@@ -71,11 +71,11 @@ _REQUIRED_MATCH = {
 }
 _UNKNOWN_CONTENTS = (Content.ENCRYPTED, Content.UNSUPPORTED, Content.UNREADABLE)
 _SKIP_REASONS = {
-    Content.UNDECODABLE: "damaged files that are not named like a backup",
-    Content.FAILED_OUTPUT: "empty or incomplete files and error messages that are not named like a backup",
-    Content.ENCRYPTED: "encrypted files that are not named like a backup",
-    Content.UNSUPPORTED: "files that could not be unpacked and are not named like a backup",
-    Content.UNREADABLE: "files that could not be read and are not named like a backup",
+    Content.UNDECODABLE: "damaged files without a backup file name",
+    Content.FAILED_OUTPUT: "empty files, incomplete files or error output without a backup file name",
+    Content.ENCRYPTED: "encrypted files without a backup file name",
+    Content.UNSUPPORTED: "files in an unsupported format without a backup file name",
+    Content.UNREADABLE: "unreadable files without a backup file name",
     Content.TEXT: "text files",
     Content.ARCHIVE: "archives without an etcd database",
 }

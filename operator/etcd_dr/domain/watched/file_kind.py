@@ -172,7 +172,7 @@ _COPIED_AS_TEXT = _other(
 
 
 def _framed(start: int, *, end: int | None = None) -> FileKind:
-    return FileKind(FileFormat.FRAMED, "a file surrounded by HTTP headers or other text", start=start, end=end)
+    return FileKind(FileFormat.FRAMED, "a file wrapped in HTTP headers or other text", start=start, end=end)
 
 
 def _end_of_part(boundary: bytes | None, tail: bytes, size_bytes: int) -> int | None:

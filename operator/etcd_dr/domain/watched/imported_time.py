@@ -79,10 +79,13 @@ def imported_time(clues: TimeClues, catalogue: Catalogue, *, now: datetime) -> I
     if named is not None and not name.assumption:
         return _not_ahead(named, "name", now=now)
     if clues.database is not None:
-        told = "the file name contains no exact time, so the snapshot is dated by its newest Lease or Event"
+        told = (
+            "the file name contains no exact time, so the time of the newest Lease or Event is used as the snapshot "
+            "time"
+        )
         return _not_ahead(clues.database, "database", told, now=now)
     if named is not None:
-        told = f"the snapshot is dated by its name, assuming that {name.assumption}"
+        told = f"the snapshot time was taken from the file name, assuming that {name.assumption}"
         other = _other_order(catalogue, clues.revision, named)
         if other is not None and other.taken_at > named - DAY_AND_ZONE:
             earlier = other.taken_at - timedelta(seconds=1)
@@ -93,22 +96,22 @@ def imported_time(clues: TimeClues, catalogue: Catalogue, *, now: datetime) -> I
                 now=now,
             )
         if other is not None and name.is_rough:
-            raise _contradicted(f"the time in its name ({named:%Y-%m-%d %H:%M} UTC)", clues, other)
+            raise _contradicted(f"the time in the file name ({named:%Y-%m-%d %H:%M} UTC)", clues, other)
         return _not_ahead(named, "name", told, now=now)
     date = min(clues.changed_at, now)
     if name.half_date is not None and not name.half_date.allows(date):
         raise TimeUnknown(
-            f"cannot determine when the snapshot was taken: its name contains {name.half_date.said}, which "
-            f"{_readings(name.half_date, now)}, but the file was last modified on {date:%Y-%m-%d}"
+            f"cannot determine when the snapshot was taken: the file was last modified on {date:%Y-%m-%d}, but its "
+            f"name contains {name.half_date.said}, which {_readings(name.half_date, now)}"
         )
     if other := _other_order(catalogue, clues.revision, date) or _other_order(
         catalogue, clues.revision, date, later=True
     ):
-        what = f"its name contains no time, and the file's modification time ({date:%Y-%m-%d %H:%M} UTC)"
+        what = f"the file name contains no time, and the modification time ({date:%Y-%m-%d %H:%M} UTC)"
         raise _contradicted(what, clues, other)
     told = (
-        "the file name contains no time, so the snapshot is dated by the file's modification time. If the file is a "
-        "copy, the snapshot is older"
+        "the file name contains no time, so the file's modification time is used as the snapshot time. If the file "
+        "is a copy, the snapshot was taken earlier"
     )
     return _not_ahead(clues.changed_at, "file", told, now=now)
 
@@ -138,7 +141,8 @@ def _other_order(catalogue: Catalogue, revision: int, at: datetime, *, later: bo
 def _contradicted(what: str, clues: TimeClues, other: Snapshot) -> TimeUnknown:
     theirs = other.manifest.database.revision
     return TimeUnknown(
-        f"cannot determine when the snapshot was taken: {what} conflicts with its revision. The file is at revision "
-        f"{clues.revision}, but snapshot {other.id} from {other.taken_at:%Y-%m-%d %H:%M} UTC is at revision {theirs}",
+        f"cannot determine when the snapshot was taken: {what} is inconsistent with the revision. The file is at "
+        f"revision {clues.revision}, but snapshot {other.id} from {other.taken_at:%Y-%m-%d %H:%M} UTC is at revision "
+        f"{theirs}",
         context={"revision": clues.revision, "snapshot_id": str(other.id), "snapshot_revision": theirs},
     )

@@ -61,8 +61,8 @@ def judge_files(ledger: WatchLedger, *, good_at: datetime | None, are_files_list
         yield _bad_since(newer, see_files)
     elif ledger.faulty:
         newest, files = ledger.faulty[0], count(len(ledger.faulty), "older file")
-        verb = for_count(len(ledger.faulty), "is unusable. It", "are unusable. The newest of them")
-        what = f"{files} {verb} {_KINDS[newest.fault][0]}"
+        which = for_count(len(ledger.faulty), "The file", "The newest of these files")
+        what = f"{files} cannot be used. {which} {_KINDS[newest.fault][0]}"
         step = see_files
         if all(file.is_unread for file in ledger.faulty):
             what, step = f"{files} could not be read: {_reason_of(newest)}", _step_for(newest, see_files)
@@ -124,13 +124,13 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
     if (earlier := misdated(catalogue.snapshots, now=now).get(newest.manifest.id)) is not None:
         reason = (
             f"its revision ({newest.manifest.database.revision}) is lower than the revision of the older file "
-            f"{_file_name(earlier)} ({earlier.manifest.database.revision}). It may be a copy of an old backup, or the "
-            "cluster was restored in between"
+            f"{_file_name(earlier)} ({earlier.manifest.database.revision}). The file may be a copy of an old backup, "
+            "or the cluster may have been restored between the two backups"
         )
         next_step = "If the date is correct, add it to the file name, for example etcd-2026-08-20T03:00:00Z.db."
     elif not catalogue.counts(newest):
         reason = (
-            f"it has {count(newest.manifest.database.live_keys, 'key')}, but {_file_name(good)} has "
+            f"it contains {count(newest.manifest.database.live_keys, 'key')}, but {_file_name(good)} contains "
             f"{good.manifest.database.live_keys}. The cluster appears to have been bootstrapped again with empty data"
         )
         next_step = "Check whether the cluster lost its data. Keep the older backup in the meantime."
@@ -139,7 +139,7 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
     yield Finding(
         "watch.newer_file_not_used",
         Severity.INFO,
-        f"{_file_name(newest)} is intact and has a later date, but it is not the newest good backup: {reason}",
+        f"{_file_name(newest)} is intact and has a later date, but is not treated as the newest good backup: {reason}",
         next_step,
         evidence={"files": len(newer), "newest": _file_name(newest)},
     )
@@ -170,7 +170,10 @@ def _judge_token(ledger: WatchLedger) -> Iterator[Finding]:
         )
     else:
         severity = Severity.INFO
-        summary = "restoring a k3s or RKE2 backup requires the server token, but no token was specified to check"
+        summary = (
+            "the server token was not checked, because none was specified. You need this token to restore a k3s or "
+            "RKE2 backup"
+        )
         step = hint(
             f"Keep a copy of {_TOKEN_FILE} outside the cluster. Check that the copy matches the backups:",
             ShellCommand("etcd-dr watch --token-file FILE"),
@@ -253,18 +256,15 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
     """Yield first what answers the question."""
     read, is_all = len(ledger.faulty), not ledger.beyond_limit
     if read and all(file.fault == "NO KEY" for file in ledger.faulty):
-        whose = (
-            "the only backup is"
-            if read == 1 and is_all
-            else (f"the {read} {'' if is_all else 'newest '}backups are" if read > 1 else "the newest backup is")
-        )
-        summary = f"{whose} encrypted, and no available key can decrypt {for_count(read, 'it', 'them')}"
+        backups = f"{read} backups" if is_all else f"{read} newest backups"
+        if read == 1:
+            backups = "only backup" if is_all else "newest backup"
+        summary = f"none of the available keys can decrypt the {backups}"
         yield Finding("watch.bad_files", Severity.UNKNOWN, summary, _STEPS["NO KEY"], evidence=_evidence(ledger.faulty))
         return
     if resting and not read:
         summary = (
-            f"found only {count(resting, 'file')} that {for_count(resting, 'was', 'were')} modified within the last "
-            "minute and may be incomplete"
+            f"found no backups except {count(resting, 'file')} modified within the last minute, which may be incomplete"
         )
         yield Finding(
             "watch.none", Severity.UNKNOWN, summary, hint("Check again in a minute:", ShellCommand("etcd-dr watch"))
@@ -291,12 +291,10 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
         )
     summary = "no etcd backups were found in this location"
     if read:
-        which = "" if is_all else "newest "
-        summary = (
-            f"the {'only ' if is_all else which}file is not a good backup"
-            if read == 1
-            else f"none of the {read} {which}files is a good backup"
-        )
+        files = f"{read} files" if is_all else f"{read} newest files"
+        if read == 1:
+            files = "only file" if is_all else "newest file"
+        summary = f"no good backup was found (checked the {files})"
     yield Finding("watch.none", Severity.CRITICAL, summary, step)
     yield from judge_files(ledger, good_at=None, are_files_listed=True)
 

@@ -334,7 +334,7 @@ def _dates(text: str) -> Iterator[NamedTime]:
         midnight = _day(*(int(match[part]) for part in ("year", "month", "day")))
         if midnight is not None:
             time = _with_hour(midnight, match) if match["hour"] else None
-            yield time or NamedTime(midnight, "it was taken at 00:00 UTC on that day", is_day=True)
+            yield time or NamedTime(midnight, "the snapshot was taken at 00:00 UTC on that day", is_day=True)
 
 
 def _with_hour(midnight: datetime, match: re.Match[str]) -> NamedTime | None:

@@ -87,8 +87,8 @@ def list_changes(archive: Archive, stretch: SnapshotId | None = None) -> list[Se
     for number, entry in enumerate(store.list(folder)):
         if number == MOST_SEGMENTS:
             raise StoreError(
-                f"the change log has more than {MOST_SEGMENTS} objects, which is more than a pruned change log can "
-                "contain",
+                f"the change log has more than {MOST_SEGMENTS} objects, which exceeds the maximum expected after "
+                "pruning",
                 subject=store.url(folder),
                 next_step="If etcd-dr has no permission to delete objects there, add a lifecycle rule for this "
                 "prefix only. "

@@ -137,7 +137,7 @@ class ChangeRecorder:
                 raise _another_history(f"the cluster ID is {position.cluster_id:x}, expected {end.cluster_id}")
             if position.raft_term < end.raft_term or 0 < position.raft_index < end.raft_index:  # 0: it may not tell
                 raise _another_history(
-                    f"the raft term or index went backward (the index is {position.raft_index} and was "
+                    f"the raft term or index decreased (current index: {position.raft_index}, previous index: "
                     f"{end.raft_index})"
                 )
             has_missed = position.revision > self._last

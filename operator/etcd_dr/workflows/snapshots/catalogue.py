@@ -58,7 +58,7 @@ from etcd_dr.workflows.snapshots.folders import (
 from etcd_dr.workflows.snapshots.hidden import with_hidden_snapshots
 from etcd_dr.workflows.snapshots.index import extend_index, from_index
 
-_THIS_PROCESS = "an earlier listing in this process"
+_THIS_PROCESS = "an earlier listing of the store"
 
 
 def read_catalogue(

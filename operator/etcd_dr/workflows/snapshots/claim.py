@@ -64,11 +64,7 @@ def claim_prefix(
         return marker, "signed"
     if not accept_new_cluster_id:
         known = ", ".join(marker.etcd_cluster_ids)
-        doubt = (
-            ""
-            if is_vouched_for
-            else f"Note that {key}, which records the owner of the prefix, has no trusted signature."
-        )
+        doubt = "" if is_vouched_for else f"The ownership record of the prefix ({key}) has no trusted signature."
         context = {"expected": known, "found": own_id}
         raise _foreign(
             f"the store prefix belongs to etcd cluster {known}, but the endpoints point to cluster {own_id}",
@@ -115,11 +111,11 @@ def claim_for(cluster_id: int, order: SnapshotOrder, *, ports: Toolset) -> Claim
     own_id, newest_id = id_text(cluster_id), marker.etcd_cluster_ids[-1]
     if newest_id == own_id:
         return Claim(order, ports, cluster_id)
-    used_by = (
-        f"the store prefix was last used by cluster {newest_id}. Check that the endpoints do not point to the old "
-        "cluster from before a recovery"
+    warning = (
+        f"the endpoints point to cluster {own_id}, but the store prefix was last used by cluster {newest_id}. Check "
+        "that the endpoints do not point to an old cluster that a recovery replaced"
     )
-    return Claim(order, ports, cluster_id, warnings=(f"the endpoints point to cluster {own_id}, but {used_by}",))
+    return Claim(order, ports, cluster_id, warnings=(warning,))
 
 
 def _claim(
@@ -155,7 +151,7 @@ class Claim:
         if self.order.accept_new_cluster_id:
             return ()
         if self.refusal is not None and content == EMPTY:
-            raise self._refused("is empty")
+            raise self._refused("The cluster is empty")
         try:
             with boltdb.open_versions(plain, in_place=False) as versions:
                 likeness, snapshot = self._compare(content or EMPTY, versions.records_at)
@@ -165,16 +161,18 @@ class Claim:
             self.ports.context.events.emit("cluster.not_compared", level="warning", error_code=error.code)
             return ()  # whoever may only write goes on under a known id
         if likeness is Likeness.OTHER:
-            raise self._refused(f"contains different data than snapshot {snapshot}")
+            raise self._refused(f"The cluster's data does not match snapshot {snapshot}")
         if self.refusal is None:
             return ()
         if likeness is Likeness.UNKNOWN:
             if not snapshot:
-                raise self._refused("has no data that can be compared with the stored snapshots")
-            refusal = self._refused(f"cannot be compared with snapshot {snapshot} without the snapshot's private key")
+                raise self._refused("The cluster has no data that can be compared with the stored snapshots")
+            refusal = self._refused(
+                f"The private key of snapshot {snapshot} is required to compare it with the cluster's data"
+            )
             command = f"etcd-dr snapshot save --cluster {self.ports.archive.cluster} --identity FILE"
             refusal.next_step = hint(
-                "To compare them, take one snapshot with that key:", ShellCommand(command), refusal.next_step
+                "To run the comparison, take one snapshot with that key:", ShellCommand(command), refusal.next_step
             )
             raise refusal
         _claim(self.cluster_id, self.order, ports=self.ports, accept=True, like=snapshot)
@@ -213,12 +211,12 @@ class Claim:
     def _refused(self, why: str) -> ForeignCluster:
         own_id = id_text(self.cluster_id)
         refusal = self.refusal or _foreign(
-            f"the store prefix belongs to another cluster with the same ID. The endpoints point to cluster {own_id}",
+            f"the store prefix belongs to another cluster with the same ID ({own_id})",
             self.ports.archive,
             {"expected": own_id, "found": own_id},
         )
         return ForeignCluster(
-            f"{refusal.message}, which {why}",
+            f"{refusal.message}. {why}",
             subject=refusal.subject,
             next_step=refusal.next_step,
             context=refusal.context,
@@ -235,7 +233,8 @@ def _foreign(what: str, archive: Archive, context: Mapping[str, str], doubt: str
                 "If etcd lost its data, plan a recovery:",
                 ShellCommand(f"etcd-dr recover plan --cluster {archive.cluster}"),
                 "If this is a different cluster, check the endpoints, or give the cluster its own name.",
-                "If the cluster's current data is correct and should be backed up from now on, confirm this once:",
+                "If the cluster's current data is correct and you want to back it up from now on, run this command "
+                "once:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {archive.cluster} --accept-new-cluster-id"),
                 doubt,
             )

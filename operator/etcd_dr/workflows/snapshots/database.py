@@ -80,7 +80,7 @@ def prove_intact(
     more = len(findings) - _MOST_FINDINGS + examination.suppressed_finding_count
     if status is not None:
         trailer = "checksum valid" if examination.trailer.present else "no checksum in the file"
-        detail = f"{trailer}, all pages read, {count(status.record_count, 'record')} in order"
+        detail = f"{trailer}, all pages read, {count(status.record_count, 'record')} correctly ordered"
     elif errors:
         detail = f"the database is damaged: {errors[0].code} at {errors[0].where}: {errors[0].detail}"
     else:
@@ -302,7 +302,7 @@ class _Comparison:
         if self.witnesses.needs_another and not self._has_another_than_source():
             verb = "may be" if self.source_id == _UNKNOWN_SOURCE else "is"
             detail = (
-                f"same hash as {named}, but that member {verb} the source of the snapshot. No other member was "
+                f"the hash matches {named}, but that member {verb} the source of the snapshot. No other member was "
                 f"available for comparison{unusable}"
             )
             return ProofResult.INCONCLUSIVE, detail

@@ -154,11 +154,11 @@ def check_deletable(archive: Archive, snapshot: Snapshot, catalogue: Catalogue) 
     compared = snapshot.manifest.changes
     if compared is not None and not compared.agrees:
         raise UsageError(
-            "the snapshot identifies an invalid part of the change log, which would be treated as valid if the "
-            "snapshot were deleted",
+            "this snapshot marks part of the change log as invalid. If you delete the snapshot, that part will be "
+            "treated as valid",
             subject=str(snapshot.id),
-            next_step="Let retention remove the snapshot together with that part of the change log. To delete it "
-            "anyway, add --force.",
+            next_step="Wait for the retention policy to remove the snapshot together with that part of the change "
+            "log. To delete the snapshot anyway, add --force.",
         )
     newest = catalogue.newest_proven
     if newest is not None and newest.id == snapshot.id:

@@ -118,7 +118,7 @@ class SlotArbiter:
         """Make this the snapshot of its slot. Raises Busy when it has another one, or when the work took days."""
         if self.now() - entered.begun_at > KEPT_FOR.total_seconds() / 2:
             raise Busy(
-                "the snapshot took so long that another replica may have completed its schedule slot",
+                "the snapshot took too long, so another replica may already have taken this scheduled snapshot",
                 subject=self.archive.cluster,
                 next_step=hint(
                     "No snapshot was stored. List the available snapshots:", ShellCommand("etcd-dr snapshot list")

@@ -43,7 +43,7 @@ def undelete(archive: Archive, plan: UndeletePlan) -> None:
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore):
-        raise TypeError("only a bucket has delete markers")
+        raise TypeError("delete markers exist only in buckets")
 
     def restore(hidden: HiddenObject) -> None:
         archive.context.raise_if_cancelled()

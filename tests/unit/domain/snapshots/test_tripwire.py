@@ -170,7 +170,7 @@ def test_pin_tells_the_numbers_and_keeps_what_a_person_said() -> None:
     own = Pin(at=NOON, by="etcd-dr tripwire", reason="mass deletion", fall=fall())
     theirs = Pin(at=NOON, by="ops", reason="before the upgrade")
 
-    assert "2000 keys at 2026-08-20 12:00 UTC, 500 at 2026-08-20 12:01 UTC (-75 %)" in pin_reason(fall())
+    assert "from 2000 at 2026-08-20 12:00 UTC to 500 at 2026-08-20 12:01 UTC (-75%)" in pin_reason(fall())
     assert "ops: before the upgrade" in pin_reason(fall(), earlier=theirs)
     assert pin_reason(fall(), earlier=own) == pin_reason(fall())
 
