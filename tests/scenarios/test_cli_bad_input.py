@@ -73,7 +73,7 @@ CASES = [
     ("--config good.yaml --cluster ../.. snapshot list", 64, "a cluster name must consist of"),
     # the store
     ("snapshot list", 78, "no store is configured"),
-    ("snapshot list --store nowhere", 78, "./nowhere, which does not exist"),
+    ("snapshot list --store nowhere", 78, "./nowhere does not exist"),
     ("snapshot list --store etcd.db", 78, "etcd.db: the store path is a file"),
     ("snapshot list --store ftp://host/x", 64, "'ftp'"),
     ("snapshot list --store s3://", 64, "s3://bucket"),
@@ -140,7 +140,7 @@ CASES = [
     ("snapshot save --endpoints http://h:1 --no-encryption store", 64, "is a directory"),
     ("snapshot save --endpoints http://h:1 --no-encryption etcd.db", 73, "already exists"),
     ("snapshot save --endpoints http://h:1 --no-encryption nowhere/x.db", 66, "cannot write to the directory"),
-    ("snapshot save --endpoints http://h:1 --store nowhere --no-encryption", 78, "./nowhere, which does not exist"),
+    ("snapshot save --endpoints http://h:1 --store nowhere --no-encryption", 78, "./nowhere does not exist"),
     (
         "members --endpoints http://h:1 --dial-timeout 5",
         64,

@@ -74,7 +74,7 @@ def test_key_pair_is_written_beside_what_to_paste_and_never_over_another(cli: Co
 
 
 MISSING = {
-    "": "anyone with write access to the store can add a snapshot",
+    "": "anyone with write access to the store can forge a snapshot",
     "signing_key: ours": "trust.signers is empty",
     "signers_files: [ours.pub]": "scheduled snapshots are not signed",
     "signers_files: [theirs.pub], signing_key: ours": "the signing key is not listed in trust.signers",

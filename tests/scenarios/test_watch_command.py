@@ -114,13 +114,13 @@ def test_configured_cluster_keeps_its_proofs(place: Place) -> None:
 
     assert looked.status == 0, looked.err
     assert [each["level"] for each in listed.document["snapshots"]] == ["intact"]
-    assert (saved.status, "does not take snapshots of this cluster" in saved.err) == (64, True)
+    assert (saved.status, "cannot take snapshots of this cluster" in saved.err) == (64, True)
     assert health.out.startswith("OK edge: only backups are monitored, because no members are")
 
 
 MISTAKES = {
-    "no store for proofs": ("watch: {store: theirs}", "to stores, and set store: proofs in the cluster"),
-    "proofs among theirs": ("store: theirs, watch: {store: theirs}", "store must differ from watch.store"),
+    "no store for proofs": ("watch: {store: theirs}", "and set the cluster's `store` to its name"),
+    "proofs among theirs": ("store: theirs, watch: {store: theirs}", "`store` must differ from `watch.store`"),
     "an unknown store": ("watch: {store: nowhere}", "store 'nowhere' is not defined in stores (defined: theirs)"),
     "no store at all": ("etcd: {endpoints: ['http://h:2379']}", "store is required"),
 }
