@@ -452,6 +452,31 @@ def test_summary_names_what_was_seen() -> None:
     assert "member data was found in /srv/member" in found(MOVED, "data.missing").summary
 
 
+@pytest.mark.parametrize(
+    ("other_data", "has_other_copy"),
+    [
+        pytest.param(EMPTY, False, id="other nodes are empty"),
+        pytest.param(None, False, id="data of other nodes is unknown"),
+        pytest.param(data(1, is_unused=True), False, id="other nodes are newly initialized"),
+        pytest.param(data(1), True, id="another node has data"),
+    ],
+)
+def test_newly_initialized_files_do_not_count_as_data_on_another_node(
+    other_data: DataState | None, has_other_copy: bool
+) -> None:
+    observation = seen(
+        node(1, data=other_data, **DOWN),
+        node(2, data=EMPTY, **DOWN),
+        node(3, data=data(3, is_unused=True), **DOWN),
+    )
+
+    [finding] = [each for each in evaluate(observation) if (each.code, each.member) == ("data.missing", "cp3")]
+
+    assert "contains only newly initialized files" in finding.summary
+    assert ("other node still has data" in finding.next_step) is has_other_copy
+    assert ("plan a restore from a snapshot" in finding.next_step) is not has_other_copy
+
+
 def test_nothing_known_is_no_healthy_cluster() -> None:
     assert {each.severity for each in evaluate(seen(dead(1), dead(2), dead(3), members=()))} == {Severity.CRITICAL}
 
