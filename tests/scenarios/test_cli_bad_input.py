@@ -88,7 +88,7 @@ CASES = [
     ("snapshot show --at whenever --store store", 64, "invalid time format"),
     ("snapshot show --at 2026-08-20T03:00:00Z --store store", 66, "no snapshot was taken"),
     ("snapshot show --revision -1 --store store", 64, "--revision"),
-    ("snapshot show --revision 7 --store store", 66, "no snapshot is at or below revision 7"),
+    ("snapshot show --revision 7 --store store", 66, "no snapshot was taken at or before revision 7"),
     ("snapshot show latest --revision 7 --store store", 64, "cannot be used together"),
     ("snapshot delete --yes --store store", 64, "no snapshot was specified"),
     ("snapshot verify --all --store store", 66, "no complete snapshot was found"),
