@@ -24,6 +24,7 @@ from etcd_dr.adapters.talos.connection import ForwardedError, NodeConnection, Ra
 from etcd_dr.adapters.talos.proto import common_pb2
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext
 from etcd_dr.errors import TlsRefused
+from fakes.clock import FakeClock
 from fakes.loopback import listening, server_tls
 from real.peers.talos.pki import Authority
 from rows import rows
@@ -78,6 +79,46 @@ def test_refusal_is_waited_for(port: int, signer: Authority, valid_from: datetim
 
     assert isinstance(error, TlsRefused), error
     assert error.context["reason"] == reason
+    assert "certificate_expired" not in error.context
+
+
+@pytest.mark.parametrize(
+    ("node_days_left", "client_days_left", "clock_days_behind", "reason", "message"),
+    [
+        pytest.param(-1, 1, 0, "expired", "the node's certificate has expired", id="node certificate"),
+        pytest.param(1, -1, 0, "client-expired", "the client certificate expired at", id="client certificate"),
+        pytest.param(
+            1,
+            -1,
+            2,
+            "client-expired",
+            "the node rejected the client certificate as expired",
+            id="by the node's clock only",
+        ),
+    ],
+)
+def test_tls_error_about_an_expired_certificate_sets_certificate_expired(
+    tmp_path: Path, node_days_left: int, client_days_left: int, clock_days_behind: int, reason: str, message: str
+) -> None:
+    """A recovery assessment reads this flag to distinguish an expired certificate from an untrusted one."""
+    now = datetime.now(UTC)
+    issue = partial(TRUSTED.issue, valid_from=now - timedelta(days=10))
+    node = issue("node", addresses=["127.0.0.1"], valid_until=now + timedelta(days=node_days_left))
+    client = issue("", organizations=["os:reader"], valid_until=now + timedelta(days=client_days_left))
+    node_tls = server_tls(node.write(tmp_path, "node", ca=TRUSTED.certificate), "h2", verify_mode=ssl.CERT_REQUIRED)
+    context = TalosContext("x", (), (), TRUSTED.certificate.decode(), client.certificate.decode(), client.key.decode())
+    clock = FakeClock(now - timedelta(days=clock_days_behind))
+
+    with (
+        listening(partial(refuse_slowly, node_tls, threading.Event())) as port,
+        closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=clock)) as connection,
+    ):
+        error = connection.explain(StreamTerminatedError("Connection lost"), call="Version")
+
+    assert isinstance(error, TlsRefused), error
+    assert error.context["certificate_expired"] is True
+    assert error.context["reason"] == reason
+    assert message in error.message
 
 
 CODEC = RawChunkCodec()
