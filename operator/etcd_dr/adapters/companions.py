@@ -52,7 +52,7 @@ class LocalFiles:
                 missing[path] = _reason(error)
                 continue
             if len(files) == limits.files:
-                missing[path] = f"the limit of {count(limits.files, 'file')} was reached"
+                missing[path] = f"the limit on the number of companion files ({limits.files}) was reached"
                 break
             files[path] = CompanionFile(name, mode, body)
             left -= len(body)
@@ -88,7 +88,9 @@ def _read(path: str, *, limit_bytes: int) -> tuple[int, bytes]:
             raise ValueError("not a regular file")
         body = file.read(limit_bytes + 1)
     if len(body) > limit_bytes:
-        raise ValueError(f"the file exceeds the remaining {count(limit_bytes, 'byte')} of companions.max_total_bytes")
+        raise ValueError(
+            f"the file would exceed the companions.max_total_bytes limit ({count(limit_bytes, 'byte')} remaining)"
+        )
     return permission_bits(facts.st_mode), body
 
 

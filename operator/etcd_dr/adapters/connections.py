@@ -586,7 +586,7 @@ def _why_not_plain(connection: socket.socket, dial: Callable[[], socket.socket],
     answer = _answer_to(_HTTP2_GREETING, dial)
     if answer is None:
         return Reason("silent")
-    return Reason("not-etcd", "supports only HTTP/1") if answer.startswith(b"HTTP/") else None
+    return Reason("not-etcd", "the server supports only HTTP/1") if answer.startswith(b"HTTP/") else None
 
 
 def _why_not_tls(
@@ -602,7 +602,7 @@ def _why_not_tls(
         with context.wrap_socket(connection, server_hostname=name) as secured:
             has_shaken_hands = True
             if secured.selected_alpn_protocol() != "h2":
-                return Reason("not-etcd", "supports TLS but not HTTP/2")
+                return Reason("not-etcd", "the server supports TLS but not HTTP/2")
             # Greeting a server that has already refused us and closed would fail first, and hide its reason.
             secured.settimeout(min(_REFUSAL_SECONDS, seconds))
             with contextlib.suppress(TimeoutError):

@@ -389,10 +389,14 @@ def explain(done: Completed, *, order: RestoreOrder, tool: EtcdProgram, place: s
             ),
             context={"output": tail},
         )
-    how = f"was killed by signal {-done.status}" if done.status < 0 else f"exited with status {done.status}"
+    outcome = (
+        f"{tool.name} snapshot restore was killed by signal {-done.status}"
+        if done.status < 0
+        else f"{tool.name} snapshot restore exited with status {done.status}"
+    )
     lines = [line.strip() for line in output.splitlines() if line.strip()]
     return ToolFailed(
-        f"{tool.name} snapshot restore {how}: {lines[-1][:300] if lines else 'no output'}",
+        f"{outcome}: {lines[-1][:300] if lines else 'no output'}",
         subject=f"{tool.path} ({tool.version})",
         next_step="The snapshot was not modified. To see the program's output, run the command again with "
         "--log-level debug.",

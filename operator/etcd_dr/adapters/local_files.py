@@ -106,8 +106,8 @@ def check_room(directory: Path, needed_bytes: int, *, for_what: str, next_step: 
     free_bytes = stats.f_bavail * stats.f_frsize
     if stats.f_blocks and free_bytes < needed_bytes:  # some network file systems do not say how large they are
         raise LocalStorageFull(
-            f"not enough disk space: {for_what} requires {megabytes(needed_bytes)}, but only {megabytes(free_bytes)} "
-            f"of {megabytes(stats.f_blocks * stats.f_frsize)} is free",
+            f"not enough disk space for {for_what}: {megabytes(needed_bytes)} required, {megabytes(free_bytes)} of "
+            f"{megabytes(stats.f_blocks * stats.f_frsize)} free",
             subject=str(directory),
             next_step=next_step,
             context={"free_bytes": free_bytes, "needed_bytes": needed_bytes},
@@ -422,7 +422,7 @@ class LocalScratchDirectories(_LockedNames):
 
     @contextmanager
     def open(self, *, expected_bytes: int) -> Iterator[Path]:
-        descriptor, directory = self._make_locked(expected_bytes, for_what="this")
+        descriptor, directory = self._make_locked(expected_bytes, for_what="temporary files")
         try:
             with told_when_full(self._directory, next_step=self._when_full):
                 yield directory

@@ -108,8 +108,8 @@ def started(file: Path, archive: KitArchive, *, scratch: ScratchDirectories) -> 
         raise ToolFailed(
             f"the archive is built for {named['architecture']}, but this machine is {this_architecture()}",
             subject=file.name,
-            next_step="Test the kit on a control-plane node. If the nodes have this machine's architecture, create "
-            "the kit again and use --archive FILE to specify an archive for that architecture.",
+            next_step="Test the kit on a control-plane node. If the nodes have the same architecture as this "
+            "machine, recreate the kit with --archive FILE and an archive for that architecture.",
         )
     with scratch.open(expected_bytes=archive.unpacked_bytes) as place:
         with _opened(file) as packed:

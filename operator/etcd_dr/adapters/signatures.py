@@ -160,7 +160,7 @@ def _verify(key: bytes, signature: bytes, signed: bytes) -> None:
     point, application = _take(key)
     if kind.startswith(b"sk-"):
         if len(rest) != 5 or not rest[0] & _TOUCHED:
-            raise ValueError("the signature was made without touching the hardware key")
+            raise ValueError("the hardware key signature does not confirm user presence (touch)")
         signed = hashlib.sha256(_take(application)[0]).digest() + rest + hashlib.sha256(signed).digest()
     elif rest:
         raise ValueError("unexpected data after the signature")

@@ -187,11 +187,13 @@ def _terminal() -> Iterator[int]:
 def nobody_signs(subject: str) -> ToolFailed:
     """Return the error for a public key whose private half is nowhere at hand."""
     has_agent = bool(os.environ.get("SSH_AUTH_SOCK"))
-    without = (
-        "ssh-agent does not have the matching private key" if has_agent else "no ssh-agent is available to sign with it"
+    message = (
+        "the signing key file contains only a public key, and ssh-agent does not have the matching private key"
+        if has_agent
+        else "the signing key file contains only a public key, and no ssh-agent is available"
     )
     return ToolFailed(
-        f"the signing key file contains only a public key, and {without}",
+        message,
         subject=subject,
         next_step=hint(
             "Specify the private key with --signing-key FILE, or add it to ssh-agent:",
@@ -261,7 +263,7 @@ class KeyOfProgram:
             return None
         if not SshSignature.parse(blob).is_of(message, namespace=namespace):
             raise ToolFailed(
-                "the hardware key signed without being touched, and etcd-dr does not accept such signatures",
+                "the hardware key did not confirm user presence (touch), which etcd-dr requires for signatures",
                 subject=self._subject,
                 next_step=hint(
                     "Create a key without the -O no-touch-required option:",

@@ -338,8 +338,8 @@ def _must_be_answerable(
         )
     if compact_revision < contents.compact_revision or revision < compact_revision:
         raise RevisionUnavailable(
-            f"cannot compute HashKV for revision {revision} with compact revision {compact_revision}: the file's "
-            f"compact revision is {contents.compact_revision}",
+            f"cannot compute HashKV for revision {revision} (compact revision {compact_revision}): the file is "
+            f"compacted at revision {contents.compact_revision}",
             subject=source.name,
             next_step="Request HashKV from the member at the file's revision, and use the compact revision from the "
             "response.",

@@ -38,7 +38,6 @@ from numpy.typing import NDArray
 
 from etcd_dr.boltdb.single_pages import BRANCH_FLAG, LEAF_FLAG, Findings, shown
 from etcd_dr.boltdb.window import Window
-from etcd_dr.domain.text import for_count
 
 if TYPE_CHECKING:
     from etcd_dr.boltdb.buckets import ByteKeys
@@ -205,7 +204,7 @@ def _is_readable(
         findings.lost(
             "element.bounds",
             f"{where}, element {outside[0]}",
-            f"{len(outside)} of {count} elements {for_count(len(outside), 'is', 'are')} out of bounds",
+            f"the page has out-of-bounds elements ({len(outside)} of {count})",
         )
         return False
     by_place = np.argsort(start, kind="stable")
@@ -222,7 +221,7 @@ def _is_readable(
         return False
     empty = int((elements.key_size[first : first + count] == 0).sum())
     if empty:
-        findings.error("key.empty", where, f"the page has {empty} empty {for_count(empty, 'key', 'keys')}")
+        findings.error("key.empty", where, f"the page has empty keys ({empty} of {count})")
     if gap or (start[1:] != end[:-1]).any():
         findings.warning(
             "page.layout", where, "the page is intact, but its layout differs from the standard bbolt layout"

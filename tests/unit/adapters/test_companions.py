@@ -43,7 +43,12 @@ LOCAL = {
     "kubelet's certificates are links": ("../link ../dead", {}, "link", {"dead": GONE}),
     "a pipe does not hold us up": ("../pipe", {}, "", {"pipe": "not a regular file"}),
     "a wrong path takes no disk along": ("../large ca.crt", {"total_bytes": 50}, "ca.crt", {"large": "50 bytes"}),
-    "too many files": (".", {"files": 2}, "ca.crt ca.key", {"etcd/ca.key": "the limit of 2 files"}),
+    "too many files": (
+        ".",
+        {"files": 2},
+        "ca.crt ca.key",
+        {"etcd/ca.key": "the limit on the number of companion files (2)"},
+    ),
 }
 
 

@@ -327,8 +327,8 @@ class EnvelopeDecoder:
                 f"the file is encrypted to {target}, but no age identity (private key) is configured",
                 subject=subject,
                 next_step=hint(
-                    "Specify the identity file of a matching recipient with --identity FILE or "
-                    "encryption.identity_files.",
+                    "Use --identity FILE or encryption.identity_files to specify the identity file for one of the "
+                    "file's recipients.",
                     "If the key is lost, see `etcd-dr docs lost-key`.",
                 ),
                 context={"encrypted_to": target},

@@ -325,7 +325,7 @@ def _age_identity(line: str, *, place: str, public: str) -> AgeIdentity:
     try:
         if line.upper().startswith("AGE-PLUGIN-"):
             name = pyrage.plugin.Identity.from_str(line.upper()).plugin()
-            return AgeIdentity(public or f"the key of age-plugin-{name} in {place}", KeyOfProgram(line.upper()))
+            return AgeIdentity(public or f"the age-plugin-{name} key in {place}", KeyOfProgram(line.upper()))
         if _POST_QUANTUM.fullmatch(line):
             return AgeIdentity(public or f"the post-quantum key in {place}", KeyOfProgram(line.upper()))
         identity = pyrage.x25519.Identity.from_str(line)
@@ -434,7 +434,8 @@ def decrypt(
         f"no age identity matches: the file is encrypted to {target}, but the available identities are for {at_hand}",
         subject=subject,
         next_step=hint(
-            "Specify the identity file of a matching recipient with --identity FILE or encryption.identity_files.",
+            "Use --identity FILE or encryption.identity_files to specify the identity file for one of the file's "
+            "recipients.",
             "If you already specified that file, the age header may be damaged. Verify the checksum of the stored "
             "snapshot:",
             ShellCommand("etcd-dr snapshot verify SNAPSHOT"),

@@ -127,7 +127,7 @@ def _read_header(head: bytes) -> _Header:
     if mac_line is None or not kinds:
         raise ValueError(f"unexpected content at byte {position}")
     if b"scrypt" in kinds and len(kinds) > 1:
-        raise ValueError("a passphrase is combined with other recipients")
+        raise ValueError("a passphrase (scrypt) recipient must be the only recipient")
     return _Header(tuple(stanzas), head[: mac_line.end(1)], _decode_base64(mac_line[2]), mac_line.end())
 
 

@@ -108,7 +108,7 @@ class MemberHistory:
             if compacted == current:
                 return compacted, current, []
         raise EtcdError(
-            f"Watch request failed: the member was compacted {_MOST_WATCHES} times while its history was being read",
+            f"Watch request failed: etcd compacted the history {_MOST_WATCHES} times while etcd-dr was reading it",
             subject=self._connection.endpoint,
             next_step=hint(
                 "Find out why etcd is compacted so often, or read from a snapshot instead. To list the snapshots, run:",
@@ -285,7 +285,7 @@ class GrpcChangeFeed:
                 else:
                     if revision != self._next + len(revisions):
                         if not (self._may_lack_next and not revisions and revision == self._next + 1):
-                            raise self._missing(f"received revision {revision} instead", after=len(revisions))
+                            raise self._missing(f"the member skipped to revision {revision}", after=len(revisions))
                         self._next = revision  # the one that was asked for is compacted itself
                     revisions.append([event])
                     last = revision
@@ -357,7 +357,8 @@ class GrpcChangeFeed:
                 "Watch request failed: connection lost",
                 subject=self.endpoint,
                 next_step=hint(
-                    "Check the member's log for a restart, and check the cluster:", ShellCommand("etcd-dr health")
+                    "Check the member's log for a restart. Then check the cluster health:",
+                    ShellCommand("etcd-dr health"),
                 ),
                 context={"call": "Watch", "detail": (error.details() or "")[:300]},
             )
@@ -381,7 +382,7 @@ class GrpcChangeFeed:
         return EtcdError(
             f"Watch request failed: {why}",
             subject=self.endpoint,
-            next_step=hint("Check the member's log, and check the cluster:", ShellCommand("etcd-dr health")),
+            next_step=hint("Check the member's log. Then check the cluster health:", ShellCommand("etcd-dr health")),
             context={"call": "Watch"},
         )
 

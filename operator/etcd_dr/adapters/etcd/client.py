@@ -190,8 +190,8 @@ class GrpcEtcdAdmin(_Client):
                 raise
             # etcd has one sentence for an unknown id and for a removed one (v3rpc/util.go); a new member's id is its own.
             raise EtcdError(
-                "MemberAdd request failed: etcd assigned the ID of a removed member, because a member with the same "
-                "peer URLs was added and removed within the same second",
+                "MemberAdd request failed: etcd generated the ID of a removed member (a member with the same peer "
+                "URLs was added and removed within the same second)",
                 subject=self.endpoint,
                 next_step="Wait one second, then add the member again. etcd will assign a different ID.",
                 context={**error.context, "reason": "id-removed"},

@@ -83,7 +83,7 @@ _NEXT_STEPS = {
     RevisionUnavailable: "Specify a revision between the compact revision and the current revision.",
     AccessDenied: hint(
         "Snapshot and HashKV requests require an etcd user with the root role. Set username and password_file, or "
-        "use a client certificate whose common name is such a user. To show a user's roles, run:",
+        "use a client certificate with that user's name as its common name (CN). To show a user's roles, run:",
         ShellCommand("etcdctl --endpoints {} --user root user get USER"),
     ),
     MemberTimeout: hint("Check which members are running:", ShellCommand("etcd-dr health")),
@@ -319,7 +319,7 @@ def explain_connection(
             )
             evidence["waited_seconds"] = seconds
         case "not-etcd":
-            kind, message = EtcdError, f"the endpoint is not an etcd client port: the server {reason.said}"
+            kind, message = EtcdError, f"the endpoint is not an etcd client port: {reason.said}"
             next_step = hint(
                 "Specify the member's client URL (--listen-client-urls), not its metrics port or an HTTP proxy. To "
                 "identify the server, run:",
@@ -358,38 +358,47 @@ def _about_its(
     match reason.name:
         case "name":
             names = ", ".join(extensions_of(shown)[2]) if shown else ""
-            what = (
-                f"is valid for {names}, not {expected}"
+            message = (
+                f"the member's certificate is valid for {names}, not {expected}"
                 if names
-                else f"is not valid for {expected} (no subject alternative names found)"
+                else f"the member's certificate is not valid for {expected} (no subject alternative names found)"
             )
             next_step = "Use a name from the certificate in the endpoint URL, or set server_name to that name."
         case "expired":
             # The leaf is what we can see; its authority may have expired instead.
-            until = f" (the member's certificate is valid until {_moment(shown.not_valid_after_utc)})" if shown else ""
-            what, next_step = (
-                f"or a certificate in its chain has expired{until}",
+            until = (
+                f" (expiration date of the member's certificate: {_moment(shown.not_valid_after_utc)})" if shown else ""
+            )
+            message, next_step = (
+                f"the member's certificate or a certificate in its chain has expired{until}",
                 "Renew the expired certificate on the member's host.",
             )
         case "not-yet-valid":
-            since = f" before {_moment(shown.not_valid_before_utc)}" if shown else " yet"
-            what, next_step = (
-                f"is not valid{since}",
-                hint("Check for clock skew. Run this command on both machines:", ShellCommand("date -u")),
+            message = (
+                f"the member's certificate is not valid before {_moment(shown.not_valid_before_utc)}"
+                if shown
+                else "the member's certificate is not valid yet"
             )
+            next_step = hint("Check for clock skew. Run this command on both machines:", ShellCommand("date -u"))
         case "authority":
             issuer = shown.issuer.rfc4514_string() if shown else "unknown"
             trusts = trusted or "the system CA bundle, because --cacert is not set"
-            what = f"is signed by an unknown authority (issuer: {issuer}; checked against {trusts})"
+            message = (
+                f"the member's certificate is signed by an unknown authority (issuer: {issuer}; checked against "
+                f"{trusts})"
+            )
             next_step = "Use --cacert to specify the CA that signed the certificate."
         case "purpose":
-            what, next_step = (
-                "is not valid for server authentication",
+            message, next_step = (
+                "the member's certificate is not valid for server authentication",
                 "Reissue the certificate with the extended key usage serverAuth.",
             )
         case _:
-            what, next_step = f"failed verification: {reason.said}", "Issue a valid certificate for the member."
-    return f"the member's certificate {what}", next_step
+            message, next_step = (
+                f"the member's certificate failed verification: {reason.said}",
+                "Issue a valid certificate for the member.",
+            )
+    return message, next_step
 
 
 def _about_ours(reason: Reason, identity: ClientIdentity | None, *, now: datetime) -> tuple[str, str, str]:
@@ -401,21 +410,24 @@ def _about_ours(reason: Reason, identity: ClientIdentity | None, *, now: datetim
             message,
             "Use --cert and --key to specify a client certificate signed by a CA in the member's --trusted-ca-file.",
         )
-    shown = f"the client certificate {identity.cert_file}"
     look = openssl_hint(
         "Check the certificate's issuer and validity period", identity.cert_file, "x509 -noout -issuer -subject -dates"
     )
     since, until = identity.certificate.not_valid_before_utc, identity.certificate.not_valid_after_utc
     if now > until:
-        return "client-expired", f"{shown} expired at {_moment(until)}", hint("Renew the client certificate.", look)
+        return (
+            "client-expired",
+            f"the client certificate {identity.cert_file} expired at {_moment(until)}",
+            hint("Renew the client certificate.", look),
+        )
     if now < since:
-        message = f"{shown} is not valid before {_moment(since)}"
+        message = f"the client certificate {identity.cert_file} is not valid before {_moment(since)}"
         return (
             "client-not-yet-valid",
             message,
             hint("Check for clock skew between this machine and the member's host.", look),
         )
-    message = f"the member rejected {shown} ({reason.said})"
+    message = f"the member rejected the client certificate {identity.cert_file} ({reason.said})"
     return (
         "client-refused",
         message,

@@ -162,7 +162,8 @@ class SetMembers:
             added, fault = added | self._credentials(etcds[0], files, uses_tls=_uses_tls(urls)), None
         except ApiDenied as error:
             fault = ConfigError(
-                f"cannot read the Secret with the etcd client credentials of StatefulSet {api}: {error.message}",
+                f"cannot read the Secret that contains the etcd client credentials for StatefulSet {api}: "
+                f"{error.message}",
                 next_step="Obtain permission to read the Secret, or specify your own credentials with --cacert, "
                 "--cert, --key and --user.",
             )
@@ -235,7 +236,7 @@ def no_such_set(api: StatefulSetApi) -> ConfigError:
             there = f"StatefulSets in {where}: {', '.join(names)}" if sets else f"There are no StatefulSets in {where}."
             break
     return ConfigError(
-        f"StatefulSet {api} not found in cluster {api.api.cluster}, and none of its PVCs or volumes were found",
+        f"cannot find StatefulSet {api} or any of its PVCs or volumes in cluster {api.api.cluster}",
         next_step=hint(
             there,
             "To use another cluster, specify --pods-context NAME. If the StatefulSet was deleted, apply its "

@@ -29,7 +29,7 @@ _STATEMENT_LASTS = timedelta(hours=24)
 _LEAST_PAUSE = timedelta(hours=1)
 """A pause that ends sooner may end in the middle of the recovery."""
 _METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
-_PUTS_BACK = "reverts changes to the StatefulSet's pod template, which lets pods start before their data is restored"
+_PUTS_BACK = "reverts changes to the StatefulSet's pod template. Pods could then start before their data is restored"
 _HYPERSHIFT, _DRUID, _ETCD_OPERATOR = "hypershift.openshift.io", "druid.gardener.cloud", "operator.etcd.io"
 
 
@@ -210,7 +210,7 @@ def _helm(look: _Look) -> Iterator[Owner]:
         yield Owner(
             "helm",
             f"Helm release {namespace}/{name}",
-            "reverts changes to the StatefulSet's pod template during an upgrade or rollback, which lets pods start "
+            "reverts changes to the StatefulSet's pod template during an upgrade or rollback. Pods could then start "
             f"before their data is restored. Wait for any running Helm operation to finish (see `{history}`). Do not "
             "start a new Helm operation",
             OwnerState.UNKNOWN,
@@ -255,7 +255,7 @@ def _etcd_druid(look: _Look) -> Iterator[Owner]:
         found, (pause, wake) = look.read(resource, namespace, name), _annotated(namespace, resource, name, wanted)
         yield Owner(
             "etcd-druid",
-            f"the etcd-druid resource Etcd {namespace}/{name}",
+            f"the Etcd resource {namespace}/{name} (etcd-druid)",
             "rejects all changes to the StatefulSet and reverts its pod template",
             pause=(pause,),
             wake=(wake,),
@@ -306,7 +306,7 @@ def _script(look: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], l
     state = OwnerState.ACTIVE if is_set else OwnerState.UNKNOWN if pods else OwnerState.PAUSED
     pause = [setting.turn_off(report)] * is_set + (disarm(pods) if pods else [])
     why_unknown = (
-        f"existing pods keep the settings that they were created with: {', '.join(pods)}"
+        f"these pods still use their original settings: {', '.join(pods)}"
         if pods
         else "no pod is currently running with this setting"
     )

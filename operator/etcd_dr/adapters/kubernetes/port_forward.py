@@ -89,8 +89,8 @@ class PortForward:
             raise self._down(f"pod {self._pod} not found", f"describe statefulset {self._api.name}") from error
         except KubernetesError as error:
             raise self._not_asked(error.message, error) from error
-        if why := _why_not_running(pod, self._container):
-            raise self._down(f"pod {self._pod} {why}", f"describe pod {self._pod}")
+        if why := _why_not_running(pod, self._pod, self._container):
+            raise self._down(why, f"describe pod {self._pod}")
         node = f"node {pod['spec'].get('nodeName')}, which runs pod {self._pod}, is not responding"
         self._awaited = silent = self._not_asked(node) if _is_ready(pod) else self._down((node), "get pods -o wide")
         try:
@@ -136,8 +136,8 @@ class PortForward:
                 raise self._not_asked(said[:300])
         elif self._is_deaf:
             raise MemberNotAsked(
-                f"cannot port-forward to pod {self._pod}: etcd listens on port {self._port} only at the pod IP, but "
-                "a port-forward connects to localhost",
+                f"cannot port-forward to pod {self._pod}: etcd listens on the pod IP (port {self._port}) but not on "
+                "localhost, which port forwarding requires",
                 subject=self._url,
                 next_step="Run etcd-dr in a pod in the same cluster, or configure etcd to listen on 0.0.0.0 "
                 "(--listen-client-urls).",
@@ -180,14 +180,14 @@ def raise_if_forward_is_denied(api: StatefulSetApi, pod: str, *, seconds: float)
         return
 
 
-def _why_not_running(pod: Document, container: str) -> str:
+def _why_not_running(pod: Document, name: str, container: str) -> str:
     if gates := pod["spec"].get("schedulingGates"):
-        return f"is blocked by the scheduling gate {gates[0]['name']}"
+        return f"pod {name} is blocked by the scheduling gate {gates[0]['name']}"
     state = container_status(pod, container).get("state") or {}
     reason = next((each.get("reason") for each in state.values()), None) or pod.get("status", {}).get(
         "phase", "Pending"
     )
-    return "" if "running" in state else f"is not running etcd: {reason}"
+    return "" if "running" in state else f"pod {name} is not running etcd: {reason}"
 
 
 def _is_ready(pod: Document) -> bool:

@@ -80,12 +80,15 @@ class SetVolumes:
             raise _not_free(name, "the PersistentVolume no longer exists") from error
         named = volume["spec"].get("claimRef") or {}
         if (named.get("namespace"), named.get("name")) != (self._set.namespace, claim):
-            other = (
-                f"is now assigned to PVC {named['namespace']}/{named['name']}"
+            message = (
+                (
+                    f"the PersistentVolume is now assigned to PVC {named['namespace']}/{named['name']}, so its data "
+                    "may have been modified"
+                )
                 if named
-                else "is now available to any PVC"
+                else "the PersistentVolume is now available to any PVC, so its data may have been modified"
             )
-            raise _not_free(name, f"the PersistentVolume {other}, so its data may have been modified")
+            raise _not_free(name, message)
         present = self._set.find(_CLAIMS, claim)
         if named.get("uid") and (present is None or not _belongs_to(volume, present)):
             volume = self._change(volume, {"claimRef": {"uid": None, "resourceVersion": None}, **_RETAIN})

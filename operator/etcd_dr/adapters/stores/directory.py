@@ -483,16 +483,16 @@ class DirectoryObjectStore(FileTree):
             return StoreGuarantees(
                 put_if_absent=False,
                 object_lock=False,
-                detail=f"the file system does not support hard links ({error.strerror}), so etcd-dr checks for an "
-                "existing file before each write, which does not protect against concurrent writers",
+                detail=f"the file system does not support hard links ({error.strerror}), so concurrent writers can "
+                "overwrite each other's files (etcd-dr only checks for an existing file before each write)",
             )
         finally:
             upload.abort()
         return StoreGuarantees(
             put_if_absent=True,
             object_lock=False,
-            detail="writes are atomic and exclusive (hard links are supported); a directory cannot protect files "
-            "from deletion",
+            detail="writes are atomic and exclusive (hard links are supported), but files are not protected from "
+            "deletion",
         )
 
 

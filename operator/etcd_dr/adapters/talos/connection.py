@@ -280,7 +280,7 @@ class NodeConnection:
                     f"{call} request failed: the client certificate expired at {expires_at:%Y-%m-%d %H:%M} UTC",
                     subject=str(self),
                     next_step=hint(
-                        "Use a talosconfig that is still valid to create a new talosconfig:",
+                        "Create a new talosconfig from another talosconfig that is still valid:",
                         ShellCommand("talosctl --talosconfig OTHER config new talosconfig"),
                         "If you have no valid talosconfig, see `etcd-dr docs talos`. In a pod, the certificate is "
                         "renewed automatically as long as the cluster is working.",

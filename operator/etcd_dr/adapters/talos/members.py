@@ -95,7 +95,9 @@ class TalosMemberFiles:
         self.logs: Sequence[str] = [name for name in self._sizes["wal"] if name.endswith(".wal")]
 
     def database(self) -> DatabasePeek:
-        raise PeekFailed("Talos provides the database only through etcd, which is not responding")
+        raise PeekFailed(
+            "cannot read the database: etcd is not responding, and Talos provides no other access to the database"
+        )
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
         with closing(self._pieces(name)) as pieces:
@@ -357,7 +359,8 @@ class TalosMember:
             return self.etcd.hash_kv(revision=revision, deadline=deadline)
         if self.scratch is None:
             next_step = (
-                "Configure etcd client certificates in addition to the talos section, or enable talos.compare_copies."
+                "Configure etcd client certificates in addition to the `talos` configuration section, or enable "
+                "talos.compare_copies."
             )
             raise self._not_served("HashKV is not available through the Talos API", next_step, call="HashKV")
         check = StreamCheck(subject=self.endpoint)
@@ -399,8 +402,8 @@ class TalosMember:
     def _reader(self) -> EtcdMember:
         if self.etcd is None:
             next_step = (
-                "To also count keys between snapshots, configure etcd client certificates in addition to the talos "
-                "section."
+                "To count keys between snapshots, configure etcd client certificates in addition to the `talos` "
+                "configuration section."
             )
             raise self._not_served("cannot count keys through the Talos API", next_step, call="Range")
         return self.etcd

@@ -212,7 +212,7 @@ class GrpclibTalosNode:
                 return reading
         host = f"[{self._host}]" if ":" in self._host else self._host
         raise EtcdError(
-            "cannot read the node's clock: its logs contain no timestamp for the request",
+            "cannot determine the node's time: the node's logs contain no timestamp for the request",
             subject=self.address,
             next_step=COMPARE_CLOCKS.replace("NODE", host),
         )
@@ -242,7 +242,7 @@ class GrpclibTalosNode:
                     await stream.end()
                 except ProtocolError as error:
                     # The node has answered and closed its side; leaving the stream raises what it answered.
-                    raise StreamTerminatedError(f"closed by the node: {error}") from error
+                    raise StreamTerminatedError(f"the node closed the stream: {error}") from error
                 return await stream.recv_message()
 
         self._only("EtcdRecover", self._connection.ask("EtcdRecover", uploading, seconds=deadline))
@@ -348,8 +348,8 @@ def kubeconfig_in(packed: bytes) -> bytes:
         raise ValueError("the response is not a valid gzip archive") from error
     except tarfile.TarError as error:
         if not has_begun:
-            reason = "is not a tar archive, or is truncated" if tar else "is empty"
-            raise ValueError(f"the response {reason}") from error
+            reason = "the response is truncated or is not a tar archive" if tar else "the response is empty"
+            raise ValueError(reason) from error
     raise ValueError("the response does not contain a kubeconfig")
 
 

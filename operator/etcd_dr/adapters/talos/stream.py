@@ -66,7 +66,7 @@ class MessageCutter:
         while size - at >= _HEADER_BYTES:
             length = int.from_bytes(whole[at + 1 : at + _HEADER_BYTES], "big")
             if whole[at] or length > _LARGEST_MESSAGE:
-                raise BrokenFraming("a message is compressed or too large")
+                raise BrokenFraming("received a gRPC message that is compressed or too large")
             end = at + _HEADER_BYTES + length
             if end > size:
                 break
@@ -243,7 +243,7 @@ class TalosStream:
         if isinstance(error, _Stalled):
             return self._failed(
                 MemberTimeout,
-                f"stalled for {self._stall_deadline:g} s after {received} bytes",
+                f"the {self._call} stream stalled for {self._stall_deadline:g} s after {received} bytes",
                 hint(
                     "Talos does not time out stalled streams (siderolabs/talos#14212). Try again, or use another "
                     "node. To check the nodes, run:",
@@ -254,7 +254,8 @@ class TalosStream:
         if isinstance(error, TimeoutError):
             return self._failed(
                 MemberTimeout,
-                f"timed out after {round(self._total_deadline, 1):g} s ({received} bytes received)",
+                f"the {self._call} stream timed out after {round(self._total_deadline, 1):g} s ({received} bytes "
+                "received)",
                 "Increase snapshot.total_timeout for a database of this size, or use another node.",
                 reason="deadline",
             )
@@ -262,31 +263,28 @@ class TalosStream:
             said, status = detail_of(error), error.status.name
             return self._failed(
                 StreamBroken,
-                f"was aborted by the node after {received} bytes: {said or status.lower()}",
+                f"the node aborted the {self._call} stream after {received} bytes: {said or status.lower()}",
                 hint("Use another node. To check the nodes, run:", ShellCommand("etcd-dr doctor")),
                 grpc_status=status,
                 detail=said,
             )
         if isinstance(error, ForwardedError | BrokenFraming | DecodeError | AssertionError):
             # The library asserts that a message is as long as it said: a connection that ended within one.
-            return self._failed(
-                StreamBroken, f"failed: {str(error) or 'the connection was closed in the middle of a message'}"
-            )
+            detail = str(error) or "the connection was closed in the middle of a message"
+            return self._failed(StreamBroken, f"the {self._call} stream failed: {detail}")
         if isinstance(error, asyncio.CancelledError):
             error = LoopClosed()
         if isinstance(error, FAILURES):
             return self._connection.explain(error, call=self._call, seconds=self._total_deadline)
         raise error
 
-    def _failed(self, kind: type[EtcdError], what: str, next_step: str = "", **evidence: str) -> EtcdError:
+    def _failed(self, kind: type[EtcdError], message: str, next_step: str = "", **evidence: str) -> EtcdError:
         context: dict[str, str | int | float | bool | None] = {
             "call": self._call,
             "received_bytes": self._received_bytes,
             **evidence,
         }
-        return kind(
-            f"the {self._call} stream {what}", subject=str(self._connection), next_step=next_step, context=context
-        )
+        return kind(message, subject=str(self._connection), next_step=next_step, context=context)
 
     def _cancellation(self) -> Cancelled:
         return Cancelled(

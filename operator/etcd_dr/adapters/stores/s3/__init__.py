@@ -117,16 +117,16 @@ class ConditionalWrites(Enum):
 
     HONOURED = "conditional writes are supported (a second write to the same key was rejected with HTTP 412)"
     IGNORED = (
-        "the store ignores If-None-Match, so etcd-dr checks for an existing object before each write, which does "
-        "not protect against concurrent writers"
+        "the store ignores If-None-Match, so concurrent writers can overwrite each other's objects (etcd-dr only "
+        "checks for an existing object before each write)"
     )
     REFUSED = (
-        "the store rejects If-None-Match, so etcd-dr checks for an existing object before each write, which does "
-        "not protect against concurrent writers"
+        "the store rejects If-None-Match, so concurrent writers can overwrite each other's objects (etcd-dr only "
+        "checks for an existing object before each write)"
     )
     LOCKED = (
-        "a bucket lock rejected the test write before If-None-Match was evaluated, so etcd-dr sends the header and "
-        "also checks for an existing object before each write"
+        "If-None-Match support is unknown because a bucket lock rejected the test write (etcd-dr sends the header "
+        "and also checks for an existing object before each write)"
     )
     UNKNOWN = (
         "these credentials are not allowed to write the test object, so If-None-Match support is unknown (etcd-dr "
@@ -183,8 +183,8 @@ class S3ObjectStore(S3Bucket):
             "NoncurrentVersionExpiration": {"NoncurrentDays": 7},
         }
         return (
-            "versioning is enabled, but no lifecycle rule expires noncurrent versions, so snapshots that retention "
-            "deletes still incur storage costs. Add this rule to the bucket's existing lifecycle rules: "
+            "versioning is enabled, but no lifecycle rule expires noncurrent versions. Snapshots deleted by the "
+            "retention policy still incur storage costs. Add this rule to the bucket's existing lifecycle rules: "
             f"{json.dumps(rule)}"
         )
 

@@ -68,8 +68,8 @@ _ENCRYPTION_DEMANDED = (
     "aws:kms` (sse=AES256 in a store URL)."
 )
 _SSE_C_BLOCKED = (
-    "If the permission is already granted, the bucket blocks customer-provided keys (SSE-C), which has been the AWS "
-    "default since April 2026. Set `sse: AES256` instead (sse=AES256 in a store URL), or allow SSE-C in the "
+    "If the permission is already granted, the bucket blocks customer-provided keys (SSE-C). AWS has blocked them "
+    "by default since April 2026. Set `sse: AES256` instead (sse=AES256 in a store URL), or allow SSE-C in the "
     "bucket's BlockedEncryptionTypes setting. See `etcd-dr docs stores/encryption-at-rest`."
 )
 _NAME_IN_ENDPOINT = (
@@ -195,7 +195,7 @@ MEANINGS = (
     ),
     Meaning(
         StoreMisconfigured,
-        "clock skew: this machine's clock is {clock} ({reason})",
+        "clock skew: {clock} ({reason})",
         hint(
             "Correct the clock on this machine or on the store. To check time synchronization, run:",
             ShellCommand("timedatectl"),
@@ -445,7 +445,7 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
             "Correct the file. It must consist of section headers such as [default] and lines such as "
             "`aws_access_key_id = …`."
         ),
-        "clock": "too far from the store's clock",
+        "clock": "this machine's clock differs too much from the store's clock",
         "body_limit": str(2 * section.part_size_bytes // 1_000_000),
     }
     if isinstance(error, ClientError):
@@ -568,4 +568,6 @@ def _clock_difference(date: str | None, *, now: datetime) -> str | None:
         seconds = (now - parsedate_to_datetime(date or "")).total_seconds()
     except (TypeError, ValueError):
         return None
-    return f"{abs(seconds):.0f} s {'ahead of' if seconds > 0 else 'behind'} the store's clock"
+    if seconds > 0:
+        return f"this machine's clock is {seconds:.0f} s ahead of the store's clock"
+    return f"this machine's clock is {abs(seconds):.0f} s behind the store's clock"

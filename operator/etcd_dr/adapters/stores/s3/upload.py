@@ -278,5 +278,5 @@ def _etag_of_parts(parts: Sequence[Parameters]) -> str:
     try:
         digests = b"".join(bytes.fromhex(part["ETag"].strip('"')) for part in parts)
     except ValueError:
-        return "not made of MD5s"
+        return "the part ETags are not MD5 digests"
     return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(parts)}"

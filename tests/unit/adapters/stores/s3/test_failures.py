@@ -164,7 +164,7 @@ SKEWED, ARCHIVED = "403 RequestTimeTooSkewed", "403 InvalidObjectState"
 TOLD = {
     "ahead": (answer(SKEWED, {"Date": "Thu, 20 Aug 2026 03:00:00 GMT"}), "1020 s ahead of the store's", "timedatectl"),
     "behind": (answer(SKEWED, {"Date": "Thu, 20 Aug 2026 03:18:00 GMT"}), "60 s behind the store's", "timedatectl"),
-    "no date": (answer(SKEWED, {"Date": "yesterday"}), "too far from the store's clock", "timedatectl"),
+    "no date": (answer(SKEWED, {"Date": "yesterday"}), "differs too much from the store's clock", "timedatectl"),
     "region in a header": (answer("301 PermanentRedirect", {"x-amz-bucket-region": "ap-1"}), "", "region: ap-1"),
     "region in words": (answer("400 AuthorizationHeaderMalformed 'x' is wrong; expecting 'ap-1'"), "", "region: ap-1"),
     "archived": (answer(ARCHIVED, StorageClass="GLACIER"), "", "--restore-request Days=7"),
