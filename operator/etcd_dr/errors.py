@@ -62,7 +62,7 @@ STATUSES: Mapping[int, tuple[str, str]] = {
     73: ("A file or object that the command must create already exists.", ""),
     74: ("An I/O error occurred, such as a full or failing disk.", ""),
     75: ("The operation is already in progress, or it timed out.", "Try again later."),
-    77: ("Permission was denied because of credentials, certificates, keys or locks.", ""),
+    77: ("Access was denied because of a problem with credentials, certificates, keys or locks.", ""),
     78: ("The configuration is invalid.", "Run `etcd-dr config check`."),
     130: ("The command was stopped by a signal or canceled at a prompt. No partial results are visible.", ""),
     141: ("Standard output was closed, for example by `| head`.", ""),
@@ -168,7 +168,9 @@ class RevisionAmbiguous(SnapshotAmbiguous):
 
     def repeat(self, command: str) -> None:
         """Set the hint to one variant of `command` for each candidate. `command` must not specify a restore point."""
-        self.next_step = "The revision exists in more than one history. Select one of these restore points."
+        self.next_step = (
+            "This revision number occurs more than once in the cluster's history. Select one of these restore points."
+        )
         for description, option in self._ways:
             self.next_step = hint(self.next_step, f"{description}:", ShellCommand(f"{command} {option}"))
 

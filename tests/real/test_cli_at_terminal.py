@@ -108,7 +108,7 @@ def test_question_that_is_left_unanswered_ends_its_line(spawn: Spawn, refusing: 
     status, said = ended(child)
 
     assert status == 130
-    assert said.startswith("\r\nerror: the input ended before the prompt was answered")
+    assert said.startswith("\r\nerror: no answer was received (end of input)")
 
 
 PAGERS = {

@@ -345,7 +345,7 @@ class Webhook:
             raise ConfigError(
                 "the file does not contain a valid PagerDuty integration key",
                 subject=f"notifications {self.name}: routing_key_file",
-                next_step=hint("Put only the key of an Events API v2 integration in the file, with no spaces.", _TEST),
+                next_step=hint("The file must contain only an Events API v2 integration key, with no spaces.", _TEST),
             )
         return key
 
@@ -358,7 +358,7 @@ class Webhook:
             raise ConfigError(
                 "the file does not contain a URL that starts with http:// or https://",
                 subject=f"notifications {self.name}: url_file",
-                next_step=hint("Put only the webhook URL in the file.", _TEST),
+                next_step=hint("The file must contain only the webhook URL.", _TEST),
             )
         return url
 

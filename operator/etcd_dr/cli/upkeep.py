@@ -42,8 +42,8 @@ def defragment(run: Run, options: MembersDefragment) -> int:
         archive, stored, cluster = None, None, target.name or NAME_FOR_THE_FIRST
         if target.store is None:
             run.note(
-                "note: no store is specified, so a recovery in progress cannot be detected and `etcd-dr health` "
-                "will not show the result"
+                "note: no store is specified. etcd-dr cannot check whether a recovery is in progress, and `etcd-dr "
+                "health` will not show the defragmentation result."
             )
         else:
             place = opened.enter_context(open_place(run, shared, by_members=True))
@@ -59,7 +59,7 @@ def defragment(run: Run, options: MembersDefragment) -> int:
             draw(run.screen, _plan_table(plan), "")
         if obstacle is None and plan.due and plan.free_bytes is None:
             run.note(
-                "note: cannot check the free disk space. Each member needs free space equal to its IN USE size plus "
+                "note: cannot check the free disk space. Each member needs the size shown in the IN USE column plus "
                 "256 MiB."
             )
         if obstacle is None and plan.due and not options.dry_run:

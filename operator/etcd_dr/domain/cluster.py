@@ -24,8 +24,8 @@ FEWEST_WITH_TOLERANCE = 3
 NEARLY_FULL = 0.95
 """The share of its quota above which a database counts as full: the next writes would raise the alarm."""
 LEFT_BY_34 = (
-    "etcdctl 3.4 leaves the old members in the restored database. Before you upgrade to etcd 3.6, start each member "
-    "once with etcd 3.5.26 or a later 3.5 release"
+    "etcdctl 3.4 does not remove the old members from the restored database. Before you upgrade to etcd 3.6, start "
+    "each member once with etcd 3.5.26 or a later 3.5 release"
 )
 """What to know after a restore by its own hand; ours writes the members anew (adapters/etcd_programs.py)."""
 _VERSION = re.compile(r"v?(\d{1,4})\.(\d{1,4})\.(\d{1,4})(?:[-+].*)?", re.ASCII)

@@ -88,7 +88,7 @@ def delete_nodes(names: Iterable[str] = ()) -> str:
     said = " ".join(filter(is_name, names)) or "NAME"
     return hint(
         ShellCommand(f"kubectl --kubeconfig FILE delete node {said}"),
-        "For FILE, use /etc/kubernetes/admin.conf from a node of this cluster.",
+        "Replace FILE with a copy of /etc/kubernetes/admin.conf from a node of this cluster.",
     )
 
 

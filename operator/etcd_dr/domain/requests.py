@@ -408,7 +408,10 @@ def _stored_and_proven(snapshot: Snapshot, *, store: str) -> tuple[Condition, Co
         proven = Condition("Proven", holds=False, reason="Damaged", message=snapshot.damage[:_DETAIL_LIMIT])
     else:
         proven = Condition(
-            "Proven", holds=False, reason="NotProven", message="the snapshot has not been verified as stored and intact"
+            "Proven",
+            holds=False,
+            reason="NotProven",
+            message="the integrity of the stored snapshot has not been verified",
         )
     return Condition(
         "Stored", holds=True, reason="Committed", message=f"snapshot {snapshot.id} was saved to store {store}"

@@ -153,7 +153,7 @@ class Signer:
         except binascii.Error as error:
             raise ValueError(f"the {kind} key is truncated or is not valid base64") from error
         if not blob.startswith(len(kind).to_bytes(4, "big") + kind.encode()):
-            raise ValueError(f"the {kind} key is truncated or has a different key type")
+            raise ValueError(f"the key data is truncated or does not match the key type {kind}")
         return cls(f"{kind} {text}", comment.strip() or fingerprint(blob))
 
     @property

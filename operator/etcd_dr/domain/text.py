@@ -31,8 +31,8 @@ IN_STEP = timedelta(seconds=3)
 _A_LEAP = timedelta(days=2)
 """Clocks drift by minutes, and are set wrong by hours and zones; what is further off was never set."""
 COMPARE_CLOCKS = hint(
-    "Compare the clock of this machine with the clock of the machine that wrote the record, and correct the wrong "
-    "one. Run this command on both machines:",
+    "Check the clocks on this machine and on the machine that wrote the record, and correct any clock skew. Run "
+    "this command on both machines:",
     ShellCommand("timedatectl"),
 )
 
@@ -194,14 +194,14 @@ def likely_wrong(recorded: datetime, *, others: datetime | None, now: datetime) 
     if others is None or is_ahead(others, now=now):
         return "this machine's clock is probably slow"
     if recorded - now > _A_LEAP:
-        return "the clock of the machine that wrote it was probably wrong"
-    return "either the writer's clock was fast or this machine's clock is slow"
+        return "the clock was probably wrong on the machine that took the snapshot"
+    return "either this machine's clock is slow, or the snapshot was taken on a machine whose clock was fast"
 
 
 def ago(recorded: datetime, *, now: datetime) -> str:
     """Return an age for people: `5m ago`; where it cannot be true, the time itself and that it is still to come."""
     if is_ahead(recorded, now=now):
-        return f"at {moment(recorded)}, which is in the future (a clock is or was wrong)"
+        return f"at {moment(recorded)} (in the future, which indicates clock skew)"
     return f"{age(min(recorded, now), now=now)} ago"
 
 

@@ -207,7 +207,8 @@ class LeaseHolder:
             return "releasing the lease after repeated failures so that another replica can try"
         if should_give(candidacy, self.spread, now=self.now()):
             return (
-                f"rebalancing to {candidacy.record.wanted_by if candidacy.record else ''}, which leads fewer clusters"
+                f"handing over leadership to {candidacy.record.wanted_by if candidacy.record else ''} to balance the "
+                "load"
             )
         return ""
 
@@ -479,4 +480,7 @@ def leadership_lines(leadership: Leadership) -> tuple[str, ...]:
             f"survival mode: leases are unavailable, so replicas coordinate through the store ({leadership.silence})",
             *lines,
         )
-    return (f"leases: this replica leads {len(led)} of {count(len(leadership.statuses()), 'cluster')}", *lines)
+    return (
+        f"lease mode: this replica is the leader for {len(led)} of {count(len(leadership.statuses()), 'cluster')}",
+        *lines,
+    )

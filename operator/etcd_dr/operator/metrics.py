@@ -61,10 +61,11 @@ SECTIONS: Mapping[str, str] = {
     ),
     _TRIPWIRE: "These metrics exist for clusters that have [mass-deletion detection](objectives.md#the-tripwire) enabled.",
     _RECOVERIES: (
-        "These metrics describe the recovery that holds the cluster's lock, or else the latest recovery. They are "
-        "read from its journal in the store (see [recovery.md](recovery.md#resume-and-abort)), so they also cover "
-        "recoveries run from the CLI. At most one recovery is reported per cluster. The metrics are absent if the "
-        "recovery finished more than a day ago, or if the last read of the store failed."
+        "These metrics describe the recovery that holds the cluster's lock. If there is no lock, they describe "
+        "the latest recovery. They are read from the recovery journal in the store (see "
+        "[recovery.md](recovery.md#resume-and-abort)), so they also cover recoveries run from the CLI. At most "
+        "one recovery is reported per cluster. The metrics are absent if the recovery finished more than a day "
+        "ago, or if the last read of the store failed."
     ),
     _UPKEEP: (
         "These metrics describe [defragmentation](upkeep.md). The last result for each member is read from the "
@@ -190,7 +191,8 @@ COUNTERS = (
         _RUNS,
         "retention",
         "cluster store result",
-        "Number of snapshots that retention tried to delete, by result: `removed` or `refused` (locked in the store).",
+        "Number of snapshot deletions attempted by the retention policy, by result: `removed` or `refused` (locked "
+        "in the store).",
         values=("removed", "refused"),
     ),
     CounterRow(
@@ -400,8 +402,8 @@ GAUGES = (
         Row(
             "survival_mode",
             lambda leadership: leadership.mode is LeadershipMode.SURVIVAL,
-            "Whether leases are unavailable (1). In that case, scheduled snapshots continue and replicas coordinate "
-            "through the store.",
+            "Whether leases are unavailable (1) or not (0). Without leases, scheduled snapshots continue and "
+            "replicas coordinate through the store.",
         ),
     ),
     GaugeTable(
@@ -464,8 +466,8 @@ GAUGES = (
         Row(
             "snapshots_vanished",
             lambda s: len(s.catalogue.vanished),
-            "Number of snapshots that are listed in a signed record but are missing from the store and have no "
-            "deletion record.",
+            "Number of snapshots that have disappeared from the store. These snapshots are listed in a signed "
+            "record, and no deletion was recorded for them.",
         ),
         Row(
             "catalog_uncommitted",
@@ -499,7 +501,7 @@ GAUGES = (
         Row(
             "drill_rto_seconds",
             "measured.rto_seconds",
-            "Recovery time measured by the latest complete drill, until etcd was serving requests.",
+            "Recovery time in the latest complete drill, measured up to the point when etcd served requests.",
         ),
         Row(
             "drill_rto_objective_seconds",
@@ -532,13 +534,13 @@ GAUGES = (
         Row(
             "changes_covered_until_timestamp_seconds",
             lambda c: c.covered_until or 0,
-            "Unix time of the latest point in time that the change log can restore, or 0 if there is no usable "
-            "change log.",
+            "Unix time of the latest restore point in the change log, or 0 if there is no usable change log.",
         ),
         Row(
             "changes_behind_seconds",
             "age",
-            "Time since the end of the change log. A standby replica uses the progress that the leader publishes.",
+            "Time elapsed since the latest restore point in the change log. Standby replicas use the progress "
+            "reported by the leader.",
         ),
         Row(
             "changes_behind_limit_seconds",
@@ -572,7 +574,7 @@ GAUGES = (
         Row(
             "changes_agree",
             "is_agreed",
-            "Whether the change log matched the latest snapshot that it was compared with (1) or not (0).",
+            "Whether the last comparison of the change log with a snapshot passed (1) or failed (0).",
         ),
     ),
     GaugeTable(
@@ -589,15 +591,15 @@ GAUGES = (
         Row(
             "recoverable_reason",
             lambda r: {(reason.code, reason.weight.value): 1 for reason in r.reasons},
-            "Reasons for the readiness result, by code and weight: `obstacle`, `doubt`, `reservation` or `note`. "
-            "The value is 1.",
+            "Reasons for the readiness result, labeled by code and weight (`obstacle`, `doubt`, `reservation` or "
+            "`note`). The value is always 1.",
             "code weight",
         ),
         Row(
             "recovery_estimate_seconds",
             lambda r: {r.estimate.basis.value: r.estimate.seconds} if r.estimate else {},
-            "Expected duration of a recovery, excluding human response time. The basis is `drill` (measured) or "
-            "`estimate` (typical rates).",
+            "Expected duration of a recovery, excluding human response time. The `basis` label is `drill` "
+            "(measured) or `estimate` (calculated from typical rates).",
             "basis",
         ),
     ),
@@ -654,8 +656,8 @@ GAUGES = (
         Row(
             "rto_seconds",
             lambda o: {o.rto.basis.value: o.rto.expected} if o.rto.basis else {},
-            "Expected time to restore a database of the current size until etcd serves requests. The basis is "
-            "`drill`, `drill-without-fetching` or `estimate`.",
+            "Expected time to restore a database of the current size and start serving requests. The `basis` label "
+            "is `drill`, `drill-without-fetching` or `estimate`.",
             "basis",
         ),
     ),
@@ -666,7 +668,8 @@ GAUGES = (
         Row(
             "tripwire_watching",
             lambda s: s.keys is not None and s.keys_failure is None,
-            "Whether live keys are counted between snapshots (1), or only compared from one snapshot to the next (0).",
+            "Whether mass-deletion detection also counts live keys between snapshots (1) or only compares "
+            "consecutive snapshots (0).",
         ),
         Row("keys", "keys.keys", "Number of live keys at the last count."),
         Row(
@@ -705,7 +708,7 @@ GAUGES = (
         Row(
             "recovery_step_started_timestamp_seconds",
             "changed_at",
-            "Unix time of the last journal entry of the recovery, or of the acquisition of its lock.",
+            "Unix time of the recovery's last activity: its latest journal entry, or the acquisition of its lock.",
         ),
     ),
     GaugeTable(
@@ -784,8 +787,8 @@ GAUGES = (
         Row(
             "cert_lifetime_seconds",
             lambda c: c.not_after - c.not_before,
-            "Total validity period of the certificate. Alerts use it to avoid constant warnings for short-lived "
-            "certificates.",
+            "Total validity period of the certificate. Alert rules use this value to avoid firing constantly for "
+            "short-lived certificates.",
         ),
     ),
     GaugeTable(
@@ -813,7 +816,7 @@ GAUGES = (
         Row(
             "last_defragmentation_duration_seconds",
             "seconds",
-            "Time for which the last defragmentation blocked the member.",
+            "Length of time that the member was blocked by the last defragmentation.",
         ),
         Row("last_defragmentation_freed_bytes", "freed_bytes", "Bytes freed by the last defragmentation."),
     ),

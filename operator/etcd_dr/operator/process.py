@@ -374,7 +374,7 @@ class OperatorProcess:
             else:
                 failure = self.controllers[cluster].store_check.failure or _CHECK_UNFINISHED
             if failure is None:
-                lines.append(f"{cluster}: snapshots can be stored in store {state.store}")
+                lines.append(f"{cluster}: store {state.store} is ready for snapshots")
             else:
                 is_ok = False
                 lines += describe_problem(cluster, failure)
@@ -482,7 +482,7 @@ def _has_local_fault(state: ClusterState) -> bool:
 def _describe_check(state: ClusterState) -> str:
     if not state.was_looked_at:
         return "not checked yet"
-    return "cannot connect to etcd because of a local problem" if _has_local_fault(state) else "checked"
+    return "cannot connect to etcd because of a problem on this machine" if _has_local_fault(state) else "checked"
 
 
 def _make_scheduler(config: Config, context: Context) -> JobScheduler:

@@ -299,8 +299,8 @@ class _Turn(_Answering):
             plan = session.plan(look, choice.options)
         except NothingPossible as error:
             error.next_step = (
-                "See status.options. Each entry either explains why the recovery method is not possible or contains "
-                "the command that selects it."
+                "See status.options for the recovery methods. Each entry shows the command that selects the method, "
+                "or the reason why the method is unavailable."
             )
             raise
         _need_key(plan, look)
@@ -314,7 +314,7 @@ class _Turn(_Answering):
                 _need_no_recovery(session)
                 stays = end_hold(session.control_plane)
         except RecoveryLocked:
-            stays = ["pod scheduling for the StatefulSet stays blocked until the running recovery finishes"]
+            stays = ["the StatefulSet's pods cannot be scheduled until the current recovery finishes"]
         is_over = request.phase is not None and request.phase.is_final
         phase = request.phase if is_over and request.phase else RequestPhase.PENDING
         answer = self._answer.but(held=False) if is_over else RecoveryAnswer()
@@ -347,7 +347,7 @@ class _Turn(_Answering):
         elif self._spec.abort:
             self.write(lambda _: self._closed())
         else:
-            self._plan_anew("the plan was closed before its first step ran")
+            self._plan_anew("the recovery ended before its first step ran")
 
     def _carry_out(self, session: Session, recovery_id: str, digest: str, *, has_word: bool) -> RecoveryOutcome | None:
         """Begin, resume or abort, as the journal and the spec have it; None: aborted before it was begun."""
@@ -443,8 +443,8 @@ def _need_key(plan: Plan, look: Look) -> None:
         raise IdentityMissing(
             f"the operator has no private key that can decrypt snapshot {plan.chosen.target}: {look.key_error}",
             next_step=hint(
-                "Provide the key for this recovery with the chart value recovery.identitySecretName, or run the "
-                "recovery on a machine that has the key:",
+                "Set the Helm value recovery.identitySecretName to a Secret that contains the key. Alternatively, "
+                "run the recovery on a machine that has the key:",
                 ShellCommand(f"etcd-dr recover run --cluster {plan.cluster} --identity FILE"),
             ),
         )

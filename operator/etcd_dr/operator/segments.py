@@ -135,7 +135,7 @@ class SegmentStorer(Loop):
             base = self._snapshot_behind(first)
             if base is None:
                 raise RevisionUnavailable(
-                    "cannot continue the change log from the snapshot that was just taken",
+                    "cannot start recording changes from the new snapshot",
                     subject=scope.store.url(),
                     next_step=hint(
                         "The operator will retry with another snapshot. Check that all endpoints in etcd-dr.yaml "

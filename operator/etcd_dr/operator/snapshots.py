@@ -187,10 +187,11 @@ class SnapshotRuns:
                     return self._drills.run(chosen, ports)
             if chosen is not None and selector:
                 raise IdentityMissing(
-                    f"cannot drill snapshot {chosen.id}: it is encrypted, and the operator has no private key",
+                    f"cannot run a drill of snapshot {chosen.id}: the snapshot is encrypted, and the operator has no "
+                    "private key",
                     next_step="Create the EtcdDrill again without spec.snapshot, or run the request without "
-                    "--snapshot. The operator then takes a new snapshot and drills it before encrypting "
-                    "it. To drill a stored snapshot, use a machine that has the private key.",
+                    "--snapshot. The operator then takes a new snapshot and tests it before encryption. "
+                    "To test a stored snapshot, run the drill on a machine that has the private key.",
                 )
         with self._alone(term), self._drills.keeping_copy(ports) as (keep, copies):
             snapshot = self._take_on_demand(term, occasion, SnapshotHooks(keep_copy=keep))

@@ -64,7 +64,7 @@ def choose_store(target: Target, *, open_store: Callable[[StoreSection], ObjectS
     outer, cluster = target.folder_of
     if target.name not in (None, cluster):
         raise UsageError(
-            f"the path is the folder of cluster {cluster}, but the selected cluster is {target.name}",
+            f"the store URL points to cluster {cluster}, but the selected cluster is {target.name}",
             subject="--store",
             next_step=f"Remove /v1/{cluster} from the end of the store URL, or add --cluster {cluster}.",
         )
@@ -96,8 +96,11 @@ def choose_cluster(
         )
     owned = _find_owned(store, context, prefix=prefix, names=names, etcd_cluster_id=id_text(cluster_id))
     if len(owned) != 1:
-        which = f"{' and '.join(owned)} belong" if owned else "none of them belongs"
-        raise _several(store, prefix, names, f"{which} to etcd cluster {id_text(cluster_id)}")
+        if owned:
+            reason = f"{' and '.join(owned)} have the same etcd cluster ID {id_text(cluster_id)}"
+        else:
+            reason = f"no stored cluster matches the etcd cluster ID {id_text(cluster_id)}"
+        raise _several(store, prefix, names, reason)
     return owned[0]
 
 
@@ -230,7 +233,7 @@ def find_marker(archive: Archive) -> ReadRecord[ClusterMarker] | None:
         "New snapshots cannot be saved until this record is repaired. Other commands still work. First, check that "
         "the snapshots belong to this cluster:",
         ShellCommand(f"etcd-dr snapshot list --cluster {cluster}"),
-        "If they do, delete the record and save a snapshot to recreate it:",
+        "If the snapshots belong to this cluster, delete the record. Then save a snapshot to recreate the record:",
         ShellCommand(removal),
         ShellCommand(f"etcd-dr snapshot save --cluster {cluster}"),
     )
@@ -244,8 +247,8 @@ def find_marker(archive: Archive) -> ReadRecord[ClusterMarker] | None:
         ) from error
     if marker.cluster != cluster or not marker.etcd_cluster_ids:
         raise ManifestInvalid(
-            f"the ownership record is invalid for cluster {cluster!r}: it lists cluster {marker.cluster[:80]!r} with "
-            f"{count(len(marker.etcd_cluster_ids), 'etcd cluster ID')}",
+            f"invalid ownership record for cluster {cluster!r}: the record contains the cluster name "
+            f"{marker.cluster[:80]!r} and {count(len(marker.etcd_cluster_ids), 'etcd cluster ID')}",
             subject=url,
             next_step=hint("The record was copied from another location or edited.", repair),
         )

@@ -220,7 +220,7 @@ def test_one_misconfigured_store_keeps_a_pod_with_several_clusters_unready(tmp_p
         process._scheduler.stop()
 
     assert (stores.ok, readiness.ok) == (False, False)
-    assert stores.lines[0] == "prod: snapshots can be stored in store main"
+    assert stores.lines[0] == "prod: store main is ready for snapshots"
     assert stores.lines[1] in readiness.lines
     assert "the store directory does not exist" in stores.lines[1]
 

@@ -451,7 +451,7 @@ def test_cluster_whose_members_are_all_silent_comes_first_with_what_to_do(client
     ("mode", "led", "overview_role", "prod_role"),
     [
         (LeadershipMode.LEASES, {"prod", "staging"}, "leader", "leader"),
-        (LeadershipMode.LEASES, {"staging"}, "leader of 1 of 2 clusters", "standby"),
+        (LeadershipMode.LEASES, {"staging"}, "leader for 1 of 2 clusters", "standby"),
         (LeadershipMode.LEASES, set(), "standby", "standby"),
         (LeadershipMode.SURVIVAL, set(), "survival mode", "survival mode"),
     ],

@@ -91,5 +91,5 @@ def test_folder_of_a_cluster_names_store_and_cluster_unless_it_holds_clusters(*,
 
 def test_folder_of_another_cluster_is_refused() -> None:
     """Either of the two names may be the mistake."""
-    with pytest.raises(UsageError, match="is the folder of cluster prod, but the selected cluster is lab"):
+    with pytest.raises(UsageError, match="URL points to cluster prod, but the selected cluster is lab"):
         choose_store(target_of("s3://backups/etcd/v1/prod", name="lab"), open_store=lambda _: FakeObjectStore())

@@ -182,7 +182,7 @@ def _ended(
         return Cancelled(f"the operation was canceled ({cancellation.reason})")
     if has_lost_a_port:
         return ToolFailed(
-            f"cannot start etcd: another process took its port on 127.0.0.1 in each of {_PORT_ATTEMPTS} attempts",
+            f"cannot start etcd after {_PORT_ATTEMPTS} attempts: each port chosen on 127.0.0.1 was already in use",
             subject=str(process.etcd),
             next_step=hint(
                 "This error does not indicate a problem with the snapshot. Find the processes that use the ports:",
@@ -276,19 +276,18 @@ class _IsolatedEtcd:
         status = self._process.poll()
         if status and any(_NO_ROOM.search(line) for line in self.log()):
             raise LocalStorageFull(
-                "not enough disk space for etcd to write to the test copy of the member",
+                "not enough disk space to run etcd on the test copy of the member",
                 subject=str(self._directory.parent.parent),
                 next_step=OTHER_SCRATCH_DIR,
             )
         if status == _REFUSED:
             raise ToolFailed(
-                "cannot create a network namespace, which is required to keep the test copy of the member from "
-                f"connecting to the live members: {self.log()[-1]}",
+                f"cannot create a network namespace to isolate the test copy from the live members: {self.log()[-1]}",
                 subject="unshare",
-                next_step="etcd was not started. Run the command as root, or on a machine that allows user "
-                "namespaces (set the sysctl kernel.unprivileged_userns_clone=1, or "
-                "kernel.apparmor_restrict_unprivileged_userns=0 on Ubuntu). In a container, add the "
-                "CAP_SYS_ADMIN capability.",
+                next_step="etcd was not started. Run the command as root, or enable unprivileged user namespaces. "
+                "To enable them, set the sysctl kernel.unprivileged_userns_clone=1 (on Ubuntu, "
+                "kernel.apparmor_restrict_unprivileged_userns=0). In a container, add the CAP_SYS_ADMIN "
+                "capability.",
             )
         return status
 

@@ -45,8 +45,8 @@ def _next_step(seen: ClusterRound, due_ids: Container[int]) -> str:
     disarm = ShellCommand(seen.commands.etcdctl(endpoint, "alarm", "disarm"))
     if full_members := ", ".join(_full_members(seen, due_ids)):
         return hint(
-            f"The database is still at its quota on {full_members}, so the alarm would return. Compact the history or "
-            f"delete keys, and defragment again. See `{_RUNBOOK}`. Then disarm the alarm:",
+            f"The database on {full_members} is still at its quota, so etcd would raise the alarm again. Compact the "
+            f"history or delete keys, and defragment again. See `{_RUNBOOK}`. Then disarm the alarm:",
             disarm,
         )
     if any(status.member_id in due_ids for _, status in statuses):

@@ -162,8 +162,8 @@ def short_liveness_probe(member: PlannedMember, *, liveness_seconds: int | None)
         return None
     return Obstacle(
         Reason.LIVENESS_PROBE,
-        f"defragmenting {size(copied_bytes)} on {member.member} can take {expected_seconds} s, but the kubelet restarts "
-        f"the member after its liveness probe has failed for {liveness_seconds} s",
+        f"the kubelet might restart {member.member} during defragmentation: processing {size(copied_bytes)} can take "
+        f"{expected_seconds} s, but the liveness probe allows only {liveness_seconds} s",
         "Increase failureThreshold in etcd's livenessProbe so that failureThreshold times periodSeconds is at least "
         f"{expected_seconds}. See `etcd-dr docs upkeep`.",
     )
@@ -261,8 +261,8 @@ def _of_quorum(seen: ClusterRound, plan: UpkeepPlan) -> Iterator[Obstacle]:
             f"the cluster has only {count(len(voters), 'voting member')}, so it would be unavailable during "
             "defragmentation",
             hint(
-                "Expand the cluster to three members, or schedule downtime. For the downtime, take a snapshot and "
-                "then defragment each member manually:",
+                "Expand the cluster to three members, or schedule a maintenance window. During that window, take a "
+                "snapshot and then defragment each member manually:",
                 ShellCommand("etcd-dr snapshot save"),
                 *manual_commands,
             ),

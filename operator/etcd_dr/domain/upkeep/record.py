@@ -36,7 +36,7 @@ class Defragmentation(StoredRecord):
         if self.after_bytes is None:
             return f"{self.member}: failed: {self.failure}"
         change = f"{size(self.before_bytes)} to {size(self.after_bytes)}"
-        return f"{self.member}: from {change} in {self.seconds:.1f} s, {size(self.freed_bytes or 0)} freed"
+        return f"{self.member}: defragmented from {change} in {self.seconds:.1f} s, {size(self.freed_bytes or 0)} freed"
 
 
 class UpkeepRecord(StoredRecord):

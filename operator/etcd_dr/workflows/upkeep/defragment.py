@@ -217,7 +217,7 @@ class Defragmenter:
         if archive is None:
             return
         if (lock := read_lock(archive)) is not None:
-            summary = f"a recovery that {lock.by} started {ago(lock.since, now=now)} has not finished"
+            summary = f"a recovery has not finished (started by {lock.by} {ago(lock.since, now=now)})"
             yield Obstacle(
                 Reason.RECOVERY,
                 summary,
@@ -231,7 +231,7 @@ class Defragmenter:
             for upload in archive.store.unfinished_uploads(archive.layout.snapshots):
                 if abs(now - upload.begun_at) < _UPLOAD_LIVES:
                     yield snapshot_under_way(
-                        f"a snapshot upload that started {ago(upload.begun_at, now=now)} is still in progress"
+                        f"a snapshot upload is still in progress (started {ago(upload.begun_at, now=now)})"
                     )
 
     def _of_another(self, other: Defragmentation) -> Obstacle:
