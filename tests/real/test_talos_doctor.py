@@ -103,7 +103,7 @@ def test_nodes_that_do_not_join_say_what_they_wait_for(talos_double: MakeDouble,
     double.wait_for_state(first, "Preparing")
 
     double.caller(first).call("Bootstrap")
-    assert site.finding("etcd.not_joined", says="cannot find a member")["member"]
+    assert site.finding("etcd.not_joined", says="cannot find an existing member")["member"]
 
     stuck.faults.never_joins = False
     double.wait_for_state(stuck, "Running")

@@ -51,7 +51,7 @@ def cli(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> CommandLine:
 USAGE, CONFIG, NOT_FOUND = UsageError.exit_status, ConfigError.exit_status, SnapshotNotFound.exit_status
 NO_MEMBER = NoUsableMember.exit_status
 RESTORE, KUBE = "restore cm/web --from etcd.db", "--kubeconfig kubeconfig"
-UNREAD = r"(?s)^(?!.*namespaces).*not recognized as Kubernetes objects.*/registry/secrets/shop/db"
+UNREAD = r"(?s)^(?!.*namespaces).*not contain a recognized Kubernetes object.*/registry/secrets/shop/db"
 ANSWERS = {
     "--context is Talos', and not passed over": (f"{RESTORE} {KUBE} --context test", USAGE, "--kube-context"),
     "a kubeconfig is the person's, not the operator's": (RESTORE, CONFIG, r"(?s)^(?!.*operator).*--kubeconfig FILE"),

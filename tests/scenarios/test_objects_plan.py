@@ -160,10 +160,11 @@ def test_object_that_was_made_meanwhile_is_left_alone(world: ObjectsWorld, is_as
     results = world.carry_out(plan)
 
     assert not_created(results) == f"{outcome} configmap/a, exists configmap/b"
-    assert results["configmap/b"].detail == "created by another client with identical content"
+    assert results["configmap/b"].detail == "another client created an identical object"
     assert (
         is_asked_for
-        or results["configmap/a"].detail == "created by another client with different content: data.x is other (was a)"
+        or results["configmap/a"].detail
+        == "another client created the object with different content: data.x is other (was a)"
     )
     assert world.live("ConfigMap/a")["data"] == {"x": "other"}
 

@@ -117,8 +117,8 @@ FORMER = (
             "warning, critical",
             "All requests are suddenly rejected.",
             "talosctl certificates are valid for one year. Create a new certificate before the old one expires. "
-            "Keep an os:admin certificate outside the cluster, because certificates in pods are valid for only six "
-            "hours and are not renewed while etcd is down.",
+            "Keep an os:admin certificate outside the cluster. Certificates in pods are valid for only six hours "
+            "and are not renewed while etcd is down.",
         ),
     ),
 )

@@ -59,7 +59,7 @@ FAULTS: Mapping[Cause, Fault] = {
                 "After one node reboots, the other members exit with `the member has been permanently removed`.",
                 "The flag is left over from a manual recovery. Remove it while the cluster is healthy. etcd-dr "
                 "never starts etcd with this flag during a recovery.",
-                "Whether --force-new-cluster is set in flags, environment variables, systemd units, manifests, a "
+                "The --force-new-cluster setting in flags, environment variables, systemd units, manifests, a "
                 "--config-file or the Talos extraArgs.",
             ),
         ),
@@ -94,8 +94,8 @@ FAULTS: Mapping[Cause, Fault] = {
                 "database is not in use.",
             ),
         ),
-        summary="the data directory {directory} {said}, and etcd is running on deleted files that will be lost when "
-        "it exits",
+        summary="the data directory {directory} {said}; etcd still has the deleted files open, but they will be "
+        "lost when etcd exits",
         next_step=hint(
             "Do not stop or restart etcd. etcd exits within 30 s if one of its directories is missing, so recreate "
             "the directories now:",
@@ -105,13 +105,12 @@ FAULTS: Mapping[Cause, Fault] = {
             "Take a snapshot only after the copy has finished. Older etcd releases cannot send a snapshot in this "
             "state and may crash:",
             ShellCommand("etcd-dr snapshot save --endpoint {url} {node}.db"),
-            "Then replace the member, or rebuild the cluster from it:",
+            "Then replace the member, or rebuild the cluster from its data:",
             ShellCommand("etcd-dr recover plan"),
         ),
-        evidence="{lost} deleted from {directory} while etcd was running. Do not stop etcd. The deleted data is "
-        "still open, but will be lost when the process exits{soon}, when it is restarted manually or "
-        "automatically{probe}, or when "
-        "etcd creates its next file",
+        evidence="{lost} deleted from {directory} while etcd was running. Do not stop etcd, because it still has "
+        "the deleted data open. The data will be lost as soon as etcd exits{soon}, is restarted manually "
+        "or automatically{probe}, or creates a new file",
     ),
     Cause.DISK_FULL: Fault(
         codes=(
@@ -139,7 +138,7 @@ FAULTS: Mapping[Cause, Fault] = {
         ),
         evidence="the data disk on {node} is full ({free} free)",
         by_hand=hint(
-            "Free disk space on the data disk. Do not modify or delete etcd's files. To find large directories, run:",
+            "Free up space on the data disk. Do not modify or delete etcd's files. To find large directories, run:",
             ShellCommand("df -h {directory}"),
             ShellCommand("du -xh --max-depth=2 $(findmnt -no TARGET -T {directory}) | sort -h | tail"),
         ),
@@ -160,8 +159,8 @@ FAULTS: Mapping[Cause, Fault] = {
         next_step=hint(
             "Check the node's addresses:",
             ShellCommand("{look}"),
-            "If the registered URL is correct, only the flag is out of date, and etcd no longer uses it. If the "
-            "node's address has changed, update the member list with a recovery:",
+            "If the registered URL is correct, only the flag is out of date. etcd no longer uses that flag. If the "
+            "node's address has changed, run a recovery to update the member list:",
             ShellCommand("etcd-dr recover plan"),
         ),
         on_talos=hint(
@@ -170,7 +169,7 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("etcd-dr recover plan"),
         ),
         evidence="the address of {node} has changed. The member is registered at {known}, but etcd is configured "
-        "with {own}. Restore the previous address or, if the cluster has quorum, {way_out}",
+        "with {own}. Restore the previous address. Alternatively, if the cluster has quorum, {way_out}",
     ),
     Cause.NO_SPACE: Fault(
         codes=(
@@ -203,7 +202,7 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("{compare}"),
             "Then replace the member whose hash differs.",
         ),
-        evidence="the CORRUPT alarm is a false alarm, because the member's hash matches the majority",
+        evidence="the CORRUPT alarm is a false positive, because the member's hash matches the majority of members",
     ),
     # The codes are those of the rules on certificates, which say more of each one.
     Cause.CERTIFICATE_EXPIRED: Fault(

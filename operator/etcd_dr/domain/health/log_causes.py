@@ -211,9 +211,9 @@ CAUSES: tuple[LogCause, ...] = (
         "log.database_damaged",
         "critical",
         "etcd crashes with `panic: freepages`, `page already freed` or `invalid database`.",
-        "The usual cause is a power loss or a faulty disk. If the cluster has quorum, replace the member. Without "
-        "quorum, the readable part of this database may still be the best available data. `etcd-dr recover plan` "
-        "compares the sources.",
+        "The usual cause is a power loss or a faulty disk. If the cluster has quorum, replace the member. If quorum "
+        "is lost, the readable part of this database may still be the best data available. To compare the data "
+        "sources, run `etcd-dr recover plan`.",
         pattern=r"freepages: |freelist: .*panic|invalid freelist|page \d+ already freed|invalid database|unexpected page"
         r"|assertion failed: page|file size too small|invalid page type|open database.*(checksum error|version mismatch)"
         r"|unexpected fault address|panic: runtime error: (slice bounds|index) out of range",
@@ -332,8 +332,8 @@ CAUSES: tuple[LogCause, ...] = (
         "log.members_wrong",
         "critical",
         "etcd logs `failed to delete member from store`, or fails to start with `too many learner members`.",
-        "The member list in the database is wrong, and etcd 3.6 relies on that list. etcd 3.5.26 and later 3.5 "
-        "releases start with this database and correct the list.",
+        "The member list in the database is wrong, and etcd 3.6 relies on that list. Start etcd 3.5.26 or a later "
+        "3.5 release, which accepts this database and corrects the list.",
         pattern=r'failed to delete member from store|"level":"(fatal|panic)".*too many learner members',
         summary="the member list in the database is out of date",
         next_step=hint(
@@ -349,8 +349,8 @@ CAUSES: tuple[LogCause, ...] = (
         "log.downgrade_open",
         "critical",
         "etcd logs `server version is not allowed to join when downgrade is enabled`.",
-        "Do not stop any other member. Cancel the downgrade, start this member with etcd 3.6 on its existing data, "
-        "and then start it with etcd 3.5 again.",
+        "Do not stop any other member. Cancel the downgrade. Start this member with etcd 3.6 on its existing data, "
+        "and then restart it with etcd 3.5.",
         pattern=r"not allowed to join when downgrade is enabled",
         summary="an unfinished downgrade prevents etcd 3.5 members from starting",
         next_step=hint(
@@ -416,8 +416,8 @@ CAUSES: tuple[LogCause, ...] = (
         pattern=r"no space left on device|disk quota exceeded",
         summary="the disk is full",
         next_step=hint(
-            "Free disk space on the file system, starting with images and logs. Do not delete etcd's files. etcd "
-            "then starts automatically. Check the disk usage:",
+            "Free up space on the file system, starting with images and logs. Do not delete etcd's files. etcd "
+            "starts automatically when space is available. Check the disk usage:",
             ShellCommand("{df}"),
         ),
         for_recovery=Consequence(Cause.DISK_FULL),

@@ -39,8 +39,8 @@ _BY_ITSELF = {
         ShellCommand("kubectl describe {place}"),
     ),
     "kubernetes.io/pv-protection": hint(
-        "The volume stays in use until its PVC is deleted, and is then deleted too. To keep the disk, set the "
-        "reclaim policy to Retain:",
+        "The volume remains in use until its PVC is deleted. The volume is then deleted too. To keep the disk, set "
+        "the reclaim policy to Retain:",
         ShellCommand("kubectl patch pv {name} {retain}"),
     ),
     "external-provisioner.volume.kubernetes.io/finalizer": hint(
@@ -53,13 +53,13 @@ _BY_ITSELF = {
         ShellCommand("kubectl describe {place}"),
     ),
     "foregroundDeletion": (
-        "The object's dependents are deleted first, and one of them is blocked. Look for dependents that have a "
-        "deletionTimestamp."
+        "Kubernetes deletes the object's dependents first, and one of them is stuck. Look for dependents that "
+        "have a deletionTimestamp."
     ),
     "customresourcecleanup.apiextensions.k8s.io": hint(
-        "All custom resources of this CRD are deleted first, and the remaining ones are blocked by their own "
-        "finalizers. Do not remove the CRD's finalizer, because the resources would stay in etcd without being "
-        "visible. List the remaining resources:",
+        "Kubernetes deletes a CRD only after all of its custom resources are gone. The remaining resources are "
+        "blocked by their own finalizers. Do not remove the CRD's finalizer, because that would leave hidden "
+        "resources in etcd. List the remaining resources:",
         ShellCommand("kubectl get {name} -A -o yaml"),
     ),
     "external-attacher/": hint(
@@ -69,7 +69,8 @@ _BY_ITSELF = {
     ),
     "snapshot.storage.kubernetes.io/": hint(
         "The snapshot controller removes the finalizer after the volume snapshot has been taken or deleted. Do not "
-        "remove it manually, because the volume snapshot could be lost, or remain and incur costs. Check the events:",
+        "remove the finalizer manually. You could lose the volume snapshot, or leave an orphaned snapshot that "
+        "incurs costs. Check the events:",
         ShellCommand("kubectl describe {place}"),
     ),
     "orphan": (
@@ -130,7 +131,13 @@ def what_holds(live: Mapping[str, Any], resource: Resource) -> Hold:
     held = metadata.get("finalizers") or ()
     place = _Place(resource.label, str(metadata.get("namespace") or ""), str(metadata["name"]))
     return Hold(
-        f"blocked by the {for_count(len(held), 'finalizer', 'finalizers')} {', '.join(held)}" if held else "",
+        for_count(
+            len(held),
+            f"deletion is blocked by the finalizer {', '.join(held)}",
+            f"deletion is blocked by the finalizers {', '.join(held)}",
+        )
+        if held
+        else "",
         hint(*(_way_past(name, place, index=index) for index, name in enumerate(held))),
     )
 
@@ -141,8 +148,11 @@ def _in_namespace(told: Mapping[str, str], name: str) -> Hold:
         services = [f"{version}.{group}" for group, version in dict.fromkeys(_API.findall(message))]
         if services:
             causes.append(
-                f"{for_count(len(services), 'APIService', 'APIServices')} {', '.join(services)} "
-                f"{for_count(len(services), 'is', 'are')} unavailable, which blocks the deletion of all namespaces"
+                for_count(
+                    len(services),
+                    f"APIService {', '.join(services)} is unavailable, which blocks the deletion of all namespaces",
+                    f"APIServices {', '.join(services)} are unavailable, which blocks the deletion of all namespaces",
+                )
             )
             ways.append(
                 hint(
@@ -157,7 +167,9 @@ def _in_namespace(told: Mapping[str, str], name: str) -> Hold:
     finalizers = _FINALIZER.findall(told.get(_FINALIZERS, ""))
     if remaining:
         held = f", blocked by {', '.join(f'{each} ({number})' for each, number in finalizers)}" if finalizers else ""
-        causes.append(f"it still contains {', '.join(f'{each} ({number})' for each, number in remaining)}{held}")
+        causes.append(
+            f"the namespace still contains {', '.join(f'{each} ({number})' for each, number in remaining)}{held}"
+        )
         kinds = [each for each, _ in remaining]
         ways += _ways_in_namespace(kinds, [each for each, _ in finalizers], name)
     causes += [message for kind, message in told.items() if kind not in (_DISCOVERY, _CONTENT, _FINALIZERS)]
@@ -197,7 +209,7 @@ def _way_past(finalizer: str, place: _Place, *, index: int = 0) -> str:
     if known in _BY_ITSELF:
         return _BY_ITSELF[known].format(finalizer=finalizer, place=place, name=place.name or "NAME", retain=_RETAIN)
     by_hand = hint(
-        "To remove it, list the objects, then edit each object that has the finalizer:",
+        "To remove the finalizer, list the objects, then edit each object that has it:",
         ShellCommand(f"kubectl get {place}"),
         ShellCommand(f"kubectl edit {place._replace(label='KIND/NAME')}"),
     )
@@ -205,12 +217,12 @@ def _way_past(finalizer: str, place: _Place, *, index: int = 0) -> str:
         path = f"/metadata/finalizers/{index}"
         patch = [{"op": "test", "path": path, "value": finalizer}, {"op": "remove", "path": path}]
         by_hand = hint(
-            "To remove it, run:",
+            "To remove the finalizer, run:",
             ShellCommand(f"kubectl patch {place} --type=json -p '{json.dumps(patch, separators=(',', ':'))}'"),
         )
     return hint(
-        f"The finalizer {finalizer} is removed automatically when its controller runs. Remove it manually only if "
-        "the controller is permanently gone, because this skips the controller's cleanup.",
+        f"The finalizer {finalizer} is removed automatically when its controller runs. Removing it manually skips "
+        "the controller's cleanup, so do that only if the controller is permanently gone.",
         by_hand,
     )
 
@@ -236,14 +248,14 @@ def made_anew(
         ),
         ShellCommand(f"{scale}={replicas}")
         if user
-        else "Let the PVC's controller recreate it, then scale the workload up again.",
+        else "Wait for the PVC's controller to recreate the PVC, then scale the workload up again.",
     )
     aim = (
         f"The following steps switch back to volume {old_volume} and keep both disks. Data that was written to the "
         "new volume stays there, but the application no longer sees it. Run these commands in order:"
     )
     return Hold(
-        f"the PVC was recreated on {new}, which is empty or has only newer data; its old volume {old_volume} still "
-        "exists",
+        f"the PVC was recreated on {new}, which has none of the original data but may have newer data; the original "
+        f"volume {old_volume} still exists",
         hint(aim, *steps),
     )

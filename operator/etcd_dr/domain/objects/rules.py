@@ -41,7 +41,7 @@ generated passwords in such objects."""
 _NEVER = {
     "events": "events are not restored",
     "leases": "recreated by the lease holder",
-    "ipaddresses": "created with its Service",
+    "ipaddresses": "Kubernetes creates this object together with its Service",
     "nodes": "registered automatically by the kubelet",
     "csinodes": "recreated by the kubelet",
     "volumeattachments": "recreated when a pod needs the volume",
@@ -150,8 +150,14 @@ def made_again(found: StoredObject, *, has_selector: Callable[[str, str], bool])
     cases = (
         (kind == "Pod" and _MIRROR in found.annotations, "static pod, recreated by the kubelet"),
         (kind == "Pod" and found.body.text(STATUS, PHASE) in ("Succeeded", "Failed"), "the pod had already finished"),
-        (kind == "ConfigMap" and found.name in _WITH_NAMESPACE, "created with its namespace"),
-        (kind == "Secret" and _is_old_token(found), "token of a deleted service account; new accounts get new tokens"),
+        (
+            kind == "ConfigMap" and found.name in _WITH_NAMESPACE,
+            "Kubernetes creates this object together with its namespace",
+        ),
+        (
+            kind == "Secret" and _is_old_token(found),
+            "the token belongs to a deleted service account, and a new account gets a new token",
+        ),
         (kind == "Endpoints" and has_selector(found.namespace, found.name), "recreated from its Service"),
     )
     return next((why for holds, why in cases if holds), "")

@@ -55,7 +55,7 @@ from etcd_dr.domain.objects.wal_replay import (
     singles_of,
 )
 from etcd_dr.domain.protobuf import encoded_field, message_of, signed
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import count, for_count
 from etcd_dr.domain.write_ahead_log import Delete, LogFile, Put, Revoke, Step, Txn, read_log_file, read_request
 from etcd_dr.errors import FileUnreadable, RevisionUnavailable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
@@ -181,7 +181,7 @@ def _opened(directory: Path, opened: ExitStack) -> list[tuple[Path, int]]:
         except FileNotFoundError:
             continue  # etcd deletes the oldest: look again
         return files
-    raise FileNotFoundError(2, "WAL files keep being deleted while the directory is read", str(directory))
+    raise FileNotFoundError(2, "WAL files were repeatedly deleted while the directory was being read", str(directory))
 
 
 @contextmanager
@@ -458,7 +458,10 @@ def open_data_directory(
     name = str(found.path)
 
     def tell_undecided(number: int) -> None:
-        tell(f"{name}: skipped {count(number, 'write')} in the WAL that etcd may have rejected")
+        tell(
+            f"{name}: skipped {count(number, 'write')} in the WAL, because etcd may have rejected "
+            f"{for_count(number, 'it', 'them')}"
+        )
 
     with ExitStack() as opened:
         problem = "the database is missing"
@@ -499,7 +502,9 @@ def _notes(found: MemberFiles, log: MemberLog, both: LogVersions, *, problem: st
     if problem:
         yield f"{problem}; showing only the data in the WAL"
         if not both.is_exact:
-            yield "the revisions are in the correct order, but their numbers differ from etcd's"
+            yield (
+                "the revisions are in the correct order, but the revision numbers differ from those that etcd assigned"
+            )
     elif found.wal is None:
         yield "no WAL found; if etcd uses a separate --wal-dir, set ETCD_WAL_DIR to that directory"
     elif log.first - 1 > applied > 0:

@@ -274,8 +274,8 @@ def _meant(
             names = [str(each.found.identity) for each in draft.plan if each.action in _MISSING]
             others = f" and {len(names) - 1} more" if len(names) > 1 else ""
             tell(
-                f"Skipping the more recent deletion of {names[0]}{others}, because Kubernetes routinely deletes such "
-                "objects. To restore them, specify them by name."
+                f"Ignoring the more recent deletion of {names[0]}{others}, because Kubernetes deletes such objects "
+                "routinely. To restore these objects, specify them by name."
             )
             return older
     return draft

@@ -90,7 +90,7 @@ def over_live(
             if read_again is None:
                 raise ResourceMissing(f"{found.identity} no longer exists") from None
             live = read_again
-    raise ResourceConflict(f"{found.identity} is being modified continuously")
+    raise ResourceConflict(f"another client keeps modifying {found.identity}")
 
 
 def compare(
@@ -238,7 +238,7 @@ def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dic
         if planned.action is not ObjectAction.CREATE or planned.is_in_the_way:
             continue
         if resource is None:
-            said[planned.identity] = DryRunResult("cannot be tested until its CRD exists")
+            said[planned.identity] = DryRunResult("cannot run a dry run for this object until its CRD exists")
             continue
         is_strange = found.namespace in missing
         if is_strange and found.own_kind == "Service":

@@ -227,14 +227,14 @@ class ClusterChoice:
             prefix = normal_prefix(self.prefix)
             found = next((each for each in clusters if each.keys.prefix == prefix), None)
             if found is None and clusters:
-                raise _not_one_of(clusters, f"no Kubernetes cluster in this etcd uses the prefix {prefix}")
+                raise _not_one_of(clusters, f"no Kubernetes cluster in this etcd database uses the prefix {prefix}")
             return found or replace(whole, keys=ClusterKeys(prefix))
         if len(clusters) < 2:
             return clusters[0] if clusters else whole
         uid = self.server_uid()
         served = next((each for each in clusters if uid and each.uid == uid), None)
         if served is None:
-            raise _not_one_of(clusters, f"{len(clusters)} Kubernetes clusters share this etcd")
+            raise _not_one_of(clusters, f"{len(clusters)} Kubernetes clusters share this etcd database")
         return served
 
 

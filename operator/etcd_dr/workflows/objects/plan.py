@@ -108,10 +108,10 @@ class Addresses:
         """Return why an address cannot be of this cluster, although that has some of its family; empty: nothing says so."""
         ranges = [each for each in self._ranges if each.version == ip_address(address).version]
         if ranges and not any(ip_address(address) in each for each in ranges):
-            return f"is outside this cluster's Service ranges ({', '.join(map(str, ranges))})"
+            return f"address {address} is outside this cluster's Service ranges ({', '.join(map(str, ranges))})"
         first = self._services.get("default/kubernetes", {}).get("clusterIP")
         if self._range_resource is None and first and not _may_follow(address, first):
-            return f"is outside this cluster's Service range, which starts at {first}"
+            return f"address {address} is outside this cluster's Service range, which starts at {first}"
         return ""
 
     def lost(self, found: StoredObject) -> str:
@@ -124,7 +124,7 @@ class Addresses:
         for each, what in told.items():
             if self._owners.get(each, itself) != itself:
                 return f"{what} is now used by {self._owners[each]}"
-        foreign = (f"address {each} {why}" for each in told if isinstance(each, str) and (why := self._foreign(each)))
+        foreign = (why for each in told if isinstance(each, str) and (why := self._foreign(each)))
         return next(foreign, "")
 
     def refusal(self, found: StoredObject, *, is_there: bool) -> str:
@@ -281,7 +281,9 @@ class _Planner:
         there = self._namespace(found.name) if found.own_kind == "Namespace" else None
         if there is not None and "uid" not in there["metadata"]:
             return Planned(
-                found, ObjectAction.SKIP, "no permission to read the namespace; its contents may still be readable"
+                found,
+                ObjectAction.SKIP,
+                "no permission to read the namespace, but the objects in it may still be readable",
             )
         live = self._live(found, resource)
         if live is None:
@@ -290,7 +292,7 @@ class _Planner:
             return Planned(
                 found,
                 ObjectAction.CREATE,
-                "terminating; will be created after the deletion finishes",
+                "the object is terminating and will be recreated after the deletion finishes",
                 is_in_the_way=True,
             )
         planned = self._existing(found, live, resource)
@@ -323,9 +325,12 @@ class _Planner:
                 return Planned(
                     found,
                     ObjectAction.EQUAL,
-                    f"not compared, because the stored version is encrypted with {found.encrypted}",
+                    f"the object was not compared, because its stored version is encrypted with {found.encrypted}",
                 )
-        reason = f"encrypted with {found.encrypted}; specify the file that contains this key with --encryption-config"
+        reason = (
+            f"the object is encrypted with {found.encrypted}; use --encryption-config to specify the file that "
+            "contains this key"
+        )
         return Planned(found, ObjectAction.REFUSED, reason)
 
     def _without_server(self, found: StoredObject, resource: Resource | None) -> Planned | None:
@@ -339,7 +344,9 @@ class _Planner:
             definition = self.decided.get(Identity("apiextensions.k8s.io", "CustomResourceDefinition", "", name))
             if definition is not None and definition.action is not ObjectAction.REFUSED:
                 planned = self._missing(found)
-                return planned if planned.reason else replace(planned, reason="will be created after its CRD")
+                return (
+                    planned if planned.reason else replace(planned, reason="the object will be created after its CRD")
+                )
             return Planned(
                 found, ObjectAction.REFUSED, f"the API server does not support {found.kind} in {found.api_version}"
             )
@@ -370,10 +377,15 @@ class _Planner:
 
     def _missing(self, found: StoredObject) -> Planned:
         if said := finished_by(found):
-            again = (
-                "take a new snapshot of the disk's current contents" if said.endswith(".readyToUse") else "run it again"
+            reason = (
+                (
+                    f"the volume snapshot was already taken ({said}), so restoring it would take a new snapshot of "
+                    "the disk's current contents"
+                )
+                if said.endswith(".readyToUse")
+                else f"the workload has already finished ({said}), so restoring it would run it again"
             )
-            return self._ask(found, Word.RUN_AGAIN, f"already finished ({said}); restoring it would {again}")
+            return self._ask(found, Word.RUN_AGAIN, reason)
         if found.own_kind == "PersistentVolumeClaim":
             return self._claim(found)
         if found.own_kind == "PersistentVolume" and found.body.text(SPEC, _RECLAIM_POLICY) == "Delete":
@@ -381,9 +393,9 @@ class _Planner:
                 found, ObjectAction.CREATE, "the disk may have been deleted, because the reclaim policy is Delete"
             )
         if lacking := self.unfilled.get(found.uid) or self._lacking_claims(found):
-            reason = f"would start on an empty volume, because PVC {lacking} does not exist"
+            reason = f"the workload would start on an empty volume, because PVC {lacking} does not exist"
             if Identity("", "PersistentVolumeClaim", found.namespace, lacking) not in self.decided:
-                reason += f"; to get the data back, also restore pvc/{lacking}"
+                reason += f"; to recover the data, also restore pvc/{lacking}"
             return self._ask(found, Word.EMPTY_VOLUMES, reason)
         return self._service(found) if found.own_kind == "Service" else Planned(found, ObjectAction.CREATE)
 
@@ -400,7 +412,7 @@ class _Planner:
             return Planned(found, ObjectAction.CREATE)
         decided = self.decided.get(Identity("", "PersistentVolume", "", name))
         if decided is not None and decided.action is ObjectAction.CREATE:
-            return Planned(found, ObjectAction.CREATE, f"restored with its volume {name}")
+            return Planned(found, ObjectAction.CREATE, f"the PVC is restored together with its volume {name}")
         resource = self.resources.of_kind("", "PersistentVolume")
         try:
             volume = self.server.get(resource, "", name) if resource is not None else None
@@ -409,8 +421,8 @@ class _Planner:
         if volume is None or _is_going(volume):
             return self._empty(
                 found,
-                f"would get an empty volume, because volume {name} no longer exists; if the disk still exists, also "
-                f"restore pv/{name}",
+                f"the PVC would get an empty volume, because volume {name} no longer exists; if the disk still "
+                f"exists, also restore pv/{name}",
             )
         claim = volume["spec"].get("claimRef") or {}
         if claim and (claim.get("namespace"), claim.get("name")) != (found.namespace, found.name):
@@ -420,7 +432,9 @@ class _Planner:
     def _empty(self, found: StoredObject, reason: str) -> Planned:
         planned = self._ask(found, Word.EMPTY_VOLUMES, reason)
         return (
-            planned if planned.needs else Planned(with_empty_volume(found), ObjectAction.CREATE, "gets an empty volume")
+            planned
+            if planned.needs
+            else Planned(with_empty_volume(found), ObjectAction.CREATE, "the PVC gets a new, empty volume")
         )
 
     def _lacking_claims(self, found: StoredObject) -> str:
@@ -457,14 +471,17 @@ class _Planner:
         elif "already allocated" in refusal:
             found = with_new_addresses(found)
         # Of a cluster with several ranges, a dry run looks at one: an address that it refuses is tried all the same.
-        return Planned(found, ObjectAction.CREATE, "gets new addresses" if lost or refusal else "")
+        return Planned(found, ObjectAction.CREATE, "the Service gets new addresses" if lost or refusal else "")
 
     def _existing(self, found: StoredObject, live: Document, resource: Resource) -> Planned:
         if found.own_kind in _SETTLED or (found.own_kind == "Secret" and found.body.text(SECRET_TYPE) == TOKEN_TYPE):
             return Planned(found, ObjectAction.EQUAL)
         if waits_for_volume(found, live):
             return Planned(
-                found, ObjectAction.PUT_BACK, "unbound; will be bound to its original volume", only_binds=True
+                found,
+                ObjectAction.PUT_BACK,
+                "the PVC is unbound and will be bound to its original volume",
+                only_binds=True,
             )
         keeps_replicas = is_scaled(found, self.server)
         try:
@@ -505,7 +522,7 @@ class _Planner:
         if isinstance(error, ResourceInvalid | ResourceConflict):
             return self._immutable(found, live, resource, error)
         if isinstance(error, ApiUnreachable) and not error.is_gone:  # such as a webhook that does not answer
-            return Planned(found, ObjectAction.CHANGED, f"exists, but cannot be compared: {error.message}")
+            return Planned(found, ObjectAction.CHANGED, f"the object exists, but cannot be compared: {error.message}")
         raise error
 
     def _immutable(self, found: StoredObject, live: Document, resource: Resource, error: KubernetesError) -> Planned:
@@ -513,17 +530,23 @@ class _Planner:
         if (anew := claim_made_anew(found, live, self.server)) is not None:
             return Planned(found, ObjectAction.CHANGED, anew.cause, way_on=anew.way_on)
         if not self._puts_back(found) or found.own_kind not in _REPLACEABLE:
-            return Planned(found, ObjectAction.CHANGED, f"differs and cannot be updated in place: {error.message}")
+            return Planned(
+                found,
+                ObjectAction.CHANGED,
+                f"the object differs from the source and cannot be updated in place: {error.message}",
+            )
         is_free = found.own_kind != "Service" or Word.NEW_ADDRESSES in self.terms.allowed
         if not is_free and (lost := self.addresses.lost(found)):
-            return Planned(found, ObjectAction.CHANGED, f"differs and cannot be recreated: {lost}")
+            return Planned(
+                found, ObjectAction.CHANGED, f"the object differs from the source and cannot be recreated: {lost}"
+            )
         changes = changes_if_anew(found, live, resource, self.server)
         told = f"{changes_told(found.kind, changes) if changes else error.message}; "
         if Word.REPLACE in self.terms.allowed:
             uid, version = str(live["metadata"]["uid"]), str(live["metadata"]["resourceVersion"])
-            reason = f"{told}will be deleted and recreated"
+            reason = f"{told}the object will be deleted and recreated"
             return Planned(found, ObjectAction.PUT_BACK, reason, replaces=uid, compared_version=version, shown=changes)
-        return Planned(found, ObjectAction.ASK, f"{told}must be deleted and recreated", Word.REPLACE)
+        return Planned(found, ObjectAction.ASK, f"{told}the object must be deleted and recreated", Word.REPLACE)
 
 
 def _is_going(live: Document) -> bool:

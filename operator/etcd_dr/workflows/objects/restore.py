@@ -248,7 +248,9 @@ class _Run:
         found = planned.found
         if lacking := next((each for each in needed(found) if each in self._failed), None):
             self._failed.add(planned.identity)
-            self._keep(Restored(planned, Outcome.FAILED, f"depends on {lacking}, which could not be restored"))
+            self._keep(
+                Restored(planned, Outcome.FAILED, f"the object depends on {lacking}, which could not be restored")
+            )
             return False
         earlier = next((each for each in (*needed(found), *owners(found)) if each in late), None)
         if earlier is not None:
@@ -305,7 +307,7 @@ class _Run:
         asked = _webhooks_for(resource, server) if resource is not None else ()
         more = f" and {count(len(self._slow) - 1, 'other object')}" if len(self._slow) > 1 else ""
         why = f"Admission webhooks that may have caused the delay: {', '.join(asked)}" if asked else SLOW_WAY_ON
-        self.ports.tell(hint(plain(f"The API server responded slowly for {first}{more}."), why))
+        self.ports.tell(hint(plain(f"The API server was slow to respond to the requests for {first}{more}."), why))
 
 
 def look_again(results: Iterable[Restored], *, server: ObjectServer) -> tuple[Restored, ...]:
@@ -340,9 +342,11 @@ def _seen_again(result: Restored, find: Callable[[str], Document | None]) -> Res
     except KubernetesError as error:
         return replace(result, detail=f"cannot verify that the object still exists: {error.message}")
     if live is None:
-        return result.gone_again("deleted after the restore; check the namespace's events for the cause")
+        return result.gone_again(
+            "the object was deleted again after the restore; check the namespace's events for the cause"
+        )
     if live["metadata"].get("uid") != result.uid:
-        return result.gone_again("replaced by another object with the same name")
+        return result.gone_again("the object was replaced by another object with the same name")
     return result
 
 

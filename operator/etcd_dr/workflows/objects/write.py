@@ -119,7 +119,11 @@ class ObjectWriter:
         self.uids[found.uid] = self.created[found.identity] = str(created["metadata"]["uid"])
         lost = [f"{o.kind.lower()}/{o.name}" for o in found.owners if o.uid not in owners and not is_adopted(found)]
         detail = (
-            f"created without its {for_count(len(lost), 'owner', 'owners')} {', '.join(lost)}, which could not be found"
+            for_count(
+                len(lost),
+                f"the object was created without its owner {', '.join(lost)}, which could not be found",
+                f"the object was created without its owners {', '.join(lost)}, which could not be found",
+            )
             if lost
             else planned.reason
         )
@@ -393,7 +397,7 @@ class Attempts:
             return self._put_back(planned, live, resource)
         if found.own_kind == "ServiceAccount" and found.name == "default":
             writer.merge_account(found, resource)
-            return Restored(planned, Outcome.EXISTS, "created with its namespace", uid)
+            return Restored(planned, Outcome.EXISTS, "Kubernetes created this object together with its namespace", uid)
         if (anew := claim_made_anew(found, live, self.server)) is not None:
             return Restored(planned, Outcome.EXISTS, anew.cause, uid, way_on=anew.way_on)
         return self._met(planned, live, resource)
@@ -402,7 +406,9 @@ class Attempts:
         uid = str(live["metadata"]["uid"])
         is_another = planned.replaces not in ("", uid)
         unseen = (
-            "deleted and recreated after the comparison" if is_another else self._edited_since(planned, live, resource)
+            "the object was deleted and recreated after the comparison"
+            if is_another
+            else self._edited_since(planned, live, resource)
         )
         if unseen:
             return Restored(planned, Outcome.CHANGED_SINCE, unseen, uid)
@@ -419,7 +425,7 @@ class Attempts:
         try:
             changes = compare(planned.found, live, resource, self.server, scaled=planned.keeps_replicas)
         except ResourceInvalid:  # it is to be replaced, because it cannot be changed in place
-            return "modified after the comparison"
+            return "the object was modified after the comparison"
         return changes_told(planned.found.kind, [each for each in changes if each not in planned.shown])
 
     def _met(self, planned: Planned, live: Document, resource: Resource) -> Restored:
@@ -432,17 +438,17 @@ class Attempts:
         try:
             changes = compare(found, live, resource, self.server)
         except ResourceInvalid as error:
-            told = f"created by another client and differs in an immutable field: {error.message}"
+            told = f"another client created the object with a different value in an immutable field: {error.message}"
             return Restored(planned, differs, told, uid)
         except (ResourceConflict, ApiDenied) as error:
-            told = f"created by another client and cannot be compared: {error.message}"
+            told = f"another client created the object, and it cannot be compared: {error.message}"
             return Restored(planned, Outcome.EXISTS, told, uid)
         if not changes:
-            return Restored(planned, Outcome.EXISTS, "created by another client with identical content", uid)
+            return Restored(planned, Outcome.EXISTS, "another client created an identical object", uid)
         return Restored(
             planned,
             differs,
-            f"created by another client with different content: {changes_told(found.kind, changes)}",
+            f"another client created the object with different content: {changes_told(found.kind, changes)}",
             uid,
         )
 
@@ -458,7 +464,7 @@ class Attempts:
         if "being terminated" in message or isinstance(error, ResourceMissing):
             raise Waits(message) from error
         if isinstance(error, ResourceConflict):
-            raise Waits("modified concurrently by another client") from error
+            raise Waits("another client modified the object at the same time") from error
         # Admission looks for priority classes in a cache, which has new ones a moment later (plugin/pkg/admission/priority).
         for each in needed(planned.found):
             if each in self.writer.created and f"no {each.kind} with name {each.name} was found" in message:

@@ -93,9 +93,11 @@ def etcd_servers(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         path = f"{node.manifests_dir}/kube-apiserver.yaml"
         yield Found(
             (
-                "kube-apiserver's --etcd-servers includes "
-                f"{for_count(len(wrong), 'an endpoint that does', 'endpoints that do')} not belong to this etcd "
-                "cluster: "
+                for_count(
+                    len(wrong),
+                    "kube-apiserver's --etcd-servers includes an endpoint that does not belong to this etcd cluster: ",
+                    "kube-apiserver's --etcd-servers includes endpoints that do not belong to this etcd cluster: ",
+                )
             )
             + listing(host_and_port(host, port) for host, port in sorted(wrong)),
             hint(
@@ -198,7 +200,7 @@ def foreign_authority(seen: TalosObservation, node: TalosReport) -> Iterator[Fou
     signers = Counter(n.kubernetes_authority.value for n in seen.control_planes if n.kubernetes_authority.value)
     if len(signers) > 1 and node.kubernetes_authority.value == signers.most_common()[-1][0]:
         yield Found(
-            "the API server certificate on this node is signed by a different CA than on the other nodes",
+            "this node's API server certificate is not signed by the CA that the other nodes use",
             hint(
                 "The node belongs to another cluster, or was reused without being wiped. Compare the issuer with "
                 "the other nodes:",
@@ -291,8 +293,8 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
             "From this node, the endpoint must point to port 6443 on this cluster's control plane nodes. To list "
             "the endpoints, run:",
             ShellCommand("talosctl -e {node} -n {node} get endpoints"),
-            "If the endpoint is correct, the kubelet still has files from another cluster. Restart the kubelet, "
-            "which regenerates the files on recent Talos releases:",
+            "If the endpoint is correct, the kubelet still has files from another cluster. On recent Talos "
+            "releases, restarting the kubelet regenerates these files. Restart the kubelet:",
             RESTART_KUBELET,
             "Wipe the node only if the restart does not help. Wiping a control plane node deletes its etcd data, so "
             "first verify that the other members have quorum:",
@@ -366,8 +368,8 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         next_step=hint(
             "The log line shows the address (discovery.talos.dev:443 by default) and the error. Allow traffic to "
             "that address, or correct cluster.discovery.registries.service.endpoint.",
-            "Do not disable the service if you use KubeSpan, which needs it to find other nodes. Otherwise, you can "
-            "set cluster.discovery.registries.service.disabled to true. To list the discovered nodes, run:",
+            "Alternatively, set cluster.discovery.registries.service.disabled to true. Do not disable the discovery "
+            "service if you use KubeSpan, which needs it to find other nodes. To list the discovered nodes, run:",
             ShellCommand("talosctl -e {node} -n {node} get members"),
         ),
         while_running=True,
@@ -507,8 +509,8 @@ def refused_pods(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
             f"the kubelet rejects the static pod list because one pod is invalid ({len(taken)} of "
             f"{count(len(defined), 'pod')} running)",
             hint(
-                "Do not reboot this node or restart its kubelet until this is fixed. No static pod would start, "
-                "including kube-apiserver.",
+                "Do not reboot this node or restart its kubelet until the pod is fixed. After a restart, none of "
+                "the static pods would start, including kube-apiserver.",
                 "The log line shows the error. Correct or remove the invalid pod in machine.pods (or in its "
                 "KubeStaticPodConfig document):",
                 ShellCommand(EDIT.format(node=node.host)),
@@ -637,9 +639,8 @@ def requests(seen: TalosObservation) -> Iterator[Found]:
         waiting = [each for each in kubernetes.requests if each.signer == signer and not _is_young(seen, each.since)]
         if waiting:
             yield Found(
-                f"{count(len(waiting), 'certificate signing request')} from "
-                f"{listing(sorted({each.requester for each in waiting}))} {for_count(len(waiting), 'is', 'are')} "
-                "waiting for approval",
+                f"approval is pending for {count(len(waiting), 'certificate signing request')} from "
+                f"{listing(sorted({each.requester for each in waiting}))}",
                 _approve(signer),
                 evidence={"signer": signer, "requests": listing(each.name for each in waiting[:5])},
                 about=signer,
@@ -677,7 +678,7 @@ def _is_young(seen: TalosObservation, since: datetime | None) -> bool:
         "warning",
         "The Talos API does not start on a worker node.",
         "The worker is waiting for a certificate from trustd on a control plane node.",
-        "Whether each worker in the Talos member list accepts connections on port 50000.",
+        "A connection test to port 50000 on each worker in the Talos member list.",
     )
 )
 def silent_workers(seen: TalosObservation) -> Iterator[Found]:
@@ -686,11 +687,11 @@ def silent_workers(seen: TalosObservation) -> Iterator[Found]:
         yield Found(
             "the worker is up but refuses connections to its Talos API",
             hint(
-                "The worker gets its certificate from trustd (port 50001) on a control plane node, which it "
-                "discovers through the cluster endpoint. Verify that the worker can reach both. The worker's "
-                "console shows what it is waiting for.",
-                "If a firewall only blocks connections from this machine, the worker is not at fault. To test this, "
-                "connect through a control plane node:",
+                "The worker uses the cluster endpoint to find a control plane node, and then requests its "
+                "certificate from trustd (port 50001) on that node. Verify that the worker can reach the endpoint "
+                "and trustd. The worker's console shows what it is waiting for.",
+                "The worker may be healthy if a firewall blocks only the connections from this machine. To test "
+                "this, connect through a control plane node:",
                 ShellCommand(f"talosctl -e {asked} -n {worker.rpartition('(')[2].rstrip(')')} version"),
             ),
             member=worker,

@@ -217,14 +217,14 @@ def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "node.stage",
         "warning",
         "The machine is installing, upgrading, resetting or in maintenance mode.",
-        "Wait for the operation to finish. A reboot immediately after a bootstrap discards the restore.",
+        "Wait for the operation to finish. Rebooting immediately after a bootstrap discards the restored data.",
         "The Talos MachineStatuses resource.",
     ),
     Code(
         "node.not_ready",
         "info",
         "The machine is running but not ready.",
-        "Check the services that the unmet conditions list.",
+        "Check the services that are listed in the unmet conditions.",
         "The unmet conditions in the MachineStatuses resource.",
     ),
 )
@@ -252,21 +252,21 @@ _KNOWN_FAULTS: tuple[tuple[Callable[[EtcdVersion], bool], Severity, str, str], .
     (
         lambda version: EtcdVersion(3, 5, 0) <= version <= EtcdVersion(3, 5, 2),
         Severity.WARNING,
-        "can silently lose writes on a member that is killed under load",
+        "this version can silently lose writes if a member is killed under load",
         "etcd#13766, fixed in 3.5.3",
     ),
     (
         lambda version: EtcdVersion(3, 5, 1) <= version <= EtcdVersion(3, 5, 19),
         Severity.INFO,
-        "can keep a promoted member recorded as a learner, so an upgrade to 3.6 can turn it back into a learner",
+        "this version can leave a promoted member recorded as a learner, so an upgrade to 3.6 can demote the member",
         "etcd#19557 affects 3.5.1 to 3.5.19; the wrong record can survive an upgrade, see etcd#20793",
     ),
     (
         lambda version: version.may_send_another_file,
         Severity.INFO,
         (
-            "can mix two databases in a snapshot that is taken while the member receives a raft snapshot (etcd-dr "
-            "detects this during verification)"
+            "this version can produce a corrupt snapshot that mixes two databases if the member is receiving a "
+            "raft snapshot at the same time (etcd-dr detects this during verification)"
         ),
         "bbolt reopens the file by path, fixed in bbolt 1.3.12 and 1.4.3",
     ),
@@ -288,7 +288,7 @@ def version_affected(_: ClusterRound, __: EndpointObservation, status: MemberSta
     for has_it, severity, what, reference in _KNOWN_FAULTS:
         if version is not None and has_it(version):
             yield Found(
-                f"etcd {status.version} {what}",
+                f"etcd {status.version} has a known bug: {what}",
                 hint(
                     "Take a snapshot:",
                     ShellCommand("etcd-dr snapshot save"),

@@ -38,7 +38,7 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         named = _RECOVERY.search(path)
         recovery = named[1] if named else "ID"
         yield Found(
-            f"a recovery is keeping etcd or one of its clients stopped on this node: {path}",
+            f"a recovery has stopped etcd or one of its clients on this node and is blocking its restart: {path}",
             hint(
                 "If the recovery is still running, wait for it to finish. Check its status:",
                 ShellCommand(f"etcd-dr recover status {recovery}"),
@@ -68,8 +68,8 @@ def set_aside(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         yield Found(
             f"earlier recoveries left {count(len(aside), 'old data directory', 'old data directories')} on this node",
             hint(
-                "Old data directories use disk space and contain every Secret that existed at the time. When you no "
-                "longer need them, delete them:",
+                "Old data directories use disk space and contain every Secret that existed when they were last "
+                "used. When you no longer need the directories, delete them:",
                 ShellCommand(node.command("rm -rf " + " ".join(aside))),
             ),
             evidence={"directories": listing(aside)},
@@ -96,10 +96,10 @@ def talos_forced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "pod.etcd_missing",
         "warning, critical",
         "etcd is missing on one node after maintenance.",
-        "If the member's data still exists, restore the manifest. Move it back, take it from a snapshot's companion "
-        "files, or copy it from another node and change the name and addresses. If the data is gone, remove the "
-        "member and rejoin the node. Do not create a manifest on a node without data, because that bootstraps a "
-        "second cluster.",
+        "If the member's data still exists, restore the manifest. You can move the original file back or extract it "
+        "from a snapshot's companion files. You can also copy another node's manifest and change the name and "
+        "addresses. If the data is gone, remove the member and rejoin the node. Do not create a manifest on a node "
+        "without data, because that bootstraps a second cluster.",
         "All files in the manifests directory, and etcd manifests in nearby directories.",
     )
 )
@@ -122,7 +122,8 @@ def etcd_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
             ShellCommand(node.command(f"ls {data}/member")),
             _bring_back(seen, node, found),
             "If the data does not exist (for example, after `kubeadm reset`), do not start etcd on this node, "
-            "because it would bootstrap a second cluster. The remaining steps apply only in that case.",
+            "because it would bootstrap a second cluster. Follow the remaining steps only if the data does not "
+            "exist.",
             _join_again(seen, node),
         ),
         evidence={"manifests_dir": node.manifests_dir, "elsewhere": listing(node.elsewhere) or None},
@@ -139,7 +140,7 @@ def _bring_back(seen: HostsObservation, node: NodeReport, found: str) -> str:
     path = f"{node.manifests_dir}/etcd.yaml"
     if found:
         return hint(
-            "If the data exists and etcd no longer needs to stay stopped, move the manifest back:",
+            "If the data exists and etcd can safely be started again, move the manifest back:",
             ShellCommand(node.command(f"mv {found} {path}")),
         )
     said = hint(
@@ -216,7 +217,7 @@ def started_twice(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "warning",
         "A static pod disappeared after its manifest was edited.",
         "The kubelet skips manifests that it cannot parse. Compare the file with the same manifest on another node.",
-        "Whether each manifest can be parsed.",
+        "The syntax of each manifest.",
     )
 )
 def unreadable(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
@@ -305,8 +306,8 @@ def config_file(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         f"the etcd configuration file {fault.path} {fault.problem}{now}",
         hint(
             _mend_config(seen, node, fault),
-            "Do not remove any member or wipe any data in the meantime, because only this file specifies the "
-            "location of the data directory. After you fix the file, check again:",
+            "Do not remove any member or wipe any data until the file is fixed. Without this file, the location of "
+            "the data directory is unknown. After you fix the file, check again:",
             ShellCommand("etcd-dr doctor"),
         ),
         evidence={"path": fault.path, "line": fault.line},
@@ -345,8 +346,8 @@ def _mend_config(seen: HostsObservation, node: NodeReport, fault: ConfigFault) -
         "or manifest.",
         "Correct the flags. etcd validates the bootstrap flags only if it has no data, so an error can go unnoticed "
         "for years. If --config-file is set, etcd ignores all other flags.",
-        "Whether --name, --initial-cluster and --initial-advertise-peer-urls are consistent, and whether flags or "
-        "environment variables are set in addition to --config-file.",
+        "The consistency of --name, --initial-cluster and --initial-advertise-peer-urls, and any flags or "
+        "environment variables that are set in addition to --config-file.",
     )
 )
 def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
@@ -358,8 +359,8 @@ def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         yield Found(
             f"cannot determine etcd's startup settings: {hidden}",
             hint(
-                "A recovery can stop and start this member, but cannot make it join a cluster. Check how etcd is "
-                "started:",
+                "A recovery can stop and start this member, but cannot reconfigure it to join a cluster. Check how "
+                "etcd is started:",
                 ShellCommand(show),
             ),
             about=hidden,

@@ -28,8 +28,8 @@ from etcd_dr.hints import ShellCommand, hint
 _DOWNGRADE_OPEN = Code(
     "etcd.downgrade_open",
     "critical, warning",
-    "A downgrade was enabled and never finished. On etcd 3.5, stopped members cannot start again. Neither can "
-    "members that `etcdutl` restores from a snapshot taken since then.",
+    "A downgrade was enabled and never finished. On etcd 3.5, members that stop cannot start again. Members also "
+    "fail to start if `etcdutl` restores them from a snapshot that was taken after the downgrade was enabled.",
     "Do not restart any member. Run `etcdctl downgrade cancel` with etcdctl 3.6 or later. On etcd 3.5, the command "
     "reports a timeout but succeeds. Then take a new snapshot.",
     "The `cluster/downgrade` record in the database. On etcd 3.6 and later, the downgrade status that the members "
@@ -146,7 +146,7 @@ def version_held_back(seen: ClusterRound) -> Iterator[Found]:
             f"all members run etcd {minor_text(minor)}, but the storage version is still {minor_text(stored)}",
             hint(
                 "Members that were removed long ago may have reappeared in the member list. Compare the list with "
-                "your nodes. Do not remove any member until you have read the instructions from this command:",
+                "your nodes. Before you remove any member, run this command and read its instructions:",
                 ShellCommand(f"etcd-dr upgrade check --to {minor_text(minor)}"),
             ),
             evidence={"running": minor_text(minor), "storage": minor_text(stored)},
@@ -159,8 +159,8 @@ _SETTLED_SECONDS = 120
 _REMOVED = Code(
     "members.removed_in_database",
     "warning, critical, info",
-    "A database still lists removed members. etcd 3.6 treats them as members again, and in 3.7 they count as voting "
-    "members. The severity is `info` on 3.4 and `critical` before an upgrade to an affected version.",
+    "A database still lists removed members. etcd 3.6 treats them as current members, and etcd 3.7 counts them as "
+    "voting members. The severity is `info` on 3.4 and `critical` before an upgrade to an affected version.",
     "Before the upgrade, start each member once with etcd 3.5.26 or a later 3.5 release. On 3.6, do not remove the "
     "stale members until every member has written a new raft snapshot. Otherwise, all members crash.",
     "The databases in the latest snapshot and on the nodes, compared with the member list and the raft configuration.",
@@ -359,8 +359,9 @@ def v2_requests_before(seen: UpgradeSurvey) -> Iterator[Found]:
     Code(
         "upgrade.storage_version",
         "critical, warning",
-        "A database has a newer storage version than the etcd that runs on it, for example after a 3.7 snapshot was "
-        "restored into 3.5. The severity is `warning` if the upgrade targets that storage version.",
+        "The database's storage version is newer than the member's etcd version, for example after a 3.7 snapshot "
+        "was restored on etcd 3.5. The severity is `warning` if you are upgrading to the version that matches the "
+        "database.",
         "Upgrade directly to the version that matches the storage version, or restore a snapshot from the current "
         "version.",
         "The `meta/storageVersion` record in each database.",

@@ -122,7 +122,7 @@ _NEXT_STEPS: Mapping[str, str] = {
         "A pod gets a new IP address at every start, so configure etcd to advertise the pod's DNS name. Check the "
         "pod template:",
         ShellCommand("{flags}"),
-        "Then update the member list with a recovery:",
+        "Then run a recovery to update the member list:",
         ShellCommand("etcd-dr recover plan"),
     ),
     "member.no_node": hint(
@@ -133,8 +133,8 @@ _NEXT_STEPS: Mapping[str, str] = {
         ShellCommand("etcd-dr recover assess"),
     ),
     "recovery.set_aside": hint(
-        "Old data directories use disk space and contain every Secret that existed at the time. When you no longer "
-        "need them, delete them while etcd is running in the pod:",
+        "Old data directories use disk space and contain every Secret that existed when they were last used. When "
+        "you no longer need the directories, delete them while etcd is running in the pod:",
         ShellCommand("{remove}"),
     ),
 }
@@ -144,7 +144,7 @@ _FILES_GONE = hint(
     ShellCommand("{rescue}"),
     "Then download the copy:",
     ShellCommand("{fetch}"),
-    "Then replace the member, or rebuild the cluster from it:",
+    "Then replace the member, or rebuild the cluster from its data:",
     ShellCommand("etcd-dr recover plan"),
 )
 _COPY_HELD_OPEN = "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *snap/db*) cp $f /tmp/etcd.db;; esac; done"

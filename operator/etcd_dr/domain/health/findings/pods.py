@@ -59,7 +59,7 @@ def _released(report: StatefulSetReport) -> list[Document]:
         "statefulset.unread",
         "info",
         "The Kubernetes API is unreachable or denies a list request.",
-        "etcd itself is still checked. The remaining checks require permission to get the StatefulSet, to list pods "
+        "The etcd checks still run. The Kubernetes checks require permission to get the StatefulSet, to list pods "
         "and PVCs in its namespace, and to list persistentvolumes.",
         _BY_API,
     ),
@@ -114,8 +114,8 @@ def unread(report: StatefulSetReport | None, failure: str) -> Iterator[Found]:
         "All pods are Ready, but the data is gone.",
         "A StatefulSet recreates lost PVCs, and etcd then bootstraps an empty cluster with the old IDs. Run "
         "`etcd-dr recover hold`, and check the old volumes before you restore from the store. This finding is "
-        "reported for one day. Its severity is info if the members have reached the revision of the last snapshot "
-        "taken before the PVCs were created.",
+        "reported for one day. Its severity drops to info if the cluster's revision is at least that of the last "
+        "snapshot from before the new PVCs were created.",
         "PVCs that were created more than ten minutes after the StatefulSet, or whose previous volume is Released.",
     )
 )
@@ -239,7 +239,7 @@ def claim_unseen(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 def held(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     if found.is_held:
         yield Found(
-            f"pod scheduling is blocked for a recovery of {seen.report}, so a deleted pod will not start again",
+            f"a recovery of {seen.report} has blocked pod scheduling, so a pod that is deleted will not start again",
             hint(
                 "If a recovery is in progress, wait for it to finish or resume it. Check its status:",
                 ShellCommand("etcd-dr recover status"),
@@ -326,9 +326,17 @@ def _trouble_of(report: StatefulSetReport, name: str, *, now: datetime) -> Found
             ShellCommand("etcd-dr recover status"),
             ShellCommand("etcd-dr recover assess"),
         )
-        next_step = (ours) if GATE in gates else hint("Find out what added the gate:", ShellCommand(describe))
+        next_step = (
+            (ours)
+            if GATE in gates
+            else hint("Check which controller added the scheduling gate:", ShellCommand(describe))
+        )
         return Found(
-            f"the pod is blocked by the scheduling {for_count(len(gates), 'gate', 'gates')} {listing(gates)}",
+            for_count(
+                len(gates),
+                f"the pod is blocked by the scheduling gate {listing(gates)}",
+                f"the pod is blocked by the scheduling gates {listing(gates)}",
+            ),
             next_step,
             name,
             code="pod.gated",
@@ -397,7 +405,11 @@ def _on_silent_node(report: StatefulSetReport, pod: Document, *, now: datetime) 
             ShellCommand(report.kubectl("describe", "pod", name)),
         )
         return Found(
-            f"{summary} and has the {for_count(len(finalizers), 'finalizer', 'finalizers')} {listing(finalizers)}",
+            for_count(
+                len(finalizers),
+                f"{summary} and has the finalizer {listing(finalizers)}",
+                f"{summary} and has the finalizers {listing(finalizers)}",
+            ),
             next_step,
             name,
             code="pod.node_silent",
@@ -469,8 +481,8 @@ def reclaim_delete(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
     volumes = seen.report.volumes.value or ()
     if names := [v["metadata"]["name"] for v in volumes if v["spec"].get("persistentVolumeReclaimPolicy") != "Retain"]:
         yield Found(
-            f"{len(names)} of {count(len(volumes), 'volume')} will be deleted if "
-            f"{for_count(len(names), 'its PVC is', 'their PVCs are')} deleted (reclaim policy Delete)",
+            f"the reclaim policy is Delete on {len(names)} of {count(len(volumes), 'volume')}, so deleting a PVC "
+            "also deletes its volume",
             hint("Set the reclaim policy to Retain:", ShellCommand(_retain(*names))),
             evidence={"volumes": listing(names)},
         )
@@ -520,8 +532,8 @@ def ordered_probe(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         owns_claims = (found.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenDeleted") == "Delete"
         first = f"{_keep_claims(seen.report, 'whenDeleted')} && " if owns_claims else ""
         yield Found(
-            f"{seen.report} cannot start again after losing all pods, because it uses OrderedReady and its "
-            f"{probes[0]} requires quorum",
+            f"{seen.report} cannot start again if all of its pods are lost, because it uses the OrderedReady policy "
+            f"and its {probes[0]} requires quorum",
             hint(
                 "Recreate the StatefulSet with podManagementPolicy Parallel. The pods and PVCs are not affected:",
                 ShellCommand(

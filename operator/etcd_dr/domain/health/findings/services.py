@@ -181,9 +181,13 @@ def kubelet(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     unit = node.kubelet
     if unit is None or not seen.has_kubelet or (unit.exists and unit.active in _UP):
         return
-    said = f"is not running (state: {unit.active or 'unknown'})" if unit.exists else "is not installed"
+    problem = (
+        f"the kubelet is not running (state: {unit.active or 'unknown'})"
+        if unit.exists
+        else "the kubelet is not installed"
+    )
     yield Found(
-        f"the kubelet {said}, so static pods cannot be started or stopped"
+        f"{problem}, so static pods cannot be started or stopped"
         + (f"; last log message: {_last_line(node.kubelet_log)}" if node.kubelet_log else ""),
         hint(
             "Restart the kubelet, then check why it stopped:",
@@ -232,7 +236,7 @@ def runtime(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "etcd.down",
         "warning, critical",
         "A member is unreachable.",
-        "Check the etcd log. The node's other findings usually also show the cause.",
+        "Check the etcd log. Other findings for this node usually show the cause too.",
         "The etcd process, compared with its manifest or systemd unit.",
     ),
     Code(
@@ -462,8 +466,8 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "etcd.removed",
         "warning",
         "etcd logs `the member has been permanently removed from the cluster`.",
-        "The other members have quorum, so do not run a full recovery. Wipe the etcd data on this node, and the "
-        "node rejoins automatically.",
+        "The other members have quorum, so do not run a full recovery. Wipe the etcd data on this node. The node "
+        "then rejoins automatically.",
         "The etcd log.",
     ),
     Code(
@@ -653,8 +657,8 @@ def not_joined(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
         )
         if learner is not None
         else hint(
-            "The node cannot find a member to join, or its request is rejected. Check that the cluster endpoint is "
-            "reachable from this node, and that no stale member has the same name:",
+            "The node cannot find an existing member, or its join request is rejected. Check that the cluster "
+            "endpoint is reachable from this node, and that no stale member has the same name:",
             ShellCommand(talosctl(node.host, "get", "endpoints")),
             ShellCommand("talosctl etcd members"),
         ),
