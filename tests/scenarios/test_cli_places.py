@@ -95,7 +95,7 @@ def test_store_as_it_is_printed_is_taken(cli: CommandLine) -> None:
     assert (again["store"], again["cluster"], len(again["snapshots"])) == (printed, "prod", 1)
     assert not taken.document["imported"][0]["is_new"]
     assert [path.name for path in (cli.directory / "store" / "v1").iterdir()] == ["prod"]
-    assert (other.status, "folder of cluster prod" in other.err) == (64, True)
+    assert (other.status, "URL points to cluster prod" in other.err) == (64, True)
     assert again["elsewhere"] == [], "a list that has snapshots looks nowhere else"
 
 
