@@ -308,6 +308,7 @@ class EtcdSettings:
         name, in_config = self.get("name") or "default", self._in_config
         data_dir = data_dir or self.get("data-dir") or f"{name}.etcd"
         path = self.config.path if self.config is not None else ""
+        force_place, force_file = self._locate_force_flag(files or {})
         return Launch(
             member_name=name,
             data_dir=data_dir,
@@ -317,7 +318,8 @@ class EtcdSettings:
             wal_dir=wal_dir or self.get("wal-dir"),
             problem=self.problem,
             config_file=path,
-            forces_new_cluster=self._forces_new_cluster(files or {}),
+            forces_new_cluster=force_place,
+            force_flag_file=force_file,
             peer_listeners=_urls(self.get("listen-peer-urls") or _DEFAULT_PEER_URL),
             settings=self._outside() if in_config is None else {_CONFIG_FILE: path, **in_config},
             written=WrittenSettings(self.flags, self._variables() if in_config is None else {}, in_config or {}),
@@ -336,12 +338,19 @@ class EtcdSettings:
             )
         return self.hidden
 
-    def _forces_new_cluster(self, files: Mapping[str, str]) -> str:
-        """Return where --force-new-cluster is set, as `FILE, line N`; empty: it is not."""
+    def _locate_force_flag(self, files: Mapping[str, str]) -> tuple[str, str]:
+        """Return a description of where --force-new-cluster is set, and the path of the file if it is known.
+
+        Both are empty if the flag is not set.
+        """
         # k3s leaves it in the file after a reset, until its next start.
         if self.get(_FORCE) not in _YES or self.server is not None:
-            return ""
-        return place_of(_FORCE, files) or "etcd's flags or environment variables"
+            return "", ""
+        place = place_of(_FORCE, files)
+        if place is None:
+            return "etcd's flags or environment variables", ""
+        path, line = place
+        return f"{path}, line {line}", path
 
     def joining(self, members: Mapping[str, Sequence[str]]) -> Joining:
         """Return what makes it join these members (name to peer URLs, its own included), where it has
@@ -383,14 +392,14 @@ def hidden_by(program: str, script: bytes) -> str:
     return f"{program} is a script, so etcd may not receive flags and environment variables that are set outside it"
 
 
-def place_of(name: str, files: Mapping[str, str]) -> str:
-    """Return `FILE, line N` for the last line that sets a flag, its variable or its key; empty: none does."""
+def place_of(name: str, files: Mapping[str, str]) -> tuple[str, int] | None:
+    """Return the path and number of the last line that sets a flag, its variable or its key, or None."""
     wanted = re.compile(rf"(?<![\w-])-{{0,2}}{re.escape(name)}(?![\w-])|(?<!\w){variable(name)}(?!\w)")
     for path, text in reversed(list(files.items())):
         for number, line in reversed(list(enumerate(text.splitlines(), start=1))):
             if wanted.search(line) and not line.lstrip().startswith(("#", ";")):
-                return f"{path}, line {number}"
-    return ""
+                return path, number
+    return None
 
 
 def variable(flag: str) -> str:

@@ -84,6 +84,8 @@ class Launch:
     written: WrittenSettings = field(default_factory=WrittenSettings)
     ignored: tuple[str, ...] = ()
     hidden: str = ""
+    force_flag_file: str = ""
+    """The file that sets --force-new-cluster. Empty if the flag is not set or the file is unknown."""
 
     def urls(self, flag: str) -> tuple[str, ...]:
         return tuple(url.strip() for url in self.settings.get(flag, "").split(",") if url.strip())

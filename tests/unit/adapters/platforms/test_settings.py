@@ -128,6 +128,7 @@ def test_forced_new_cluster_is_seen_however_it_is_set(
     launch = EtcdSettings(["--name=m1", *arguments], environment).launch()
 
     assert bool(launch.forces_new_cluster) is is_forced
+    assert launch.force_flag_file == ""
     assert launch.member_name == "m1"
 
 
@@ -140,6 +141,7 @@ def test_config_file_counts_alone() -> None:
 
     assert (read.launch().member_name, read.launch().data_dir) == ("m1", "/data")
     assert read.launch(files={"/etc/etcd.yml": text}).forces_new_cluster == "/etc/etcd.yml, line 4"
+    assert read.launch(files={"/etc/etcd.yml": text}).force_flag_file == "/etc/etcd.yml"
     assert read.signature == "config-file=/etc/etcd.yml"
 
 
@@ -187,8 +189,8 @@ def test_place_of_a_setting_is_the_last_that_counts() -> None:
         "/etc/default/etcd": "A=1\nETCD_FORCE_NEW_CLUSTER=1\n#ETCD_FORCE_NEW_CLUSTER=1\nMY_ETCD_FORCE_NEW_CLUSTER=x",
     }
 
-    assert place_of("force-new-cluster", files) == "/etc/default/etcd, line 2"
-    assert place_of("force-new-cluster", {"/x": "--force-new-cluster-bump-amount=3"}) == ""
+    assert place_of("force-new-cluster", files) == ("/etc/default/etcd", 2)
+    assert place_of("force-new-cluster", {"/x": "--force-new-cluster-bump-amount=3"}) is None
 
 
 @pytest.mark.parametrize(

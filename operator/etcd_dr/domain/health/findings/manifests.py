@@ -77,11 +77,12 @@ def set_aside(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(*FAULTS[Cause.FORCES_NEW_CLUSTER].codes)
-def forced(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    place = node.etcd.forces_new_cluster if node.etcd is not None else ""
-    if place:
-        show = node.command(f"grep -n -i force.new.cluster {place.partition(', line ')[0]}")
-        yield Found(*told(Cause.FORCES_NEW_CLUSTER, place=place, show=show), evidence={"place": place})
+def forced(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
+    if node.etcd is None or not node.etcd.forces_new_cluster:
+        return
+    place, path = node.etcd.forces_new_cluster, node.etcd.force_flag_file
+    show = node.command(f"grep -n -i force.new.cluster {path}" if path else seen.show_settings(node))
+    yield Found(*told(Cause.FORCES_NEW_CLUSTER, place=place, show=show), evidence={"place": place})
 
 
 @rule.talos_node(*FAULTS[Cause.FORCES_NEW_CLUSTER].codes)

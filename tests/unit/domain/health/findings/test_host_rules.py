@@ -440,6 +440,23 @@ def test_missing_manifest_is_brought_back_where_the_data_is(verdict: QuorumVerdi
     assert "init phase etcd" not in said + codes_of()[GONE].remedy
 
 
+@pytest.mark.parametrize(
+    ("place", "path", "command"),
+    [
+        ("/etc/etcd.env, line 4", "/etc/etcd.env", "grep -n -i force.new.cluster /etc/etcd.env"),
+        ("etcd's flags or environment variables", "", "cat /etc/kubernetes/manifests/etcd.yaml"),
+    ],
+)
+def test_force_flag_hint_searches_the_file_only_if_it_is_known(place: str, path: str, command: str) -> None:
+    observation = third(etcd=replace(setup(3), forces_new_cluster=place, force_flag_file=path))
+
+    finding = found(observation, "etcd.forces_new_cluster")
+
+    assert command in finding.next_step
+    assert place not in finding.next_step
+    assert finding.evidence == {"place": place}
+
+
 def test_summary_names_what_was_seen() -> None:
     """kubeadm's apiserver-etcd-client ends with the others, and etcd is healthy all the while."""
     path, ignored = "/etc/kubernetes/pki/apiserver-etcd-client.crt", "--quota-backend-bytes=9 (in force: 8)"
