@@ -302,7 +302,7 @@ def test_wrong_key_is_told_before_any_node_is_touched(fresh_cluster: FreshCluste
     newer.write_text("newer")
     plan, unfitting = nodes.plan(), assessed_with(wrong)
     asked = nodes.spawn("recover", "run")
-    asked.expect("No available key can decrypt the snapshot.*Path to the age identity file")
+    asked.expect("No available key can decrypt the snapshot.*Enter the path to the age identity file")
     asked.sendline(str(right))
     asked.expect(r"restore a snapshot.*\(recommended\).*Choose a method")
     asked.sendline("q")

@@ -39,7 +39,9 @@ class Disasters(RecoveryRig):
         assert self.run(plan).state is RecoveryState.FINISHED
         self.statements.clear()
         promised, lost = plan.chosen.loss, self.lost_keys()
-        if plan.way is Way.REPAIR or promised.label.startswith(("none", "no data that the majority has")):
+        if plan.way is Way.REPAIR or promised.label.startswith(
+            ("none", "possibly the most recent writes", "only the data on", "only the conflicting data")
+        ):
             assert (lost, promised.revisions or 0) == (0, 0)
         else:
             lower_bound = re.search(r"at least (\d+) revision", promised.text)

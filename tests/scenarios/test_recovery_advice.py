@@ -87,7 +87,7 @@ SOURCES = {
     "the survivor that applied most is taken, not the one with the higher revision": Row(
         "size 5; wipe cp3 cp4 cp5; stop cp1 cp2; data cp1 entries=900 revision=905; data cp2 entries=901 revision=901",
         "lost, cp1 cp2 down, cp3 cp4 cp5 wiped: rebuild cp2",
-        {"rebuild.reasons": "...ranked by applied index, not by term..."},
+        {"rebuild.reasons": "...highest applied index...regardless of its Raft term..."},
     ),
     "a higher term does not make a survivor the best": Row(
         "size 5; wipe cp1 cp2 cp3; member cp4 raft_applied_index=1500 revision=600 raft_term=90",

@@ -233,7 +233,10 @@ LEARNERS = {
     "a learner that is called a voter brings no quorum back": Row(
         f"{NEVER_VOTES}; wipe cp2",
         "lost, cp2 wiped, cp3 learner: rebuild cp1",
-        {"cp3.is_voter": False, "seen.notes": "...the member list shows cp3 as a voting member...metrics..."},
+        {
+            "cp3.is_voter": False,
+            "seen.notes": "...cp3 is counted as a learner...metrics...shows it as a voting member...",
+        },
     ),
     "a survivor's database tells who never voted": Row(
         KNOWS_IT, "lost, cp2 cp3 wiped: rebuild cp1", {"seen.voters.name": "cp1 cp2"}

@@ -47,7 +47,7 @@ def test_member_with_the_restored_data_is_listed_first(writes_after_snapshot: in
 
     assert [method.way for method in methods] == [Way.REBUILD, Way.RESTORE, Way.REPLACE]
     assert [method.loss.revisions for method in methods] == [None, None, None]
-    assert "cp1, cp2 has (revision 23)" in methods[0].loss.text
+    assert "only on cp1, cp2 (revision 23)" in methods[0].loss.text
     assert "before an earlier recovery" not in " ".join(world.assess().assessment.member("cp3").evidence)
 
 

@@ -93,7 +93,7 @@ START = {
         "size 1; add_elsewhere cp2",
         "may-return, <cp2> never-started: start",
         {
-            "start.manual_steps.0": "...10.0.0.7...rebuilds the cluster from the existing data:\n  etcd-dr recover plan --lost <cp2>..."
+            "start.manual_steps.0": "...10.0.0.7...rebuilds the cluster from a surviving member:\n  etcd-dr recover plan --lost <cp2>..."
         },
     ),
     "given up, it leaves the data to a new cluster": Row(
@@ -215,7 +215,7 @@ REPLACE = {
             "set-data-aside cp2, add-learner cp2, start-etcd cp2, promote-learner cp2, lift-fence cp2, await-cluster, "
             "verify-cluster, await-api-server cp2 + take-snapshot, restart-kubelet cp2, await-nodes",
             "start-etcd.joins": [{name: JOINS[name] for name in ALL.split()}],
-            "remove-member.undo": "not possible...cannot be reused...",
+            "remove-member.undo": "the removal cannot be undone...never reuses a member ID...",
             "loss.revisions": 0,
             "plan.source": None,
             "plan.expected": None,
@@ -376,7 +376,7 @@ REBUILD = {
     ),
     "a survivor from before a recovery does not lack what was raised": Row(
         "save revision=5000300 entries=40; wipe cp1 cp2; stop cp3; ask rebuild",
-        more={"rebuild.loss.revisions": None, "rebuild.reasons": "...from after a recovery..."},
+        more={"rebuild.loss.revisions": None, "rebuild.reasons": "...not part of an earlier recovery..."},
     ),
 }
 
@@ -435,7 +435,7 @@ RESTORE = {
         more={"chosen": "restore S1", "loss.revisions": None, "loss.text": "...at least 100 revisions"},
     ),
     "data of an unknown cluster asks whether the store is the right one": Row(
-        STRAY, "lost, cp1 cp2 wiped, cp3 foreign: no advice", {"restore.reasons": "...correct store..."}
+        STRAY, "lost, cp1 cp2 wiped, cp3 foreign: no advice", {"restore.reasons": "...store belongs to this cluster..."}
     ),
     "a person says that it is": Row(f"{STRAY}; ask restore", more={"chosen": "restore S1"}),
     "another patch of etcd needs no word": Row("save etcd_version=3.5.1; wipe all", RESTORED),

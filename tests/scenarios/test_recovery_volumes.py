@@ -199,7 +199,7 @@ ADVICE = {
     "a member that went on elsewhere does not go back": Row(
         "lose 1 serving=1000; name pv-1",
         "held: nothing",
-        {"reserve.obstacle": "...that it acknowledged on that volume"},
+        {"reserve.obstacle": "...discard the writes on the current volume"},
     ),
     "of two volumes a person names one": Row(
         TWICE, f"{ONE}replace etcd-1", {"reserve.because": "...new-1...pv-1...", "reserve.needs": "--volume new-1"}
@@ -215,7 +215,7 @@ ADVICE = {
     "one with a lost volume after it": Row(
         "lose 0 1 hours_ago=9; lose 0 1 to=newer; volume new-0; volume new-1",
         "lost, ...: no advice",
-        {"reserve.because": "...another volume in between"},
+        {"reserve.because": "...another volume in the meantime"},
     ),
     "a set that is gone is left to a person": Row(
         "delete_namespace; name pv-0 pv-1 pv-2", more={"steps": "reserve-volume, give-up-volumes"}
@@ -250,8 +250,8 @@ UNFIT = {
         "pv-1",
         "member ee, which has since been removed",
     ),
-    "of an earlier installation": ("lose 1; volume pv-1 revision=7000", "pv-1", "the running cluster is only at"),
-    "behind the store": ("save revision=5000; lose 0 1 2", "pv-0 pv-1 pv-2", "the store has revision 5000"),
+    "of an earlier installation": ("lose 1; volume pv-1 revision=7000", "pv-1", "the cluster is only at"),
+    "behind the store": ("save revision=5000; lose 0 1 2", "pv-0 pv-1 pv-2", r"backups in the store \(revision 5000\)"),
 }
 
 

@@ -20,9 +20,9 @@ from etcd_dr.wiring.session import Choice, Session
 from etcd_dr.workflows.recovery.prerequisites import check_healthy_talos, check_plan, check_prerequisites
 
 _VERDICTS = {
-    KitResult.PASSED: (0, "A restore could start from this machine."),
-    KitResult.WARNING: (1, "A restore could start from this machine, but check the warnings."),
-    KitResult.FAILED: (2, "A restore could not start from this machine."),
+    KitResult.PASSED: (0, "This machine is ready to run a restore."),
+    KitResult.WARNING: (1, "This machine is ready to run a restore, but check the warnings."),
+    KitResult.FAILED: (2, "This machine is not ready to run a restore."),
 }
 
 

@@ -22,8 +22,8 @@ from etcd_dr.workflows.recovery.run import end_hold
 Agreement = TypeVar("Agreement", bound=tuple[Session, Plan] | None)
 _SECONDS = 120.0
 _HELD = (
-    "New pods wait at a scheduling gate, as do pods in which etcd was crashing. Pods with a running etcd are not "
-    "affected."
+    "New pods stay Pending behind a scheduling gate. Pods in which etcd was crashing are recreated and also stay "
+    "Pending. Pods with a running etcd are not affected."
 )
 
 
@@ -34,7 +34,7 @@ def hold(run: Run) -> None:
         next_step = hint(
             "Assess the cluster:",
             ShellCommand("etcd-dr recover assess"),
-            "The hold lasts until a recovery ends. To release it earlier, run:",
+            "Pod scheduling stays blocked until a recovery ends. To unblock it earlier, run:",
             ShellCommand("etcd-dr recover release"),
         )
         lines: list[Part] = [
@@ -50,18 +50,21 @@ def release(run: Run, options: RecoverRelease) -> None:
         plane, cluster = _need_set(session), session.layout.cluster
         if (unfinished := _unfinished(session)) is not None:
             raise UsageError(
-                f"recovery {unfinished} has not finished, so releasing the hold would start members with partially "
-                "recovered data",
+                f"cannot unblock pod scheduling, because recovery {unfinished} has not finished. The members would "
+                "start with partially recovered data",
                 subject=_name(session),
                 next_step=hint(
-                    "The hold is released automatically when that recovery ends. To resume it, run:",
+                    "Pod scheduling is unblocked automatically when the recovery ends. To resume the recovery, run:",
                     ShellCommand(f"etcd-dr recover resume {unfinished}"),
                     "To abort it instead, run:",
                     ShellCommand(f"etcd-dr recover abort {unfinished}"),
                 ),
             )
         if waiting := plane.release(deadline=_SECONDS):
-            told = f"releasing the hold starts {', '.join(waiting)}. Pods without data may bootstrap an empty cluster"
+            told = (
+                f"if you unblock pod scheduling, etcd starts in {', '.join(waiting)}. Pods without data may "
+                "bootstrap an empty cluster"
+            )
             look_first = hint("To check the pods' data first, run:", ShellCommand("etcd-dr recover assess"))
             confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
             waiting = plane.release(starts_waiting=True, deadline=_SECONDS)
@@ -69,7 +72,8 @@ def release(run: Run, options: RecoverRelease) -> None:
         document = {"cluster": cluster, "is_held": False, "started": list(waiting)}
         run.answer(
             document,
-            f"Released the hold on {_name(session)} and restored its pod template and update strategy.{started}",
+            f"Unblocked pod scheduling for {_name(session)} and restored its pod template and update "
+            f"strategy.{started}",
         )
 
 
@@ -86,7 +90,7 @@ def agree_while_held(
     draw(
         screen,
         "A StatefulSet starts etcd on an empty PVC within seconds, which can bootstrap an empty cluster.",
-        f"Blocking pod scheduling prevents this. {_HELD}",
+        f"To prevent an empty cluster, block pod scheduling. {_HELD}",
     )
     is_wanted = (
         questions.choose(f"Block pod scheduling for {_name(session)} now?", ("yes", "no"), default="yes") == "yes"
@@ -107,7 +111,7 @@ def _need_set(session: Session) -> ControlPlane:
             "`recover hold` and `recover release` apply only to etcd in a StatefulSet, and no StatefulSet is specified",
             next_step=hint(
                 "Specify the StatefulSet with --statefulset NAMESPACE/NAME.",
-                "Other platforms do not need a hold. Start with the assessment:",
+                "On other platforms, you do not need to block pod scheduling. Start by assessing the cluster:",
                 ShellCommand("etcd-dr recover assess"),
             ),
         )

@@ -143,10 +143,10 @@ def standing_lines(assessment: Assessment, lock: RecoveryLock | None = None, *, 
     yield _warnings([dispute, history_text(assessment)])
     yield f"note: {assessment.reason}" if assessment.data_warning else as_sentence(assessment.reason)
     if unpaused := to_pause(assessment.owners):
-        yield _listed("Pause the following before you start a recovery:", unpaused, style="doubtful")
+        yield _listed("Pause these controllers before you start a recovery:", unpaused, style="doubtful")
     if lock is not None:
         problem = (
-            f"recovery {lock.recovery_id} has not finished and blocks any new recovery. {lock.by} started it "
+            f"recovery {lock.recovery_id} has not finished and blocks any new recovery. It was started by {lock.by} "
             f"{ago(lock.since, now=assessment.assessed_at)}"
         )
         yield _warnings([hint(problem, unfinished_recovery_hint(lock.recovery_id))])
@@ -564,7 +564,7 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -
         if safety := report.safety_snapshot:
             yield (
                 "safety snapshot",
-                f"{safety['snapshot_id']}, with the discarded writes up to revision {safety.get('revision')}",
+                f"{safety['snapshot_id']} (contains the discarded writes up to revision {safety.get('revision')})",
             )
         if found.get("hash") is not None:
             members = "1 member" if found.get("members") == 1 else f"{found.get('members')} members"
@@ -618,7 +618,7 @@ def _kubernetes_words(found: Facts) -> Iterator[str]:
     if found.get("pod_ran_on"):
         yield f"a test pod ran on {found['pod_ran_on']}"
     if found.get("pod_refused"):
-        yield f"the test pod was skipped because the cluster does not admit it: {found['pod_refused']}"
+        yield f"the test pod was skipped because the cluster rejected it: {found['pod_refused']}"
     if found.get("not_asked"):
         yield hint(f"not checked: {found['not_asked']}", "Check the nodes manually:", ShellCommand("kubectl get nodes"))
     if found.get("silent_nodes"):
@@ -630,7 +630,7 @@ def _recovery_time(report: RecoveryReport) -> str:
     if report.kubernetes_seconds is None:
         return until_etcd
     until_kubernetes = duration(timedelta(seconds=report.kubernetes_seconds))
-    return f"{until_etcd} until etcd was verified, {until_kubernetes} until a test pod ran"
+    return f"{until_etcd} to recover and verify etcd, {until_kubernetes} in total to run a test pod"
 
 
 def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
@@ -708,10 +708,13 @@ def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, s
             f"{ago(status.ended_at, now=now)} ({moment(status.ended_at)})",
         )
     if status.lock is not None:
-        held = f"held by {status.lock.by} from {status.lock.place}, acquired {ago(status.lock.since, now=now)}"
+        held = (
+            f"held by {status.lock.by} (state directory {status.lock.place}), acquired "
+            f"{ago(status.lock.since, now=now)}"
+        )
         yield "lock", held if status.lock.recovery_id == status.recovery_id else f"{held} for another recovery"
     if status.lag:
-        yield "journal", f"the copy in the store is {count(status.lag, 'entry', 'entries')} behind"
+        yield "journal", f"{count(status.lag, 'entry', 'entries')} not yet copied to the store"
 
 
 class RunPage:

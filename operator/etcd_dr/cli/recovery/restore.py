@@ -41,7 +41,7 @@ from etcd_dr.wiring.session import Choice, Look, Session, parse_plan_choice
 def restore(run: Run, options: Restore) -> int:
     if options.snapshot is not None and (os.sep in options.snapshot or "." in options.snapshot):
         raise UsageError(
-            "restore takes the ID of a snapshot in the store, not a file",
+            "the restore command requires a snapshot ID, not a file path",
             subject=options.snapshot,
             next_step=hint(
                 "Import the file into a store, then restore the snapshot ID that the import prints:",
@@ -121,7 +121,7 @@ def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, c
         if _restore_candidate(look).is_possible:
             next_step = hint(next_step, "To restore the snapshot anyway, run:", ShellCommand(f"{command} --roll-back"))
         raise NothingPossible(
-            "another recovery method loses less data than a restore, so nothing was changed",
+            "the restore was not started, because another recovery method loses less data",
             subject=look.assessment.cluster,
             next_step=next_step,
         )

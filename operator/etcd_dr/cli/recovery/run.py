@@ -229,7 +229,8 @@ def resume(run: Run, options: RecoverResume) -> int:
             return _tell_past(run, session, past_recovery(max(session.journal().recovery_ids()), session.journal()))
         if (lock := unused_lock(recovery_id, ports)) is not None:
             raise RecoveryError(
-                f"the recovery was interrupted before its first step, and only the lock of {lock.by} remains",
+                f"there is nothing to resume. The recovery was interrupted before its first step, but {lock.by} "
+                "still holds the recovery lock",
                 subject=f"recovery {recovery_id}",
                 next_step=hint(
                     "Release the lock:",
@@ -269,27 +270,30 @@ def abort(run: Run, options: RecoverAbort) -> int:
         lock = unused_lock(recovery_id, ports)
         if lock is not None:
             told = (
-                f"recovery {recovery_id} never started. Aborting it releases the lock that {lock.by} acquired from "
-                f"{lock.place}"
+                f"recovery {recovery_id} was interrupted before its first step. Aborting it releases the recovery "
+                f"lock held by {lock.by} (state directory {lock.place})"
             )
             confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
             release_unused_lock(recovery_id, ports)
             state = RecoveryState.ABORTED.value
             told = (
-                f"recovery {recovery_id} never started, and the lock that {lock.by} acquired from {lock.place} was "
-                "released"
+                f"released the recovery lock held by {lock.by} (state directory {lock.place}). Recovery "
+                f"{recovery_id} had not run any steps"
             )
             run.answer({"recovery_id": recovery_id, "cluster": cluster, "state": state, "warnings": [told]}, told)
             return 0
         made = known_plan(recovery_id, ports.journal)
         session.need_nodes(made)
-        effect = (
-            "moves the old data back into place. The new data is moved aside, including all writes since the "
-            "recovery started"
+        told = (
+            f"aborting recovery {recovery_id} moves the old data back into place. The old data does not contain the "
+            "writes made since the recovery started. Those writes remain in the new data directories, which are "
+            "moved aside"
         )
         if platform_named(made.platform).has_machine_api:
-            effect = "stops it at the current step. Changes to Talos nodes, including wipes, cannot be undone"
-        told = f"aborting recovery {recovery_id} {effect}"
+            told = (
+                f"aborting recovery {recovery_id} stops it at the current step. Changes to Talos nodes, including "
+                "wipes, cannot be undone"
+            )
         confirm(run, told, cluster=made.cluster, yes=options.yes, look_first=look_first)
         on_entry = _shown(run, RunPage(Screen(run.stderr), made))
         outcome = abort_recovery(recovery_id, ports, by=whoami(), take_over=options.take_over, on_entry=on_entry)

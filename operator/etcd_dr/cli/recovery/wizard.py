@@ -193,7 +193,7 @@ def _ask_for_key(session: Session, look: Look, questions: Questions, choice: Cho
     while look.key_error is not None:
         questions.screen.line()
         draw(questions.screen, plain(f"No available key can decrypt the snapshot: {look.key_error}"))
-        path = questions.ask("Path to the age identity file, or Enter to continue without it", parse)
+        path = questions.ask("Enter the path to the age identity file, or press Enter to skip", parse)
         if path is None:
             break
         session = session.with_identity(path)
@@ -226,8 +226,8 @@ def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice
         if not member.node:
             draw(
                 questions.screen,
-                "If you are recovering a copy of a cluster and this member belongs to the original, answer l. The "
-                "member will not be changed.",
+                "If you are restoring into a separate cluster and this member belongs to the source cluster, answer "
+                "'l' (lost). etcd-dr then excludes the member and does not change it.",
             )
         question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
         answer = questions.choose(question, ("l", "i", "u"), default="u")
@@ -304,7 +304,9 @@ def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) ->
     for said in candidate.needs:
         if questions.choose(f"Continue with {said}?", ("yes", "no")) == "no":
             raise Cancelled(
-                "the option was not confirmed, so nothing was changed", subject=said, next_step=questions.retry_hint
+                f"you declined to continue with {said}, so nothing was changed",
+                subject=said,
+                next_step=questions.retry_hint,
             )
         option, _, value = said.rpartition(" ")
         if option in _STATEMENTS:
@@ -326,7 +328,9 @@ def confirm_plan(plan: Plan, questions: Questions) -> None:
     screen = questions.screen
     _title(screen, 3, "Plan")
     draw(screen, (way_title(plan.chosen), "strong"), plan_page(plan, known=plan.chosen.reasons), "")
-    question = "Enter 'go' to continue to the confirmation, or 'see' to show every step"
+    question = (
+        "Enter 'see' to show every step, or 'go' to continue. You will be asked to confirm before the recovery starts"
+    )
     while questions.choose(question, ("go", "see"), default="go") == "see":
         draw(screen, plan_page(plan, in_full=True), "")
     _title(screen, 4, "Confirmation")

@@ -391,7 +391,7 @@ def _gather_evidence(gathered: Gathered, view: ClusterView, cluster_id: int | No
     if not is_held and _follows_though_corrupt(view, alarms):
         is_held, because = (
             True,
-            "a majority of the members follow one leader, but reads are rejected because of the CORRUPT alarm",
+            "the cluster has a leader and quorum, but it rejects reads because of the CORRUPT alarm",
         )
     ids = tuple(dict.fromkeys([*gathered.marker_cluster_ids, *([cluster_id] if cluster_id is not None else [])]))
     evidence = ClusterEvidence(
@@ -450,15 +450,16 @@ def _urgent(members: Sequence[MemberAssessment]) -> Iterator[str]:
         if member.cause is not Cause.FILES_GONE:
             continue
         advice = hint(
-            f"Save the data of {member.name} now. Its data files were deleted, and etcd still has them open.",
+            f"Save the data of {member.name} now. Its data files were deleted and exist only while etcd keeps them "
+            "open.",
             f"Copy the open database by running this command on {member.node}:",
             ShellCommand(COPY_HELD_OPEN),
         )
         if member.verdict.answers:
             advice = hint(
                 advice,
-                "Take a snapshot only after the copy has finished. Older etcd releases cannot send a snapshot in "
-                "this state and may crash:",
+                "Wait until the database has been copied, because older etcd releases may crash if you request a "
+                "snapshot after their files were deleted. Then take a snapshot:",
                 ShellCommand(f"etcd-dr snapshot save --endpoint {member.endpoint} {member.name}.db"),
             )
         yield advice
@@ -542,7 +543,7 @@ def _blinded(gathered: Gathered, *, is_held: bool) -> str:
     ours = next((failure for _, failure in failures if failure.code == ConfigError.code), None)
     if ours is not None and any(state.is_running is True for state in states):
         return hint(
-            f"the members are running, but a problem on this machine prevents querying them: {ours.message}",
+            f"the members are running, but cannot be queried because of a problem on this machine: {ours.message}",
             ours.next_step,
         )
     for endpoint, failure in failures:
@@ -573,8 +574,8 @@ def _disputed(view: ClusterView, table: MemberTable, members: Sequence[MemberAss
         )
         listed, really = ("a voting member", "a learner") if each.never_votes else ("a learner", "a voting member")
         yield (
-            f"the member list shows {each.member.label} as {listed}, but it is {really} according to {witness}. This "
-            f"assessment counts it as {really}"
+            f"{each.member.label} is counted as {really}, based on {witness}. The member list incorrectly shows "
+            f"it as {listed}"
         )
     version = EtcdVersion.parse(next((member.version for member in members if member.version), None) or "")
     for advice in advise(table.removed, owner="a member", version=version):
@@ -621,6 +622,6 @@ def _notes(gathered: Gathered, table: MemberTable, members: Sequence[MemberAsses
     yield from _expired_own(gathered)
     for member in members:
         if member.contradiction:
-            yield f"{member.name}: {member.contradiction}. The declaration is ignored"
+            yield f"ignoring --{member.statement} for {member.name}: {member.contradiction}"
         if member.id is None and not member.is_voter:
             yield f"node {member.node} is not in the member list"

@@ -327,9 +327,9 @@ class Assessment:
     def data_warning(self) -> str:
         """A headline if the cluster is missing data or its members disagree. It takes precedence over the quorum."""
         if self.setback is not None and self.is_held:
-            return "DATA LOSS: the cluster is running without its earlier data"
+            return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
         if self.setback is not None:
-            return "DATA LOSS: quorum is lost, and the members would restart without the cluster's earlier data"
+            return "DATA LOSS: quorum is lost, and previously stored data will be missing even if you start the members"
         if not self.is_held:
             return ""
         own_revision = self.own_revision or 0
@@ -378,7 +378,7 @@ class Assessment:
     @property
     def identity_label(self) -> str:
         """What `cluster_id` is, for a person: Talos has no call for etcd's, so one is derived from its own."""
-        return "cluster ID (derived from the Talos cluster)" if self.is_talos else "etcd cluster ID"
+        return "cluster ID (computed from the Talos CA, not reported by etcd)" if self.is_talos else "etcd cluster ID"
 
     @property
     def voters(self) -> tuple[MemberAssessment, ...]:

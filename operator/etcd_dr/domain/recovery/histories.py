@@ -126,7 +126,7 @@ def history_text(assessment: Assessment) -> str:
     """Return the histories in one sentence; empty where there is one."""
     found = histories(assessment)
     return (
-        f"the members have data from {len(found)} different cluster histories: {'; '.join(map(str, found))}"
+        f"the members have {len(found)} conflicting versions of the data: {'; '.join(map(str, found))}"
         if len(found) > 1
         else ""
     )
@@ -137,32 +137,35 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
     if own := revisions_of_its_own(assessment, member):
         others = _highest(_own(assessment))
         return Loss(
-            text=f"at least {count(own, 'revision')} that only {member.name} has. That member is at revision "
+            text=f"at least {count(own, 'revision')} stored only on {member.name}. That member is at revision "
             f"{member.revision}, and the other members are at revision {others}. {_KEPT}"
         )
     if member not in assessment.rivals:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
-        text = f"no data that the majority has. The divergent data on {member.name} is moved aside, not deleted"
+        text = (
+            f"only the data on {member.name} that differs from the other members. That data is moved aside, not deleted"
+        )
         return Loss(seconds=0.0, revisions=0, text=text) if differs else NO_LOSS
     revision = f" (revision {member.revision})" if member.revision is not None else ""
     return Loss(
-        text=f"all data that only {member.name} has{revision}, which is from a different cluster history. {_KEPT}"
+        text=f"all data that exists only on {member.name}{revision}. That member has diverged from the cluster. {_KEPT}"
     )
 
 
 def loss_of_going_back(assessment: Assessment, rival: MemberAssessment) -> Loss:
     """Return what is given up when this cluster's own data makes way for a rival's."""
     own = _own(assessment)
-    unapplied = f"writes that {rival.name} had not yet applied"
+    unapplied = f"Any write that {rival.name} had not yet applied is lost"
     if not own:
-        return Loss(text=f"none known. Only {unapplied} could be lost")
+        return Loss(text=f"possibly the most recent writes. {unapplied}")
     names, revision = ", ".join(m.name for m in own), _highest(own)
     if revision == UNWRITTEN:
         return Loss(
-            text=f"none known, because no key was written to the cluster on {names}. Only {unapplied} could be lost"
+            text=f"possibly the most recent writes. {unapplied}. No keys were written on {names}, so nothing is lost "
+            "there"
         )
     at = f" (revision {revision})" if revision is not None else ""
-    return Loss(text=f"all data that only the cluster on {names} has{at}, and any {unapplied}. {_KEPT}")
+    return Loss(text=f"all data that exists only on {names}{at}. {unapplied}. {_KEPT}")
 
 
 def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
@@ -170,8 +173,13 @@ def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
     others = _others(assessment)
     if not others:
         return loss
-    own = "none from the recovered cluster history" if loss == NO_LOSS else loss.text
-    text = f"{own}. The new cluster excludes the data of {' and '.join(map(str, others))}. That data is moved aside"
+    excluded = " and ".join(map(str, others))
+    if loss == NO_LOSS:
+        text = f"only the conflicting data of {excluded}. That data is moved aside"
+    else:
+        text = (
+            f"{loss.text}. The new cluster also excludes the conflicting data of {excluded}. That data is moved aside"
+        )
     return Loss(seconds=loss.seconds, text=text)
 
 
@@ -210,7 +218,11 @@ def _by_hash(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
         return Divergence(alike=frozenset(values))
     what = f"hash at revision {place[0]}"
     told = f"{what}: {', '.join(f'{view.label(member)}: {value}' for member, value in sorted(values.items()))}"
-    odd = {m: f"the member's {what} is {v}, but the majority has {common}" for m, v in values.items() if v != common}
+    odd = {
+        m: f"the member's {what} is {v}, but the majority of the members report {common}"
+        for m, v in values.items()
+        if v != common
+    }
     return _differing(view, odd, told, alike=values.keys() - odd.keys(), has_majority=votes * 2 > len(values))
 
 
@@ -236,7 +248,7 @@ def _by_revision(view: ClusterView) -> Divergence:
     odd = {member for member, others in unlike.items() if len(others) * 2 > len(seen)}
     alike = seen - odd
     has_majority = len(alike) * 2 > len(seen) and not any(unlike[member] & alike for member in alike)
-    text = f"the member's data differs from the majority's data ({told})"
+    text = f"the member's data differs from the data on most other members ({told})"
     return _differing(view, dict.fromkeys(odd, text), told, alike=(), has_majority=has_majority)
 
 
@@ -246,7 +258,7 @@ def _differing(
     if not has_majority:
         return Divergence(dispute=f"the members have different data, and no majority agrees on one version ({told})")
     if any(status.is_leader and status.member_id in odd for _, status in view.statuses):
-        return Divergence(dispute=f"the leader's data differs from the majority's data ({told})")
+        return Divergence(dispute=f"the leader's data differs from the data on most other members ({told})")
     return Divergence(odd, frozenset(alike))
 
 

@@ -204,7 +204,7 @@ def damaged(message: str, *, subject: str) -> JournalDamaged:
     return JournalDamaged(
         message,
         subject=subject,
-        next_step=f"The record was modified after it was written, or another program wrote it. Inspect {subject}.",
+        next_step=f"Inspect {subject}. The stored recovery data was modified, or was written by another program.",
     )
 
 
@@ -246,7 +246,9 @@ def parse_plan_file(body: bytes, *, subject: str) -> Plan:
     except ManifestInvalid as error:
         raise _damaged(subject, (error.message)) from error
     if json.dumps(document, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode() != canonical_json(plan):
-        raise _damaged(subject, "the file contains fields or value formats that this version of etcd-dr does not write")
+        raise _damaged(
+            subject, "the file contains fields or value formats that this version of etcd-dr does not support"
+        )
     if said is not None and said != str(plan.digest):
         raise _damaged(
             subject,

@@ -71,7 +71,7 @@ def writes_after_restore_point(
     if not all(_continues(assessment, base, each) for each in later):
         return LaterWrites(unknown_because="the cluster was restored or bootstrapped again after this snapshot")
     if assessment.setback is not None or not all(shares_history(assessment, member, base) for member in members):
-        return LaterWrites(unknown_because="the members' data and the snapshot are from different cluster histories")
+        return LaterWrites(unknown_because="the members' data has diverged from the snapshot")
     if may_have_been_bootstrapped_since(assessment, base):
         return LaterWrites(
             unknown_because="the cluster may have been bootstrapped again since the snapshot. The members' data "
@@ -90,9 +90,7 @@ def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], sur
     newest = _cluster_snapshots(assessment, snapshots)[-1:]
     for snapshot in newest:
         if not shares_history(assessment, survivor, snapshot) and not follows_recovery(assessment, survivor, snapshot):
-            return LaterWrites(
-                unknown_because=f"{survivor.name} and snapshot {snapshot.id} are from different cluster histories"
-            )
+            return LaterWrites(unknown_because=f"the data on {survivor.name} has diverged from snapshot {snapshot.id}")
     members = [member for member in assessment.members if member.is_witness]
     lower_bound = assessment.revisions_between(
         survivor.revision, _highest_revision(assessment, snapshots, members, newest)

@@ -79,8 +79,8 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     """Return the loss of restoring a snapshot. `pace` is in revisions per second, and is used only for an estimate."""
     if is_ahead(snapshot.taken_at, now=assessment.assessed_at):
         text = (
-            "all writes after the snapshot was taken. Its age is unknown because of clock skew: it is dated "
-            f"{ahead_words(snapshot.taken_at, now=assessment.assessed_at)}"
+            "all writes after the snapshot was taken. The snapshot's age is unknown because of clock skew. Its "
+            f"timestamp is {ahead_words(snapshot.taken_at, now=assessment.assessed_at)}"
         )
         return Loss(revisions=later.revisions, text=text + later.clause)
     last_write = None if assessment.is_held else writes_ended_at(assessment)
@@ -92,7 +92,7 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
     if last_write is not None:
         text += f". The last write was at {moment(last_write)}"
     elif not assessment.is_held:
-        text += ". This upper limit is the age of the snapshot, because the time of the last write is unknown"
+        text += ". The time of the last write is unknown, so the age of the snapshot is used as the upper limit"
     estimate = f". At the highest observed write rate, that is about {pace * seconds:,.0f} revisions" if pace else ""
     return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.clause or estimate))
 
@@ -103,8 +103,9 @@ def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at
     so_far = f" (up to {count(setback.new_revisions, 'revision')} so far)" if setback.new_revisions else ""
     return Loss(
         seconds=seconds,
-        text=f"up to {duration_text(seconds)} of writes. This includes all writes since the cluster lost its "
-        f"data{so_far}. It also includes an unknown number of writes between {moment(at)} and that loss",
+        text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). The restore discards "
+        f"everything written since the cluster lost its data{so_far}. The number of writes between the restore "
+        "point and the data loss is unknown",
     )
 
 
@@ -122,25 +123,27 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
     """
     if survivor.revision is None:
         return Loss(
-            text="none known. The member's revision is determined after its data is downloaded, before any node is "
-            "changed"
+            text="not yet known. etcd-dr reads the member's revision after it downloads the data, before it changes "
+            "any node"
         )
     if later.unknown_because:
-        return Loss(text=f"all data that {survivor.name} does not have{later.clause}")
+        return Loss(text=f"all writes that are missing from {survivor.name}{later.clause}")
     if later.at_least:
         written = survivor.written_at
         last = assessment.last_alive_at
         seconds = max(0.0, (last - written).total_seconds()) if written and last else None
         return Loss(
             seconds=seconds,
-            text=f"at least {count(later.at_least, 'revision')} that the cluster had and {survivor.name} never applied",
+            text=f"at least {count(later.at_least, 'revision')} that {survivor.name} never applied",
         )
     missing = []
     if len(assessment.voters) > 1:
-        missing.append(f"recently acknowledged writes that {survivor.name} had not yet applied")
+        missing.append(f"Any write that {survivor.name} had not yet applied is lost")
     if not survivor.verdict.answers:
-        missing.append("writes that etcd had not yet flushed from its WAL to its database (usually the last 0.1 s)")
-    return Loss(text=f"none known. You could lose {'. You could also lose '.join(missing)}") if missing else NO_LOSS
+        missing.append(
+            "Any write that etcd had not yet flushed from its WAL to its database is lost (usually the last 0.1 s)"
+        )
+    return Loss(text=f"possibly the most recent writes. {'. '.join(missing)}") if missing else NO_LOSS
 
 
 def loss_behind_log(assessment: Assessment, later: LaterWrites, *, at: datetime, pause: timedelta | None) -> Loss:
@@ -157,7 +160,10 @@ def loss_behind_log(assessment: Assessment, later: LaterWrites, *, at: datetime,
             text=f"the last {duration_text(seconds)} of writes before the failure. {there}{later.clause}",
         )
     usual = (
-        f". If recording ran until the failure, at most {duration_text(pause.total_seconds())} of writes are lost"
+        (
+            ". If the change log was being recorded until the failure, at most "
+            f"{duration_text(pause.total_seconds())} of writes are lost"
+        )
         if pause
         else ""
     )
@@ -214,7 +220,7 @@ class GivenUp(KeptRecord):
     kinds: tuple[GivenUpKind, ...] = ()
     more_kinds: int = Field(default=0, description="the number of omitted rows")
     summed_up: int = Field(default=0, description="the number of changes to Events and Leases")
-    notes: tuple[str, ...] = Field(default=(), description="other changes that are not listed, and why")
+    notes: tuple[str, ...] = Field(default=(), description="notes on changes that could not be listed")
 
     @property
     def lines(self) -> Iterator[str]:

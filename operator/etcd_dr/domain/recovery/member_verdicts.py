@@ -101,8 +101,9 @@ class ClusterEvidence:
         if data.peek.revision <= logged and (data.peek.term or 0) <= term:
             return ""
         return (
-            f"is at revision {data.peek.revision}, but the running cluster with the same ID is at revision "
-            f"{revision}. The running cluster was bootstrapped again with empty data, or was restored"
+            f"{state.name}: {data.directory} is at revision {data.peek.revision} and may contain data that the "
+            "running cluster has lost. "
+            f"The running cluster (revision {revision}) was restored, or was bootstrapped again with empty data"
         )
 
     def older_than_the_quorum(self, data: DataState) -> str:
@@ -124,9 +125,9 @@ class ClusterEvidence:
         if len(young) < quorum_size(len(gathered.looks)):
             return ""
         return (
-            f"is older than the data on {', '.join(young)}. Those members were started on empty PVCs with their old "
-            "IDs. If they bootstrapped an empty cluster, only this member has the earlier data. If they rejoined "
-            "the existing cluster, they also have that data"
+            f"This member may have the only copy of the cluster's original data. Other members ({', '.join(young)}) "
+            "were later started on empty PVCs with their old IDs. They may have bootstrapped an empty cluster "
+            "instead of rejoining the existing one"
         )
 
     def is_accused(self, member_id: int | None) -> bool:
@@ -160,9 +161,9 @@ class ClusterEvidence:
         """Return the sentence that says whose cluster something is of, which is not this one."""
         note = ""
         if self.predates_recovery(cluster_id, revision):
-            note = " (the ID of this cluster before an earlier recovery)"
+            note = " (this cluster's ID before an earlier recovery)"
         elif cluster_id in self.known_ids:
-            note = " (the store lists that ID for this cluster, so this data may be the newest)"
+            note = " (an ID that this cluster has also used; this member may have the newest data)"
         return (
             f"{subject} etcd cluster {id_text(cluster_id)}{note}, but the expected cluster ID is "
             f"{id_text(self.cluster_id or 0)}"
@@ -267,13 +268,16 @@ class _Case:
         if differs and data is not None and (older := self._cluster.older_than_the_quorum(data)):
             # It takes the entries of a cluster that began anew once that has as many as it had, and serves with both.
             self._found["is_outlived"] = True
-            self._foreign(f"the member's data differs from the rest of the cluster and {older}")
+            self._foreign(f"the member's data differs from the rest of the cluster. {older}")
         elif status.member_id in divergence.odd:
             self._damaged(divergence.odd[status.member_id])
         elif "CORRUPT" in kinds and status.member_id in divergence.alike:
             self._note(noted(Cause.FALSE_CORRUPT))
         elif "CORRUPT" in kinds:
-            self._damaged("the member has a CORRUPT alarm, and no hash comparison shows that the alarm is false")
+            self._damaged(
+                "the member has a CORRUPT alarm. Its data is treated as corrupt, because its hash could not be "
+                "confirmed against the other members"
+            )
         if "NOSPACE" in kinds:
             self._note(noted(Cause.NO_SPACE))
 
@@ -294,9 +298,9 @@ class _Case:
         self._found |= {"is_live": True, "began_anew": began_anew}
         if began_anew:
             self._foreign(
-                f"the member is running a separate cluster with the same cluster ID, at revision {status.revision}. "
-                "Its member list contains none of the other members. It was bootstrapped again with empty data, or "
-                "started with --force-new-cluster"
+                f"the member has split off and is running its own cluster at revision {status.revision}. It still "
+                "uses the same cluster ID, but lists none of the other members. It was either bootstrapped again "
+                "with empty data or started with --force-new-cluster"
             )
         else:
             self._of_another_cluster(status.cluster_id, "the member belongs to")
@@ -368,10 +372,10 @@ class _Case:
         if None not in (data.cluster_id, cluster.cluster_id) and data.cluster_id != cluster.cluster_id:
             self._of_another_cluster(data.cluster_id or 0, f"{place} belongs to")
         elif ahead := cluster.ahead_of_the_quorum(state, data):
-            self._foreign(f"{place} {ahead}")
+            self._foreign(ahead)
         elif older := cluster.older_than_the_quorum(data):
             self._found["is_outlived"] = True
-            self._foreign(f"{place} {older}")
+            self._foreign(f"{place} predates the data of the running cluster. {older}")
         elif gone := self._why_not_a_member(data, findings):
             self._damaged(gone)
         elif damage is None and not cluster.is_held and has_only_its_log(data):
@@ -549,7 +553,10 @@ class _Case:
         if not known:
             return None
         own = ",".join(state.etcd.peer_urls)
-        way_out = "replace the member. On etcd 3.4 and 3.5, a learner can never vote after its address is updated"
+        way_out = (
+            "replace the member. Do not update a learner's address on etcd 3.4 or 3.5, because the learner can then "
+            "never become a voting member"
+        )
         if row.is_voter:
             member = id_text(row.id) if row.id is not None else "ID"
             way_out = hint("update the member list:", ShellCommand(f"etcdctl member update {member} --peer-urls={own}"))
@@ -567,7 +574,7 @@ def _deleted_files(state: NodeReport | None) -> Noted | None:
         return None
     if not data.is_held_open:
         empty = Noted(
-            f"etcd is running, but {data.directory} is empty. Do not stop etcd until you know where its data is"
+            f"etcd is running, but {data.directory} is empty. Do not stop etcd until you have located its data"
         )
         return empty if data.is_empty else None
     probe_seconds = state.etcd.liveness_seconds if state.etcd else None
@@ -617,6 +624,6 @@ def _refused_by_others(row: MemberAssessment, gathered: Gathered) -> Noted | Non
         ]
         if (finding := find_cause(read_log(about_it))) is not None:
             return Noted(
-                f"{look.node} rejects connections from this member. On {look.node}, {_said(finding)}", finding.cause
+                f"{look.node} rejects connections from this member. On that node, {_said(finding)}", finding.cause
             )
     return None

@@ -48,7 +48,7 @@ from etcd_dr.domain.text import moment
 from etcd_dr.hints import ShellCommand, hint
 
 WHY_FIRST_SNAPSHOT = "this snapshot is the first restore point of the recovered cluster"
-_UPDATE_PASSWORD = ", then set the current password of the etcd user"  # noqa: S105 - part of a step's title
+_UPDATE_PASSWORD = ", then update the etcd user's password in the downloaded data"  # noqa: S105 - part of a step's title
 _GIB = 1 << 30
 _COPIED_WAL_BYTES = 2 * WAL_BYTES  # a member keeps a few, and the last one is allocated ahead
 _LEAST_DEADLINE_SECONDS = 180.0
@@ -224,7 +224,7 @@ def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
     if new.gives_up:
         plan.take_snapshot(
             title="take and verify a safety snapshot of the current data",
-            why="the restore discards all writes after the restore point, so this snapshot preserves them in the store",
+            why="the safety snapshot preserves the writes that the restore discards",
             cluster_id=new.gives_up,
         )
     # 2.
@@ -306,7 +306,10 @@ def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
     """
     if platform_named(plan.assessment.platform).has_kubelet:
         for node in nodes:
-            why = "members start one at a time, because two members that start together wait 7 s for each other's hash"
+            why = (
+                "members start one at a time, because a simultaneous start delays etcd's initial corruption check "
+                "by 7 s"
+            )
             plan.add_on_nodes(steps.StartEtcd, [node], why=why)
     else:
         plan.add_on_nodes(
@@ -351,7 +354,7 @@ def fetch_source(plan: StepList, new: NewCluster) -> None:
             if survivor
             else f"download and verify snapshot {new.source.name}"
         )
-        check = "every database page is readable, and the configured etcd user has its current password"
+        check = "every database page is readable, and the configured etcd credentials are valid for the downloaded data"
         fields = {"fits_login": True, "title": f"{name}{_UPDATE_PASSWORD}", "check": check}
     if survivor is not None:
         # What only its process has is read there: asked for a snapshot, etcd may end with it (COPY_HELD_OPEN).
@@ -374,8 +377,8 @@ def build_members(plan: StepList, new: NewCluster) -> None:
     texts: dict[str, Any] = {}
     if new.bump_revision and new.source.revision is None:
         texts["why"] = (
-            "the official etcdutl creates the data for a new cluster and bumps the revision to "
-            f"{new.bump_revision} or by {LEAST_BUMP}, whichever gives the higher revision"
+            "the official etcdutl creates the data for a new cluster. The revision is bumped by at least "
+            f"{LEAST_BUMP}, so that it reaches {new.bump_revision} or higher"
         )
     for member in new.expected.members:
         plan.add(
@@ -425,11 +428,11 @@ def raise_quota(
     told = hint(
         f"Increase the etcd quota on {', '.join(nodes)}.",
         f"The data of {source.name} uses {megabytes(use.in_use_bytes)} and the quota is "
-        f"{megabytes(use.quota_bytes)}, so the new cluster would reject all writes.",
+        f"{megabytes(use.quota_bytes)}, so the new cluster may reject all writes.",
         f"Set --quota-backend-bytes={enough} in {platform.settings}.",
         then,
-        "If most of the data is old revisions of the same keys, you can skip this step, because the recovery "
-        "compacts them.",
+        "The recovery also compacts old revisions. Skip this step only if you know that old revisions take up most "
+        "of the database.",
     )
     return (told,)
 
@@ -453,8 +456,8 @@ def end_alarms(plan: StepList, new: NewCluster) -> None:
     elif behind is not None and outgrows_default_quota(size, snapshot_bytes=size - behind.size_bytes):
         plan.free_space(
             members,
-            why="with the change log applied, the database may exceed etcd's default quota, which would block all "
-            "writes. This step runs only if it does",
+            why="replaying the change log may grow the database beyond etcd's default quota and block all writes. "
+            "This step runs only if the quota is exceeded",
         )
     if kinds:
         plan.disarm(

@@ -57,10 +57,12 @@ from etcd_dr.hints import ShellCommand, hint
 
 _WOULD_THROW_AWAY = "this method would discard the current data of a cluster that still has quorum"
 _WOULD_GIVE_UP_THE_REST = (
-    "a majority of the members have data, although some earlier data is missing. This method would discard their data"
+    "this method would discard the current data on a majority of the members. Those members are already missing "
+    "older data"
 )
 _WOULD_NOT_BE_STARTED = (
-    "a majority of the members have their data and only need to be started. This method would discard all later writes"
+    "this method would discard all writes after the restore point. A majority of the members still have their data "
+    "and only need to be started"
 )
 _UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
 
@@ -253,7 +255,7 @@ def _go_back(case: Situation) -> Iterator[Candidate]:
             rival,
             first=Terms(assessment.blinded),
             last=NO_TERMS if is_asked_for else Terms.flag(f"--method rebuild --member {rival.name}", told),
-            suffix=", which has a different cluster history",
+            suffix=", which has diverged from the other members",
             reasons=(told, *rival.evidence[-1:]),
             loss=loss_of_going_back(assessment, rival),
         )
@@ -281,8 +283,7 @@ def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice)
         assessment, case.snapshots, snapshot, revision=choice.revision or revision_of(snapshot)
     )
     by_hand = hint(
-        "Alternatively, restore the nodes manually. This command downloads the snapshot and prints the restore "
-        "commands:",
+        "Alternatively, restore the nodes manually. To download the snapshot and print the restore commands, run:",
         ShellCommand(f"etcd-dr snapshot fetch {named.removeprefix('--snapshot ')} --to etcd.db"),
     )
     summary = f"restore the cluster from snapshot {snapshot.id} (revision {database.revision})"
@@ -358,8 +359,8 @@ def _other_readings(assessment: Assessment) -> Iterator[str]:
     empty = [m.node for m in assessment.members if m.is_empty]
     if empty and not assessment.is_talos:
         yield (
-            f"check that the data disk is mounted on {', '.join(empty)}. If it is not, mount it instead of "
-            "restoring a snapshot. That avoids the data loss"
+            f"check that the data disk is mounted on {', '.join(empty)}. If the disk is only unmounted, mount it "
+            "instead of restoring a snapshot, and no data is lost"
         )
 
 
@@ -423,25 +424,19 @@ def _against_stored(
         return ()
     if follows_recovery(assessment, survivor, snapshot):
         return (
-            (
-                f"the data on {survivor.name} is newer than {choice.words}, because a recovery bumped the revision "
-                "in between"
-            ),
+            (f"the data on {survivor.name} is newer than {choice.words}, which predates a recovery of this cluster"),
         )
     ahead = assessment.revisions_between(*sorted((survivor.revision, stored)))
     if ahead is None:
         return (
             (
-                f"{choice.words} is from after a recovery that bumped the revision. The data on {survivor.name} is "
-                "from a different cluster history"
+                f"cannot compare {choice.words} with the data on {survivor.name}, because that data was not part "
+                "of an earlier recovery that bumped the revision"
             ),
         )
     if assessment.setback is not None or not shares_history(assessment, survivor, snapshot):
         return (
-            (
-                f"{survivor.name} and {choice.words} are from different cluster histories, so their revisions cannot "
-                "be compared"
-            ),
+            (f"the data on {survivor.name} has diverged from {choice.words}, so their revisions cannot be compared"),
         )
     if may_have_been_bootstrapped_since(assessment, snapshot):
         return (f"{survivor.name} is at revision {survivor.revision}, and {choice.words} is at revision {stored}",)
@@ -461,7 +456,8 @@ def _right_store(assessment: Assessment) -> tuple[str, ...]:
     return tuple(
         hint(
             m.evidence[-1],
-            "Check that this is the correct store for this cluster. To confirm that it is, specify --method restore.",
+            "Check that the configured store belongs to this cluster. If it does, specify --method restore to "
+            "restore from it.",
         )
         for m in assessment.rivals
     )

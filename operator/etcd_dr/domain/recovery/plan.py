@@ -43,7 +43,10 @@ RENEW_KUBELET = hint(
 )
 """Its own lies in /var/lib/kubelet, which no snapshot has, and is of the authority that the node had until now."""
 WHY_NO_PAUSE = "after an outage, the kubelet waits up to 5 minutes before it restarts kube-apiserver"
-_WHY_ASK_AGAIN = "the kubelet has cached the old state, and after an API outage it reconnects only every 30 s"
+_WHY_ASK_AGAIN = (
+    "the kubelet has cached the state from before the recovery. Without a restart, it tries to reconnect only every "
+    "30 s"
+)
 _AHEAD_SECONDS = 30.0
 _READY_SECONDS = 240.0
 _WORKS_SECONDS = 300.0
@@ -144,7 +147,7 @@ class Plan(KeptRecord):
     afterwards: tuple[str, ...] = Field(default=(), description="the manual steps to take after the recovery")
     statements: dict[str, Statement] = Field(
         default_factory=dict,
-        description="the members declared lost or intact; the preflight check uses the same declarations",
+        description="the members that were declared lost or intact with --lost or --intact",
     )
     surroundings: tuple[Difference, ...] = Field(
         default=(),
@@ -159,8 +162,7 @@ class Plan(KeptRecord):
     pause_first: tuple[str, ...] = Field(
         default=(),
         exclude_if=lambda found: not found,
-        description="the controllers that must be paused because they would undo the recovery, with the commands to "
-        "pause them",
+        description="the controllers that would undo the recovery, and the commands to pause them",
     )
 
     @property

@@ -358,8 +358,8 @@ def _restarts(steps: StepList, recovery_id: str) -> Iterator[str]:
     """Yield what a person restarts or removes, since no step does it."""
     if nodes := sorted(_nodes_with(steps, ReplaceFiles) - _nodes_with(steps, FenceWriters)):
         yield (
-            f"Restart kube-apiserver and kube-controller-manager on {', '.join(nodes)} if they run there. They "
-            "read the restored files only at startup."
+            f"If kube-apiserver and kube-controller-manager run on {', '.join(nodes)}, restart them. They read "
+            "the restored files only at startup."
         )
     # What hides later changes of a unit: a drop-in that lets etcd join has its whole command line.
     joined = sorted({step.node for step in steps if isinstance(step, StartEtcd) and step.joins})
@@ -450,7 +450,7 @@ def _own_commands(candidate: Candidate, assessment: Assessment, server: Server) 
                     command = f"etcdctl {server.connection_flags()} member remove {id_text(member.id)}"
                     yield hint(
                         f"Remove the old member {member.name} from the cluster.",
-                        "Otherwise, its node cannot rejoin. Run this command on a healthy server:",
+                        "Its node cannot rejoin until the member is removed. Run this command on a healthy server:",
                         ShellCommand(command),
                     )
                 yield f"{member.node}: {(_server_of(member) or server).join_anew(has_data=_has_data(member))}"
@@ -482,7 +482,7 @@ def _start(candidate: Candidate, assessment: Assessment, server: Server) -> Iter
         yield hint(f"{member.node or member.name}: Start {name}, which also starts etcd:", ShellCommand(server.start))
     if not down:
         yield hint(
-            f"Restart {name} on a server that has not joined the quorum:",
+            f"If a server does not reconnect to the etcd cluster, restart {name} on that server:",
             ShellCommand(server.start.replace("start", "restart")),
         )
 

@@ -36,7 +36,7 @@ from etcd_dr.hints import ShellCommand, hint
 _LEARNER_CAUSES = (Cause.LEARNER_STUCK, Cause.LEARNER_BEHIND)
 _LEAST_DEADLINE_SECONDS = 300.0
 _SLOWEST_CATCH_UP = 10_000_000  # bytes per second that a learner receives on a bad day
-WHY_SNAPSHOT_AFTER = "this confirms that the cluster can be backed up in its new state"
+WHY_SNAPSHOT_AFTER = "the snapshot confirms that backups still work after the replacement"
 
 
 def replacements(assessment: Assessment, rates: Rates, options: PlanOptions) -> Iterator[Candidate]:
@@ -222,8 +222,8 @@ def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment
         because=tuple(
             hint(
                 f"etcd does not allow adding a member while voting member {m.name} is unreachable",
-                f"If {m.name} still exists, start it. If you declare it lost, the plan removes it from the cluster "
-                f"(member ID {id_text(m.id or 0)}).",
+                f"Start {m.name} if you can. If it is permanently lost, specify --lost {m.name}. The plan then "
+                f"removes it from the cluster (member ID {id_text(m.id or 0)}).",
             )
             for m in unseen
         ),
@@ -244,8 +244,8 @@ def _why_not_from_cluster(assessment: Assessment, member: MemberAssessment) -> s
     if left and len(healthy) >= needed:
         return ""
     return (
-        f"removing {member.name} would leave {len(healthy)} of {count(len(left), 'voting member')} healthy, but "
-        f"quorum requires {needed}"
+        f"removing {member.name} would break quorum: only {len(healthy)} of {count(len(left), 'voting member')} "
+        f"would be healthy, but quorum requires {needed}"
     )
 
 
@@ -259,7 +259,7 @@ def _why_not_from_node(assessment: Assessment, member: MemberAssessment) -> str:
         return hint(
             member.node_state.value.why_no_launch,
             "If the etcd manifest or unit was moved, move it back.",
-            "Use the following steps only if this is a new machine.",
+            f"Use the following steps only if {member.node} is a new machine.",
             _for_a_new_machine(assessment, member),
         )
     if launch.problem:
@@ -313,8 +313,8 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
         node, name, joins = member.node, member.launched_name, joined_members(assessment, member, without=along)
         if node in nodes:
             why = (
-                "without its local etcd, this kube-apiserver would block its clients, including the kubelet that "
-                "must start etcd. The other API servers keep running"
+                "kube-apiserver hangs while its local etcd is down, which would keep the kubelet from starting "
+                "etcd. API servers on other nodes keep running"
             )
             plan.add_on_nodes(steps.FenceWriters, [node], why=why)
         _remove(plan, member, through=others)
@@ -342,7 +342,7 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
 def save_before(plan: StepList, members: Sequence[MemberAssessment]) -> None:
     """Add a snapshot before these are replaced, unless one that answers with wrong data might be asked for it."""
     if all(member.verdict.answers or not member.is_connected for member in members):
-        plan.take_snapshot(why="the cluster tolerates one fewer failure while a member is being replaced")
+        plan.take_snapshot(why="fault tolerance is reduced during the replacement, so the cluster is backed up first")
 
 
 def verify_replaced(plan: StepList, members: Sequence[MemberAssessment], *, others: Sequence[MemberAssessment]) -> None:

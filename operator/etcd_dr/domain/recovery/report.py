@@ -49,7 +49,7 @@ _FACT_LABELS = {
     "pod_ran_at": "time when the test pod ran",
     "pod_refused": "test pod rejected",
     "not_asked": "not checked",
-    "silent_nodes": "nodes that have not reported",
+    "silent_nodes": "nodes that have not reported their status",
     "closed_webhooks": "blocking webhooks",
 }
 _EVENT_LABELS = {"begun": "started", "intent": "step started", "undo-intent": "undo started"}
@@ -83,8 +83,8 @@ _KUBERNETES = (
 _KUBEADM = (
     (hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)),
     (
-        "Restart all operators, and every kube-apiserver on any machine that this recovery did not stop. Until "
-        "then, they use stale cached data (kubernetes/kubernetes#118501)."
+        "Restart all operators. Also restart every kube-apiserver that this recovery did not stop, including "
+        "those on other machines. Until then, they use stale cached data (kubernetes/kubernetes#118501)."
     ),
     hint(
         "Check for problems with service account tokens and webhooks, and for pods that fail to start:",
@@ -119,18 +119,19 @@ _COMES_BACK = hint(
     ShellCommand("etcd-dr recover run"),
 )
 _MAY_SERVE = hint(
-    "If an excluded member still serves another cluster, such as the original of this copy, do not change it.",
-    "Otherwise, keep its etcd stopped, because its data belongs to the old cluster.",
-    "To add the member to the new cluster, add its node to the configuration and run this command, which moves its "
-    "old data aside:",
+    "If an excluded member still serves another cluster, such as the cluster that the snapshot came from, do not "
+    "change that member.",
+    "Otherwise, keep etcd stopped on that member, because its data belongs to the old cluster.",
+    "To add the member to the new cluster, first add its node to the configuration. Then run this command, which "
+    "moves the member's old data aside:",
     ShellCommand("etcd-dr recover run"),
 )
 """Nobody has seen that machine, so no advice may cost it its data."""
 _OWN_RELEASE = hint(
     "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. That includes the "
     "store, schedule and retention settings.",
-    "Repeat any later Helm upgrade before the older retention policy deletes snapshots. To see the restored "
-    "release, run:",
+    "If you upgraded the Helm release after the restore point, repeat the upgrade now. Otherwise, the old retention "
+    "settings may delete snapshots. To see the restored release, run:",
     ShellCommand("helm list --all-namespaces"),
 )
 _OTHER_CLIENTS = (
@@ -294,8 +295,9 @@ def _safety_snapshot_advice(snapshot: Facts) -> Iterator[str]:
     snapshot_id = snapshot["snapshot_id"]
     trust = f" --trust-unsigned {snapshot_id}" if snapshot.get("unsigned") else ""
     yield (
-        f"Safety snapshot {snapshot_id} contains the discarded writes up to revision {snapshot.get('revision')}. Any "
-        "later writes are only in the old data on the nodes. Retention applies to this snapshot unless you pin it."
+        f"Safety snapshot {snapshot_id} contains the discarded writes up to revision {snapshot.get('revision')}. "
+        "Any later writes exist only in the old data directories on the nodes. The retention policy can delete "
+        "this snapshot unless you pin it."
     )
     yield hint(
         "To download the discarded data as an unencrypted file, run:",
@@ -319,7 +321,7 @@ def _left_in_kubernetes(found: Facts) -> Iterator[str]:
     """Yield what is still in Kubernetes and may be gone from the world."""
     if silent := found.get("silent_nodes"):
         yield hint(
-            f"These nodes have not reported since the recovery: {silent}.",
+            f"These nodes have not reported their status since the recovery: {silent}.",
             "If a machine is permanently gone, delete its Node object:",
             delete_nodes(),
         )
@@ -466,8 +468,8 @@ def afterwards(
     if new is not None and not is_talos and not knows_store:
         found.append(
             hint(
-                "The store was unavailable when this plan was created. If the store does not have the new cluster "
-                "ID after the recovery, register it once:",
+                "The store was unavailable when this plan was created, so the new cluster ID may not be registered "
+                "there. If the ID is missing after the recovery, register it with this command:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
             )
         )
@@ -536,14 +538,14 @@ def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
         if lost:
             found.append(
                 hint(
-                    f"If a member that was declared lost ({lost}) comes back, its old data could let it join the new "
-                    "cluster.",
+                    f"If a member that was declared lost ({lost}) comes back, it could join the new cluster with "
+                    "outdated data and make the cluster inconsistent.",
                     "Unless the node belongs to another running cluster, wipe it before it can reach the other nodes:",
                     ShellCommand(wipe_etcd("NODE", labels_anywhere(assessment))),
                 )
             )
         found.append(
-            "The data that was copied from the nodes before the wipe is on this machine, in a `copies` directory "
-            "under the recovery's directory. Delete it when you no longer need it."
+            "A copy of the etcd data from before the wipe is on this machine, in a `copies` directory under the "
+            "recovery's directory. Delete the copy when you no longer need it."
         )
     return found

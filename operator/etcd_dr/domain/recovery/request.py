@@ -220,7 +220,7 @@ def why_outdated(request: Request, plan: Plan | None, *, now: datetime) -> str:
     if (spec.choice, spec.approved) != (seen.choice, seen.approved):
         return "the spec was changed after the plan was approved"
     return (
-        "the plan is more than an hour old, so the data loss may be greater than it states"
+        "the plan is more than an hour old, so its data loss estimate may be too low"
         if now - plan.made_at > _PLAN_LIFE
         else ""
     )
@@ -338,12 +338,15 @@ def awaiting_approval(request: Request, answer: RecoveryAnswer, *, is_new: bool)
         reason, message = (
             "ApprovedBeforePlan",
             (
-                "spec.approved was set before this plan was created, so it does not approve the plan. Set it to "
-                "status.plan.digest"
+                "spec.approved is ignored because it was set before this plan was created. To approve the plan, "
+                "set spec.approved to the current value of status.plan.digest"
             ),
         )
     elif said:
-        reason, message = "OtherDigest", f"spec.approved is {said}, but the full digest of this plan is {digest}"
+        reason, message = (
+            "OtherDigest",
+            f"spec.approved ({said}) does not match the full digest of this plan ({digest})",
+        )
     approve = hint(
         "Review status.plan, then approve the plan:", ShellCommand(patch_command(request, {"approved": digest}))
     )
@@ -383,8 +386,8 @@ def stopped(request: Request, answer: RecoveryAnswer, failure: Failure) -> Reque
 def not_in_pods(cluster: str, *, at: datetime) -> RequestStatus:
     """Return the refusal of a cluster whose etcd may be the one that this very API needs."""
     message = (
-        f"cluster {cluster} does not run in pods (control_plane.platform is not pods), and this Kubernetes API "
-        "server may depend on it"
+        f"the operator cannot recover cluster {cluster}, because the Kubernetes API that the operator uses may "
+        "depend on that cluster. The operator recovers only clusters with control_plane.platform set to pods"
     )
     failure = Failure(
         "request.refused",

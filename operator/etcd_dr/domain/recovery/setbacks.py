@@ -104,18 +104,18 @@ def _behind_the_store(
 ) -> Setback:
     """Return the setback of a cluster that lacks the data in `stored`. `flags` select the newest restore point."""
     advice = (
-        "If a member still has the earlier data, stop etcd on the other members and move their data aside. Then "
-        "create a new plan."
+        "Check whether any member still has the missing data. If one does, stop etcd on all other members and move "
+        "their data directories aside. Then create a new plan."
     )
     if platform_named(found.platform).makes_members_anew:
         advice = (
-            "If a member or a Released volume still has the earlier data, choose the recovery method that uses that "
-            "data."
+            "If the missing data is still on a Released volume, reattach the volume (--method reserve). If it is "
+            "still on a member, rebuild the cluster from that member (--method rebuild)."
         )
     return Setback(
         f"the cluster is at revision {leading.revision} and is missing the data in {stored} (revision {revision})",
-        lost=f"all earlier data that is now missing from the cluster, including the data in {stored} (revision "
-        f"{revision})",
+        lost=f"the data that the cluster has already lost. This method does not restore the data in {stored} "
+        f"(revision {revision})",
         new_revisions=_written_since_start(leading),
         advice=hint("The cluster was bootstrapped again with empty data, or restored outside etcd-dr.", advice),
         command=f"etcd-dr recover plan --roll-back {flags}",
@@ -127,13 +127,13 @@ def _behind_a_member(leading: MemberAssessment, behind: Sequence[MemberAssessmen
     return Setback(
         f"a majority of the members ({revisions}) are missing data that {leading.name} has (revision "
         f"{leading.revision})",
-        lost=f"all data that only {leading.name} has (revision {leading.revision})",
+        lost=f"all data that exists only on {leading.name} (revision {leading.revision})",
         new_revisions=max(map(_written_since_start, behind)),
         advice=hint(
             "Those members were bootstrapped again with empty data, or restored outside etcd-dr.",
             f"If you start them, the cluster continues without the data on {leading.name}.",
-            f"To keep that data, stop etcd on {', '.join(member.name for member in behind)} and move their data "
-            "aside. Then create a new plan.",
+            f"To keep the data on {leading.name}, stop etcd on {', '.join(member.name for member in behind)} and "
+            "move the data directories there aside. Then create a new plan.",
         ),
     )
 
@@ -157,7 +157,8 @@ def find_other_history(gathered: Gathered, found: Assessment) -> str:
     if begun is not None and sources:
         return hint(
             begun.words,
-            f"The data on {sources[0].name} (revision {sources[0].revision}) may be from before or after that event.",
+            f"It is unknown whether the data on {sources[0].name} (revision {sources[0].revision}) was written "
+            "before or after the cluster lost its data.",
         )
     for member in sources:
         is_raised = found.revisions_between(member.revision, stored) is None
@@ -170,10 +171,10 @@ def find_other_history(gathered: Gathered, found: Assessment) -> str:
     if (most.revision or 0) <= left:
         return ""
     return hint(
-        "the change log contains two cluster histories, because a snapshot was restored outside etcd-dr",
-        f"The earlier history ends at {time_document(most.at)}, at revision {most.revision}. The later history has "
-        f"only reached revision {left}.",
-        "To restore the earlier history, run:",
+        "the change log contains two conflicting versions of the data, because a snapshot was restored outside etcd-dr",
+        f"Before that restore, the cluster had reached revision {most.revision} (at {time_document(most.at)}). The "
+        f"restore rolled the cluster back, and it is now at revision {left}.",
+        "To return to the state before that restore, run:",
         ShellCommand(f"etcd-dr recover plan --at {time_document(most.at)}"),
     )
 
@@ -196,7 +197,7 @@ def _apart(member: MemberAssessment, snapshot: Snapshot, stored: int) -> str:
     last = f", last write at {time_document(written_at)}" if written_at is not None else ""
     return hint(
         f"cannot determine whether {member.name} or the store has the newer data",
-        "A snapshot was restored outside etcd-dr, so their revisions belong to different cluster histories.",
+        "The revisions cannot be compared, because a snapshot was restored outside etcd-dr.",
         f"Member {member.name} is at revision {member.revision} (applied index {entries}{last}).",
         f"Snapshot {snapshot.id} is at revision {taken.revision} (applied index {taken.consistent_index}). The "
         f"highest revision in the store is {stored}.",
@@ -237,8 +238,8 @@ def _ways_to_look_again(found: Assessment) -> Iterator[str]:
         yield (
             hint(
                 "member data was moved out of the data directory",
-                "If the data was moved after the members had stopped, it is the newest copy. In that case, stop "
-                "etcd on those nodes and move the data back.",
+                "Find out when the data was moved. If it was moved after the cluster went down, nothing newer "
+                "exists. In that case, stop etcd on the affected nodes and move the data back.",
                 *back,
                 "Then run the assessment again.",
                 "If the moved data is an old copy, continue without it by running one of these commands:",
@@ -263,8 +264,8 @@ def _ways_to_look_again(found: Assessment) -> Iterator[str]:
         yield (
             hint(
                 f"the database is missing on {', '.join(m.name for m in logs)}, but the WAL may still contain all data",
-                f"Start etcd on {', '.join(m.node for m in logs)}, which tries to recreate the database from the "
-                "WAL. Then run the assessment again.",
+                f"Start etcd on {', '.join(m.node for m in logs)}. At startup, etcd tries to recreate the database "
+                "from the WAL. Then run the assessment again.",
             )
         )
 
@@ -273,7 +274,10 @@ def _put_back(node: str, data: DataState) -> str:
     """Return a hint for moving the data back. What etcd has begun there since is moved away, not deleted."""
     moved, member = data.moved_by_people, f"{data.directory}/member"
     if len(moved) > 1:
-        return f"On {node}, find out which of {', '.join(moved)} belongs to this member, and move it to {member}."
+        return (
+            f"Node {node} has several moved data directories: {', '.join(moved)}. Identify the directory that this "
+            f"member last used, and move it to {member}."
+        )
     begun = "" if data.is_empty else f"mv -- {shlex.quote(member)} {shlex.quote(f'{member}.begun-anew')} && "
     made = "" if data.exists else f"mkdir -m 700 -- {shlex.quote(data.directory)} && "
     return hint(f"On {node}, run:", ShellCommand(f"{made}{begun}mv -- {shlex.quote(moved[0])} {shlex.quote(member)}"))

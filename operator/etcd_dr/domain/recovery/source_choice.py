@@ -60,8 +60,8 @@ from etcd_dr.hints import ShellCommand, hint
 _RECENT = 5
 _MOST_NAMED = 3
 _NOBODY_ASKED = (
-    "the snapshots are signed, but no trusted signer is configured, so this snapshot could be forged. Specify the "
-    "signer's public key with --signer FILE"
+    "cannot check the snapshot's signature, because no trusted signer is configured. The snapshot could be forged. "
+    "Specify the signer's public key with --signer FILE"
 )
 
 
@@ -407,7 +407,7 @@ def _refusal(
         if is_watched
         else "the snapshot was imported and has no cluster ID"
     )
-    return f"{why}, so it is used only if you specify its ID"
+    return f"{why}. To use this snapshot, specify its ID"
 
 
 def _vanished(catalogue: Catalogue, chosen: Snapshot) -> tuple[str, ...]:
@@ -422,11 +422,8 @@ def _vanished(catalogue: Catalogue, chosen: Snapshot) -> tuple[str, ...]:
     fall, good = max(held, key=lambda entry: entry[0].at)
     if not is_of_what_is_left(chosen, fall):
         return ()
-    lost = (
-        f"{fall.percent:.0f}% of all keys were deleted at {fall.at:%Y-%m-%d %H:%M} UTC, and this snapshot does not "
-        "contain them"
-    )
-    return (f"{lost}. If the deletion was unintended, specify --snapshot {good}, which still contains them",)
+    lost = f"this snapshot was taken after {fall.percent:.0f}% of all keys were deleted at {fall.at:%Y-%m-%d %H:%M} UTC"
+    return (f"{lost}. To restore the deleted keys, specify --snapshot {good}",)
 
 
 def _name_first(skipped: list[str]) -> tuple[str, ...]:
@@ -467,7 +464,7 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
     reasons = [f"{best.name} ({_place(best)}) was chosen over {m.name} ({_place(m)})" for m in found if m is not best]
     if reasons and knows_index and asked_for is None:
         reasons.append(
-            "members are ranked by applied index, not by term, because every applied entry was committed by a majority"
+            "the member with the highest applied index has the most committed data, regardless of its Raft term"
         )
     is_open = bool(assessment.dispute) and asked_for is None
     terms = Terms.flag(f"--method rebuild --member {best.name}", assessment.dispute) if is_open else NO_TERMS
@@ -476,14 +473,15 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
 
 def unread_reasons(choice: SurvivorChoice) -> tuple[str, ...]:
     """Return what would make more of members whose data is there and could not be read."""
-    return tuple(
-        hint(f"{m.name} may have newer data, but its data cannot be read", _how_to_read(m)) for m in choice.unread
-    )
+    return tuple(hint(f"cannot read the data on {m.name}, which may be newer", _how_to_read(m)) for m in choice.unread)
 
 
 def _how_to_read(member: MemberAssessment) -> str:
     if member.data is not None and member.data.lives_in_process:
-        return f"Do not stop etcd on {member.node}. Create the plan again."
+        return (
+            f"Do not stop etcd on {member.node}, because its deleted data files would be lost. To retry reading "
+            "them, create the plan again."
+        )
     return f"Stop etcd on {member.node}, then create the plan again."
 
 

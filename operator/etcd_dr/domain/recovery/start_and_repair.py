@@ -35,15 +35,22 @@ from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.text import count, for_count
 from etcd_dr.hints import ShellCommand, hint
 
-WHY_FALSE_ALARM = "the member's hash matches the majority, so the alarm is false (etcd-io/etcd#18274)"
+WHY_FALSE_ALARM = (
+    "the alarm is a false positive, because the member has the same hash as the majority of the members "
+    "(etcd-io/etcd#18274)"
+)
 WHY_SAVED_FIRST = "the recovered data should be backed up immediately"
-_WHY_NO_VOTE = "this member has lost its data and must not vote. It can rejoin after the other members regain quorum"
+_WHY_NO_VOTE = (
+    "this member has lost its data, so etcd-dr keeps it from voting. It can rejoin after the other members regain "
+    "quorum"
+)
 _START_DEADLINE_SECONDS = 180.0
 _ONLY_HISTORY = Loss(
     seconds=0.0,
     revisions=0,
     keys=0,
-    text="only old revisions, which clients may still be watching. Current values are kept",
+    text="only old revisions. Current values are kept, but clients that watch from an old revision must restart "
+    "their watches",
 )
 
 
@@ -106,7 +113,14 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
         loss=_ONLY_HISTORY if _is_full(assessment, members) else NO_LOSS,
         expected_seconds=rates.serve_seconds(keys=None),
         effects=(
-            *(NodeEffect(node=m.node, effect=f"stop etcd, because {_WHY_NO_VOTE}") for m in _forgetful(assessment)),
+            *(
+                NodeEffect(
+                    node=m.node,
+                    effect="stop etcd to keep this member from voting, because it has lost its data. It can rejoin "
+                    "after the other members regain quorum",
+                )
+                for m in _forgetful(assessment)
+            ),
             *(NodeEffect(node=m.node, effect=_start_effect(assessment, m)) for m in members),
         ),
         manual_steps=tuple(
@@ -124,31 +138,34 @@ def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_on
         ""
         if is_only_one
         else (
-            "Wait until this member has joined before you start another new member. Otherwise, they wait for each "
-            "other indefinitely."
+            "Start new members one at a time, and wait for each to join. New members that start together wait "
+            "for each other indefinitely."
         )
     )
     if assessment.is_held:
         remove = platform_named(assessment.platform).remove_member(id_text(member.id or 0))
         if_mistyped = hint(
-            "If the URL was mistyped and no such machine exists, remove the member:",
+            "If the peer URL was mistyped and no such machine exists, remove the member:",
             ShellCommand(assessment.pasted(remove, member)),
         )
     else:
         voters = assessment.voters
         left = [m for m in voters if m is not member and not m.verdict.is_lost_for_good]
         outcome = (
-            "The plan then rebuilds the cluster from the existing data"
+            (
+                "The cluster cannot reach quorum without this member, so the new plan rebuilds the cluster from a "
+                "surviving member"
+            )
             if len(left) < quorum_size(len(voters))
-            else "The plan then does not wait for it"
+            else "The new plan does not wait for this member"
         )
         if_mistyped = hint(
-            f"If the URL was mistyped and no such machine exists, declare the member lost. {outcome}:",
+            f"If the peer URL was mistyped and no such machine exists, declare the member lost. {outcome}:",
             ShellCommand(f"etcd-dr recover plan --lost {member.name}"),
         )
     return hint(
         f"Start etcd on the machine with peer URL {', '.join(member.peer_urls)}.",
-        "This member was added to the cluster but never started. Use that peer URL and "
+        "This member was added to the cluster but never started. Start it with that peer URL and with "
         "--initial-cluster-state=existing.",
         turn,
         if_mistyped,
@@ -204,7 +221,7 @@ def _held_back(assessment: Assessment) -> list[MemberAssessment]:
 
 def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
     if member.verdict is MemberVerdict.NEVER_STARTED:
-        return "start etcd for the first time. The member joins the cluster and receives all data from it"
+        return "start etcd for the first time. The member joins the cluster and replicates all data from the leader"
     if member.is_silent:
         return hint(
             "wait for etcd, which is running but not responding",
@@ -233,7 +250,9 @@ def _start_terms(
     )
     once_seen = Terms(
         needs=tuple(f"--intact {m.name}" for m in unseen),
-        because=(f"{_names(unseen)} cannot be inspected. If the data is intact, starting etcd loses no data",),
+        because=(
+            f"cannot inspect {_names(unseen)}. If the data there is intact, you can start etcd without data loss",
+        ),
     )
     if assessment.is_held:
         if members or by_hand:
@@ -317,9 +336,9 @@ def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
         needed_seconds = cautious_defragmentation_seconds(member.database_bytes or 0)
         if allowed_seconds is not None and needed_seconds > allowed_seconds:
             warning = (
-                f"defragmenting {member.name} can take up to {needed_seconds} s, but the kubelet restarts the member "
-                f"after its liveness probe has failed for {allowed_seconds} s. If that happens, increase the probe's "
-                "failureThreshold and resume the recovery"
+                f"the kubelet may restart {member.name} during defragmentation. Defragmentation can take up to "
+                f"{needed_seconds} s, but the liveness probe allows only {allowed_seconds} s. If the member is "
+                "restarted, increase the probe's failureThreshold and resume the recovery"
             )
             return (warning,)
     return ()

@@ -22,8 +22,7 @@ _OF_ONE_KIND = Field(default=None, exclude_if=lambda value: value is None)
 _FITS_LOGIN = Field(
     default=False,
     exclude_if=lambda found: not found,  # so that plans of earlier versions keep their digests
-    description="etcd authentication is enabled, so the configured user gets the configured password in the "
-    "downloaded data",
+    description="whether to set the etcd user's password in the downloaded data to the configured password",
 )
 
 
@@ -86,8 +85,8 @@ class Preflight(PlanStep):
     title: str = "run preflight checks"
     why: str = "the cluster may have changed since the plan was created"
     check: str = (
-        "the cluster state matches the plan, every node accepts the login, and the required disk space and tools "
-        "are available"
+        "the cluster state matches the plan, etcd-dr can log in to every node, and the required disk space and "
+        "tools are available"
     )
     etcdutl_minor: str | None = None
     local_bytes_needed: int = 0
@@ -104,8 +103,8 @@ class FetchSnapshot(PlanStep):
     title: str = "download and verify snapshot {snapshot_id}"
     why: str = "every member is built from this snapshot, so it is verified before any node is changed"
     check: str = (
-        "the checksums, the trailing SHA-256 checksum and every database page are valid, and the hash matches the "
-        "manifest"
+        "the snapshot's checksums are valid, every database page is readable, and the key-value hash matches the "
+        "recorded hash"
     )
     snapshot_id: str
     moment: LogMoment | None = Field(default=None, exclude_if=lambda found: found is None)
@@ -160,7 +159,7 @@ class FenceWriters(NodeStep):
     kind: Literal["fence-writers"] = "fence-writers"
     title: str = "stop the etcd clients on {node}"
     why: str = "clients must not read from or write to a partially recovered cluster"
-    check: str = "the clients are stopped and do not restart"
+    check: str = "the clients are stopped and do not restart automatically"
     undo: str = "restart the clients that were running before"
 
 
@@ -175,8 +174,8 @@ class LiftFence(NodeStep):
 class StopEtcd(NodeStep):
     kind: Literal["stop-etcd"] = "stop-etcd"
     title: str = "stop etcd on {node}"
-    check: str = "the etcd process has exited and does not restart"
-    undo: str = "restart etcd with its previous settings if it was running"
+    check: str = "the etcd process has exited and does not restart automatically"
+    undo: str = "if etcd was running before, restart it with its previous settings"
 
 
 class CopyData(NodeStep):
@@ -184,7 +183,7 @@ class CopyData(NodeStep):
 
     kind: Literal["copy-data"] = "copy-data"
     title: str = "copy the data directory of {node} to this machine"
-    why: str = "the member's data is backed up before it is changed on the node"
+    why: str = "the copy is a backup of the member's data from before the recovery"
     check: str = "the archive is complete, and its checksum is recorded in the journal"
 
 
@@ -192,7 +191,7 @@ class SetDataAside(NodeStep):
     kind: Literal["set-data-aside"] = "set-data-aside"
     title: str = "move the old data directory aside on {node}"
     why: str = "the old data is preserved by renaming its directory on the same file system"
-    check: str = "the original path is free, and the old data exists under the new name"
+    check: str = "the data directory has been renamed, and nothing exists at its original path"
     undo: str = "rename the old data directory back"
 
 
@@ -201,7 +200,7 @@ class PlaceData(NodeStep):
     title: str = "upload the new data directory to {node}"
     why: str = "member {member} starts with this data"
     check: str = "the data directory is complete and has the same owner and mode as the old one"
-    undo: str = "rename the new data directory with the suffix -abandoned. Nothing is deleted"
+    undo: str = "add the suffix -abandoned to the name of the new data directory. Nothing is deleted"
     member: str
 
 
@@ -223,8 +222,11 @@ class ReplaceFiles(NodeStep):
 
     kind: Literal["replace-files"] = "replace-files"
     title: str = "replace {names} on {node} with the snapshot's version"
-    why: str = "--put-back was specified. The data in the database was signed or encrypted with these files"
-    check: str = "every file matches the snapshot, and the node's original file is kept next to it"
+    why: str = (
+        "the restored data was signed or encrypted with the snapshot's version of these files, and you requested "
+        "them with --put-back"
+    )
+    check: str = "every file matches the snapshot, and the original files are kept in the same directory"
     undo: str = "move the node's original files back"
     snapshot_id: str
     files: dict[str, str]
@@ -241,7 +243,7 @@ class ReserveVolume(PlanStep):
     named_after = "volume"
     kind: Literal["reserve-volume"] = "reserve-volume"
     title: str = "reserve volume {volume} for PVC {claim}"
-    why: str = "the next PVC with this name binds to this volume instead of an empty one"
+    why: str = "the reservation makes the recreated PVC bind to this volume instead of a new, empty volume"
     check: str = "the volume references the PVC by name, without the UID of the deleted PVC"
     volume: str
     claim: str
@@ -253,9 +255,12 @@ class BindVolume(NodeStep):
     named_after = "volume"
     kind: Literal["bind-volume"] = "bind-volume"
     title: str = "bind volume {volume} to PVC {claim}"
-    why: str = "the PVC is recreated on this volume. Its current volume is first set to the Retain reclaim policy"
+    why: str = (
+        "the PVC must be recreated to bind it to {volume}. Any volume that is currently bound to the PVC is kept "
+        "(reclaim policy Retain)"
+    )
     check: str = "the PVC is bound to the volume"
-    undo: str = "bind the PVC to its previous volume, and release this volume"
+    undo: str = "release volume {volume}, and bind the PVC to the volume that it had before this step"
     volume: str
     claim: str
     instead_of: str = ""
@@ -271,13 +276,15 @@ class CheckVolumes(PlanStep):
     title: str = "inspect the data on the volumes"
     why: str = "a volume may be from an earlier installation, or from a member that has since been replaced"
     check: str = (
-        "the data is intact and belongs to a current member of this cluster. It is not newer than the running "
-        "cluster or older than the store"
+        "the data is intact and belongs to a current member of this cluster. The step fails if the data is ahead of "
+        "the running cluster or behind the backups in the store"
     )
     volumes: dict[str, tuple[str, ...]]
     cluster_id: str | None = None
     member_ids: tuple[str, ...] = ()
-    lowest_revision: int = Field(default=0, description="the revision that at least one volume must have")
+    lowest_revision: int = Field(
+        default=0, description="the minimum revision, which at least one volume must have reached"
+    )
     serving_revision: int | None = Field(
         default=None, description="the revision of the running cluster, if it has quorum"
     )
@@ -286,8 +293,11 @@ class CheckVolumes(PlanStep):
 class GiveUpVolumes(PlanStep):
     kind: Literal["give-up-volumes"] = "give-up-volumes"
     title: str = "mark {volumes} as abandoned"
-    why: str = "the cluster now runs without these Released volumes, so later plans must not recommend them"
-    check: str = "every volume has the etcd-dr.io/given-up annotation. Its data is kept"
+    why: str = (
+        "the cluster no longer uses these Released volumes. Marking them prevents etcd-dr from suggesting their "
+        "outdated data in a later recovery"
+    )
+    check: str = "every volume has the etcd-dr.io/given-up annotation. No data is deleted"
     undo: str = "remove the annotation"
     volumes: tuple[str, ...]
 
@@ -310,7 +320,7 @@ class AwaitJoined(PlanStep):
 
     kind: Literal["await-joined"] = "await-joined"
     title: str = "wait for {node} to join the cluster"
-    why: str = "members must join one at a time, or they wait for each other indefinitely"
+    why: str = "new members must join one at a time. If they start together, they wait for each other indefinitely"
     check: str = "the member has a WAL with its member ID"
 
 
@@ -353,8 +363,8 @@ class RemoveMember(MemberStep):
     why: str = "the member counts toward quorum until it is removed, and its ID must not be reused"
     check: str = "the ID is no longer in the member list, and the cluster has quorum"
     undo: str = (
-        "not possible, because a removed member ID cannot be reused. To add the member again with empty data, "
-        "resume this plan or create a new plan"
+        "the removal cannot be undone, because etcd never reuses a member ID. To add the node back as an empty "
+        "member, finish this recovery or create a new plan"
     )
     member_id: str
     member: str
@@ -393,7 +403,7 @@ class PromoteLearner(MemberStep):
     kind: Literal["promote-learner"] = "promote-learner"
     title: str = "promote {member} to a voting member after it catches up"
     why: str = "the promotion restores the cluster's fault tolerance"
-    check: str = "the member list shows it as a voting member"
+    check: str = "the member list shows {member} as a voting member"
     undo: str = "remove the member from the cluster. The old data on its node stays moved aside"
     member: str
     peer_urls: tuple[str, ...]
@@ -436,7 +446,7 @@ class TalosAwaitMembers(MembersWait):
     kind: Literal["talos-await-members"] = "talos-await-members"
     title: str = "wait for {nodes} to join the cluster"
     why: str = "Talos adds the nodes automatically, one learner at a time. Each node can take several minutes"
-    check: str = "every node is a healthy voting member. A learner that is not promoted is reported"
+    check: str = "every node has joined as a healthy voting member, and no node is still a learner"
     via: str = Field(description="a node that is already a member")
     nodes: tuple[str, ...]
 
@@ -451,17 +461,18 @@ class CompactHistory(MemberStep):
     kind: Literal["compact-history", "talos-compact"] = "compact-history"
     title: str = "compact the keyspace up to the current revision"
     why: str = "old revisions must be compacted before their space can be freed. Current values are kept"
-    check: str = "the compact revision equals the revision at the start of this step"
-    undo: str = "not possible, because compaction discards old revisions. Current values are not affected"
+    check: str = "old revisions are compacted up to the revision at which this step started"
+    undo: str = "compaction cannot be undone, because it deletes old revisions. Current values are not affected"
     talos_texts: ClassVar = {
         "title": "compact the keyspace if the etcd API is configured",
         "why": (
-            "old revisions must be compacted before their space can be freed. The Talos API cannot compact, so "
-            "without etcd client certificates only previously compacted space is freed"
+            "old revisions must be compacted before their space can be freed. Compaction requires etcd client "
+            "certificates, because the Talos API does not support it. Without them, only previously compacted "
+            "space is freed"
         ),
         "check": (
-            "the compact revision equals the revision at the start of this step, or the journal records that the "
-            "etcd API was unavailable"
+            "old revisions are compacted up to the current revision. If the etcd API is unavailable, the "
+            "journal records that compaction was skipped"
         ),
     }
 
@@ -504,7 +515,8 @@ class DisarmAlarms(MemberStep):
     check: str = "the alarm is cleared, and no member raises it again"
     talos_texts: ClassVar = {
         "check": (
-            "no other type of alarm is active, every database is below its quota, and no alarm remains after this step"
+            "before disarming, every database is below its quota and no other type of alarm is active. "
+            "Afterward, no alarm is active"
         )
     }
     alarms: tuple[str, ...] | None = _OF_ONE_KIND
@@ -536,8 +548,8 @@ class VerifyCluster(MemberStep):
     )
     talos_texts: ClassVar = {
         "check": (
-            "all members have the same voting members, leader and hash, no alarm is active, and the revision is at "
-            "least {lowest_revision}. Skipped comparisons are reported"
+            "all members report the same voting members, leader and hash. No alarm is active, and the revision "
+            "is at least {lowest_revision}. The report lists any comparison that was skipped"
         )
     }
     lowest_revision: int
@@ -574,7 +586,7 @@ class TalosCopyData(NodeStep):
 
     kind: Literal["talos-copy-data"] = "talos-copy-data"
     title: str = "copy /var/lib/etcd from {node} to this machine"
-    why: str = "Talos cannot move data aside, so this is the only copy of the data after the wipe"
+    why: str = "the wipe deletes the data on the node, and Talos cannot move it aside. This copy will be the only one"
     check: str = "every file has the expected size, and the database checksum is recorded in the journal"
 
 
@@ -593,10 +605,13 @@ class TalosWipe(NodeStep):
 class TalosAwaitReady(PlanStep):
     kind: Literal["talos-await-ready"] = "talos-await-ready"
     title: str = "wait for all nodes to be ready for bootstrap"
-    why: str = "a member that starts later with old data could join the new cluster under the same ID"
+    why: str = (
+        "every node must be empty before the bootstrap. Otherwise, a member could join the new cluster with "
+        "outdated data"
+    )
     check: str = (
-        "on every node, etcd is in the Preparing state or has timed out, the data directory is empty, the boot has "
-        "finished, and the clock is synchronized"
+        "every node has finished booting and has a synchronized clock and an empty data directory. Its etcd service "
+        "is waiting for the bootstrap (state Preparing, or timed out while waiting)"
     )
     nodes: tuple[str, ...]
     deadline_seconds: float
@@ -612,8 +627,8 @@ class TalosBootstrap(PlanStep):
     title: str = "upload the prepared snapshot to {node} and bootstrap the cluster"
     why: str = "only one node is bootstrapped, because a second bootstrap would create a second cluster"
     check: str = (
-        "etcd on this node is healthy and has the expected member ID. If the restore fails, the error from Talos is "
-        "reported"
+        "etcd on this node is healthy and has the expected member ID. If the restore fails, etcd-dr shows the Talos "
+        "error"
     )
     member: str
     labels: tuple[str, ...] = Field(
@@ -639,7 +654,7 @@ class RestartKubelet(NodeStep):
 
     kind: Literal["restart-kubelet"] = "restart-kubelet"
     title: str = "restart the kubelet on {node}"
-    why: str = "the kubelet has cached the old state, so its pods may not match the recovered data"
+    why: str = "the kubelet has cached the state from before the recovery, so its pods may not match the recovered data"
     check: str = "the kubelet service is running. Containers keep running during the restart"
 
 
@@ -651,7 +666,7 @@ class RemoveAddresses(PlanStep):
 
     kind: Literal["remove-addresses"] = "remove-addresses"
     title: str = "remove the stale API server addresses from the restored data ({addresses})"
-    why: str = "these addresses never expire, so some in-cluster requests would always be sent to them"
+    why: str = "these stale addresses never expire, so some in-cluster API requests would keep failing"
     check: str = "the addresses are removed. A running API server registers its address again within 10 s"
     keys: tuple[str, ...]
     endpoint: str
@@ -669,7 +684,10 @@ class StartAhead(PlanStep):
     kind: Literal["start-ahead"] = "start-ahead"
     title: str = "start kube-apiserver on {node} first, and test Kubernetes"
     why: str = "one API server is enough for a working cluster, and it becomes ready sooner if it starts alone"
-    check: str = "a test pod runs. The other API servers start after {deadline_seconds:.0f} s even if it does not"
+    check: str = (
+        "a test pod runs within {deadline_seconds:.0f} s. After that time, the other API servers start regardless "
+        "of the result"
+    )
     undo: str = "stop the components that this step started"
     deadline_seconds: float
 
@@ -705,9 +723,10 @@ class AwaitNodes(PlanStep):
 
     kind: Literal["await-nodes"] = "await-nodes"
     title: str = "wait for the control-plane nodes to become ready"
-    why: str = "a node that is Ready in the restored data may have failed since then"
+    why: str = "the restored data may show a node as Ready even though the node is now down"
     check: str = (
-        "every kubelet has reported since the recovery, and the kubernetes Service has an endpoint for every node"
+        "every kubelet has reported its status since the recovery, and the kubernetes Service has an endpoint for "
+        "every control-plane node"
     )
     nodes: tuple[str, ...]
     deadline_seconds: float
@@ -718,7 +737,7 @@ class AcceptClusterId(PlanStep):
     title: str = "register the new cluster ID {cluster_id} in the store"
     why: str = "new snapshots must be stored with the cluster's earlier snapshots"
     check: str = "the store lists the new cluster ID"
-    undo: str = "not needed. The ID stays registered, which is harmless"
+    undo: str = "no undo is needed. The cluster ID stays registered, which is harmless"
     cluster_id: str
 
 
@@ -729,7 +748,7 @@ class TakeSnapshot(PlanStep):
     cluster_id: str = Field(
         default="",
         exclude_if=lambda found: not found,
-        description="the ID of the cluster that the recovery discards; empty for the recovered cluster",
+        description="for a safety snapshot, the ID of the old cluster; otherwise empty",
     )
 
 

@@ -96,7 +96,7 @@ def _start(assessment: Assessment) -> Candidate:
     returns = bool(assessment.voters) and len(able) >= quorum_size(len(assessment.voters))
     obstacle = assessment.two_clusters or _forced_boots(members)
     if not members:
-        obstacle = obstacle or "no reachable node has a stopped member with usable data"
+        obstacle = obstacle or "no stopped member with usable data was found on the reachable nodes"
     elif not assessment.is_held and not returns:
         obstacle = obstacle or f"rebooting would not restore quorum; {assessment.reason}"
     terms = Terms(obstacle) + _cannot_reboot(members)
@@ -354,7 +354,7 @@ def _serving(assessment: Assessment, members: Sequence[MemberAssessment]) -> lis
     if found:
         return found
     raise NothingPossible(
-        "none of the configured nodes runs an available member",
+        "no available etcd member runs on any of the configured nodes",
         subject=assessment.cluster,
         next_step="Specify all control-plane nodes with --nodes IP,IP,IP, or in talos.nodes in the configuration.",
     )
@@ -410,9 +410,9 @@ def _unseen_data(assessment: Assessment) -> Iterator[str]:
             )
             yield (
                 hint(
-                    f"member {member.name} may still have old data, and {where}",
-                    "With that data, the member could join the new cluster. Make its node reachable, or declare it "
-                    f"lost with --lost {member.name}.",
+                    f"member {member.name} may still have old data, but {where}",
+                    "The member could join the new cluster with outdated data. Make its node reachable, or declare "
+                    f"the member lost with --lost {member.name}.",
                 )
             )
 

@@ -176,7 +176,8 @@ class Reservation:
             return f"{member.name} has since been removed from the cluster" if self.is_served and not is_listed else ""
         if member.verdict.may_vote_again or member.verdict.answers:
             return (
-                f"{member.name} now uses another volume and would lose the writes that it acknowledged on that volume"
+                f"{member.name} now uses a different volume. Reattaching the old volume would discard the writes on "
+                "the current volume"
             )
         return ""
 
@@ -204,19 +205,16 @@ class Reservation:
         report, at = self._report, old.released_at
         if others := [each for each in self._usable if each.claim == old.claim and each != old]:
             yield (
-                f"PVC {old.claim} was bound to several volumes: {old}, {', '.join(map(str, others))}. A newer "
-                "volume may be empty, and an older volume may be outdated. Specify the correct volume with "
-                "--volume"
+                f"PVC {old.claim} has had several volumes over time: {old}, {', '.join(map(str, others))}. "
+                "etcd-dr cannot determine which one has the latest data, because a newer volume may be empty. "
+                "Select the correct volume with --volume"
             )
         if (member := self._members[old.pod]) not in self.anew and not _has_nothing(member):
-            yield (
-                f"{member.name} previously used {old}, but its current volume is not known to be empty and may have "
-                "newer data"
-            )
+            yield (f"the current volume of {member.name} may have newer data than its previous volume {old}")
         if at is None:
             yield (
-                f"the release time of {old} is unknown. The volume may contain the data of {old.pod}, or data from "
-                "an earlier installation"
+                f"cannot determine when {old} was released. The volume may contain the data of {old.pod}, or "
+                "data from an earlier installation"
             )
             return
         oldest = min(filter(None, map(self._claimed_at, self.kept)), default=None)
@@ -232,11 +230,10 @@ class Reservation:
                 "an earlier installation"
             )
         elif later - at > _MADE_ANEW_WITHIN and not old.was_bound_again:
-            what = f"the current PVC of {old.pod} was created" if claimed_at else "the other volumes"
+            what = f"the current PVC of {old.pod} was created" if claimed_at else "the other volumes were released"
             yield (
-                f"{old.name} was released at {moment(at)}, long before {what}. Either the member has been down since "
-                "then, or it used "
-                "another volume in between"
+                f"the data on {old.name} may be outdated. The volume was released at {moment(at)}, long before "
+                f"{what}. The member may have used another volume in the meantime"
             )
 
     @property
@@ -310,7 +307,7 @@ class Reservation:
         if not self._has_set and any(old.claim in self._report.claims for old in self.taken):
             return Terms(
                 hint(
-                    f"StatefulSet {self._report} does not exist, but new PVCs for it do",
+                    f"new PVCs exist for StatefulSet {self._report}, but the StatefulSet itself is missing",
                     "Recreate the StatefulSet, then run the assessment again.",
                 )
             )
@@ -322,8 +319,8 @@ class Reservation:
             if self.anew:
                 began = "was" if assessment.setback else "may have been"
                 reason = (
-                    f"the cluster {began} bootstrapped again on empty PVCs. This method discards all writes on "
-                    f"{names} since then"
+                    f"the cluster {began} bootstrapped again on empty PVCs. This method discards everything that "
+                    f"{names} wrote to the new PVCs"
                 )
             terms += Terms.flag("--roll-back", reason)
         return terms
@@ -346,12 +343,12 @@ class Reservation:
         else:
             yield (
                 f"StatefulSet {self._report} does not exist. Do not apply its manifests until this recovery has "
-                "finished, or it will bootstrap an empty cluster"
+                "finished. Otherwise, its pods will bootstrap an empty cluster"
             )
         if self._has_set and not self._can_serve:
             yield (
-                "these volumes are not enough for quorum, so etcd is not started. The next plan rebuilds the "
-                "cluster from the newest data"
+                "etcd-dr does not start etcd, because too few members have a volume to form a quorum. After "
+                "this recovery, create a new plan to rebuild the cluster from the newest data"
             )
         if self.anew and self._assessment.setback is None:
             yield (
@@ -372,7 +369,9 @@ class Reservation:
         for member in self._left_out:
             aside = " and move its data aside" if member in self.anew else ""
             yield NodeEffect(
-                node=member.node, effect=f"stop etcd{aside}. The next plan adds this member to the cluster again"
+                node=member.node,
+                effect=f"stop etcd{aside}. To add this member back to the cluster, create a new plan after this "
+                "recovery",
             )
 
     @property
@@ -493,8 +492,8 @@ class Reservation:
         if left := [name for old in self.taken if (name := _bound_to(self._report, old.claim))]:
             yield (
                 hint(
-                    "The volumes of the new PVCs are kept as Released. After the cluster has been stable for a few "
-                    "days, delete these volumes and their disks:",
+                    "The volumes of the replaced PVCs are kept in the Released state. After the cluster has been "
+                    "stable for a few days, delete these volumes and their disks:",
                     ShellCommand(f"kubectl delete persistentvolume {' '.join(left)}"),
                 )
             )
@@ -571,13 +570,13 @@ def why_unfit(step: steps.CheckVolumes, found: Mapping[str, DataState]) -> dict[
             )
         if step.serving_revision is not None and data.peek.revision > step.serving_revision:
             return (
-                f"the data is from a different cluster history: it is at revision {data.peek.revision}, but the "
-                f"running cluster is only at revision {step.serving_revision}"
+                "the data has diverged from the running cluster and cannot rejoin it. The volume is at revision "
+                f"{data.peek.revision}, but the cluster is only at revision {step.serving_revision}"
             )
         if (most := peeks[best or ""].revision) < step.lowest_revision:
             return (
-                f"the volumes are older than the store: their highest revision is {most}, but the store has revision "
-                f"{step.lowest_revision}"
+                f"the data on the volumes (revision {most}) is older than the backups in the store (revision "
+                f"{step.lowest_revision})"
             )
         return ""
 

@@ -58,7 +58,7 @@ def planned(
     ("revision", "told"),
     [
         (51, "The revision is bumped by 2000000"),
-        (None, "bumps the revision to 2000000 or by 1000000, whichever gives the higher revision"),
+        (None, "bumped by at least 1000000, so that it reaches 2000000 or higher"),
     ],
 )
 def test_plan_says_how_far_revisions_move_up(revision: int | None, told: str) -> None:
