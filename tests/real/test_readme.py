@@ -74,7 +74,7 @@ def test_commands_work_as_written(kube_etcd, stock_program):
 
         # The README tells the user to keep only the store's URL, its credentials and the key.
         node.done('kill "$(cat /run/etcd-dr.pid)"; rm -rf /etc/etcd-dr')
-        assert "A restore could start from this machine." in node.done(f"{RESTORE.rstrip()} --dry-run")
+        assert "This machine is ready to run a restore." in node.done(f"{RESTORE.rstrip()} --dry-run")
 
         damage_data(node)
         result = answer_prompts(node.command(RESTORE))
