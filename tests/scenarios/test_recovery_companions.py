@@ -124,7 +124,7 @@ def test_file_that_is_asked_for_takes_the_place_of_the_nodes_own_until_an_abort(
     assert own[SA] == f"{SA} of cp3".encode()
     assert own[f"{SA}.{aside_name(plan.recovery_id)}"] == b"of a node that was built anew"
 
-    assert [told for told in world.abort().warnings if "restored from the snapshot remain on the nodes" in told]
+    assert "Companion files that the recovery restored remain on the nodes." in world.abort().warnings
     assert (own[SA], world.plane.node("cp2").files[CA]) == (b"of a node that was built anew", f"{CA} of cp2".encode())
 
 
@@ -205,14 +205,17 @@ def test_certificate_is_left_to_etcd(secured: RecoveryWorld) -> None:
     assert not [line for line in secured.run().report.afterwards if "passwd" in line]
 
 
-def test_refused_login_is_told_with_the_day_of_its_password(secured: RecoveryWorld) -> None:
+@pytest.mark.parametrize("denied_call", ["hash_kv", "read"], ids=["while verifying", "while waiting for members"])
+def test_refused_login_is_told_with_the_day_of_its_password(secured: RecoveryWorld, denied_call: str) -> None:
     """A plan of an earlier version fits no login: then the old password is the way on, and somebody has to say so."""
     secured.login, plan = FakeLogin("root", "after"), secured.plan
     steps = [step.model_copy(update={"fits_login": False}) if "fetch" in step.id else step for step in plan.steps]
     for member in secured.cluster.members:
-        member.errors["hash_kv"] = AccessDenied("authentication failed, invalid user ID or password")
+        member.errors[denied_call] = AccessDenied("authentication failed, invalid user ID or password")
 
-    told = secured.fail(plan.model_copy(update={"steps": tuple(steps)})).message
+    error = secured.fail(plan.model_copy(update={"steps": tuple(steps)}))
 
-    assert f"{secured.snapshot.taken_at:%Y-%m-%d %H:%M}" in told
-    assert "Configure the password that root had at that time" in told
+    assert "authentication failed" in error.message
+    assert "reverted" not in error.message
+    assert f"{secured.snapshot.taken_at:%Y-%m-%d %H:%M}" in error.next_step
+    assert error.next_step.count("the password that root had at that time") == 1

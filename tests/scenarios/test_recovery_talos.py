@@ -276,14 +276,14 @@ BOOTSTRAPS: dict[str, tuple[str, Told]] = {
     "the bootstrap is not answered": (f"refuse cp1 Bootstrap unreachable; {MENDED}", {"uploads": 3}),
     "a directory that is not empty yet": (f"refuse cp1 Bootstrap already-exists; {MENDED}", {"uploads": 3}),
     "a reboot makes it forget": ("cp1.reboots_before_restoring=1", {"uploads": 2}),
-    "again and again": ("cp1.reboots_before_restoring=4", fault("the bootstrap did not persist")),
+    "again and again": ("cp1.reboots_before_restoring=4", fault("etcd is still not running after")),
     "the restore fails in Talos' words": (
         "cp1.restore_fails_with='no space'",
         fault("no space", service_state="Failed"),
     ),
     "its remains are wiped": (REMAINS, {"uploads": 1, "wiped_again": 1}),
     "but not in a container": (f"{REMAINS}; cp1.mode=container", fault("leftover data", next_step=REPLACE_CONTAINER)),
-    "another node has data": ("cp3.serve", fault("cannot bootstrap another node")),
+    "another node has data": ("cp3.serve", fault("this node still has etcd data")),
     "another member serves": (
         "status cp1 member_id=7",
         {"error": VerificationFailed, "message": "is running member 7"},

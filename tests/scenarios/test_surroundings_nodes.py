@@ -185,8 +185,8 @@ def test_one_rebuilt_node_is_told_from_the_others(world: KubernetesNodes) -> Non
     tokens, authority = bend(world, "save; new_key cp2; new_authority cp2").compare()
 
     assert tokens.summary.startswith("the service account key on cp2 (")
-    assert "differs from the key in the snapshot" in tokens.summary
-    assert "the key on cp1 and cp3 matches" in tokens.summary
+    assert "has changed since the snapshot was taken" in tokens.summary
+    assert "the key on cp1 and cp3 is unchanged" in tokens.summary
     assert (authority.code, authority.summary[:15]) == ("authority.changed", "the CA on cp2 (")
 
 

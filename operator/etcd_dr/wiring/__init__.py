@@ -71,7 +71,7 @@ def with_watched_files(store: ObjectStore, target: Target, context: Context) -> 
 
     section = target.watched_store
     if section is None:
-        raise AssertionError("the target has no watch section")
+        raise AssertionError("the cluster configuration has no `watch` section")
     may_grow = section.directory is not None
     files = WatchedFiles(open_store(section, context, None, has_gaps=True), prefix=section.prefix, may_grow=may_grow)
     return WatchedStore(store, files, layout_of(target.need_store(), target.name or ""))

@@ -213,7 +213,7 @@ class ClusterDetector:
     def _control_plane(self, nodes: Sequence[DiscoveredNode]) -> ControlPlaneSection:
         setups = {node.name: node.setup for node in nodes if node.setup is not None}
         if len({setup.description for setup in setups.values()}) > 1:
-            differences = "; ".join(f"{name} runs it as {setup.description}" for name, setup in setups.items())
+            differences = "; ".join(f"{name} runs etcd as {setup.description}" for name, setup in setups.items())
             raise ConfigError(
                 f"the nodes do not all run etcd in the same way: {differences}",
                 next_step="Use --ssh-node ADDRESS to specify only nodes that run etcd in the same way.",

@@ -484,7 +484,11 @@ def read_directory(path: Path, context: Context, *, wal: str | None) -> Surveyed
     records = read_member_records(open_files(), member_id=None)
     label = next((each.name for each in records.stored_list if each.id == records.member_id), "") or str(path)
     return SurveyedMember(
-        label, records.member_id, None, records, unseen={SETTINGS: "a data directory does not contain etcd's settings"}
+        label,
+        records.member_id,
+        None,
+        records,
+        unseen={SETTINGS: "etcd's settings cannot be read from a data directory"},
     )
 
 

@@ -141,7 +141,7 @@ def need_checked_members(target: Target) -> None:
     if target.etcd is not None and target.etcd.trusts_anyone:
         # It stops etcd and removes members by what the members say: an impostor could have it end a good one.
         raise UsageError(
-            "a recovery requires verification of the members' TLS certificates",
+            "cannot run a recovery while TLS certificate verification is disabled",
             subject="--insecure-skip-tls-verify (insecure_skip_tls_verify)",
             next_step=hint(
                 "Remove this option, and specify the CA that signed the members' certificates with --cacert FILE. "
@@ -212,7 +212,7 @@ class Session:
     def archive(self) -> Archive:
         """Where the cluster's snapshots are kept, if there is a store."""
         if self.store is None:
-            raise AssertionError("the archive requires a store")
+            raise AssertionError("cannot access snapshots because no store is configured")
         return Archive(self.store, self.layout, self.context)
 
     def look(self, choice: Choice = NO_CHOICE) -> Look:
@@ -327,8 +327,7 @@ class Session:
         )
         if options.put_back and not any(step.kind == "replace-files" for step in made.steps):
             raise UsageError(
-                "there is nothing to replace, because no node in this recovery has a file that differs from the "
-                "snapshot's copy",
+                "the nodes have no changed companion files to replace",
                 subject=f"--put-back {' --put-back '.join(options.put_back)}",
                 next_step="Remove --put-back. Files that are missing from a node are restored automatically.",
             )
@@ -368,8 +367,9 @@ class Session:
         own = {*self.target.encryption.recipients, *known_keys(encryption).recipients}
         if from_store := [recipient for recipient in encryption.recipients if recipient not in own]:
             self.note(
-                f"note: new snapshots will be encrypted to {plain(', '.join(from_store))}, as listed in a stored "
-                "snapshot. If that is not your key, add --identity FILE or --recipient KEY."
+                "note: new snapshots will be encrypted with the public key of an earlier snapshot "
+                f"({plain(', '.join(from_store))}). If that key is not yours, specify your public key with "
+                "--recipient KEY or your private key with --identity FILE."
             )
 
     def with_recipients_for(self, plan: Plan) -> Session:

@@ -56,8 +56,8 @@ def detect_setup(visit: Visit) -> NodeSetup | Server:
             launch = read_manifest(manifest, read_config=partial(probe.output, READ_CONFIG)).launch
         except ManifestUnreadable as error:
             raise visit.fault(
-                f"the manifest {directory}/{_USUAL.manifest} {error}",
-                next_step="Compare the manifest with the same file on another control-plane node.",
+                f"cannot use {directory}/{_USUAL.manifest}: {error}",
+                next_step="Compare the pod manifest with the same file on another control-plane node.",
             ) from error
         files = _client_files(api_server, {}, launch.settings, on_host=partial(_on_host, manifest))
         return NodeSetup("static-pod", directory, launch, tuple(files), api_server.get(_ENCRYPTION_FLAG, ""))

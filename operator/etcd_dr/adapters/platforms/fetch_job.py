@@ -162,16 +162,16 @@ class FetchJob:
             if problem == "":
                 return
             if problem is None and time.monotonic() >= self._visit.until:
-                problem = "did not finish in time"
+                problem = "the download did not finish in time"
             if problem is not None:
-                raise self._visit.fault(f"Job {self.name} (image {self._image}) {problem}")
+                raise self._visit.fault(f"Job {self.name} (image {self._image}): {problem}")
             self._pause(_LOOK_AGAIN_SECONDS)
 
 
 def why_failed(pod: Document | None, *, seconds: float) -> str | None:
     """Return what is wrong with the pod of a Job after so many seconds. Empty: it has fetched; None: wait."""
     if pod is None:
-        why = "has no pod, because the pod was deleted or a quota or policy rejected it (see `kubectl get events`)"
+        why = "the pod was deleted, or was rejected by a quota or policy (see `kubectl get events`)"
         return why if seconds > _SECONDS_FOR_A_POD else None
     status, state = pod.get("status", {}), container_status(pod, _CONTAINER).get("state", {})
     if ended := state.get("terminated"):
@@ -181,11 +181,15 @@ def why_failed(pod: Document | None, *, seconds: float) -> str | None:
                 f"cannot download the snapshot because pods.image is not etcd-dr {__version__} or later "
                 f"({one_line(said)})"
             )
-        return f"failed: {one_line(said) or ended.get('reason')}" if ended["exitCode"] else ""
+        return f"the pod failed: {one_line(said) or ended.get('reason')}" if ended["exitCode"] else ""
     if status.get("phase") == "Failed":
-        return f"failed: {status.get('message') or status.get('reason')}"
+        return f"the pod failed: {status.get('message') or status.get('reason')}"
     unscheduled = [each for each in status.get("conditions", ()) if each.get("reason") == "Unschedulable"]
     waiting = next(iter(unscheduled), state.get("waiting", {}))
     if waiting.get("reason") not in _ON_ITS_WAY:
-        return f"cannot start: {waiting['reason']}: {one_line(waiting.get('message', ''))}"
-    return f"did not start within {seconds:.0f} s" if "running" not in state and seconds > _SECONDS_TO_START else None
+        return f"the pod cannot start: {waiting['reason']}: {one_line(waiting.get('message', ''))}"
+    return (
+        f"the pod did not start within {seconds:.0f} s"
+        if "running" not in state and seconds > _SECONDS_TO_START
+        else None
+    )

@@ -413,9 +413,11 @@ class KeeperShell:
         levels = self._read_levels(statefulset, until)
         if writes and levels.process and not levels.volume:
             raise NodeFault(
-                "cannot write to the volume while etcd may be running: its SELinux level cannot be determined",
+                "cannot determine the SELinux level of the volume",
                 subject=self.node,
-                next_step="Set control_plane.pods.keeper_image to an image with GNU coreutils, then run the same command again.",
+                next_step="Writing with the wrong SELinux level could lock a running etcd out of its data. Set "
+                "control_plane.pods.keeper_image to an image with GNU coreutils, then run the same "
+                "command again.",
             )
         if writes:
             create(writes=True, level=levels.required, preferred_level=stable_level(self.place))

@@ -65,7 +65,7 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
         files[there] = config.text
     if not settings.knows_data_dir:
         raise ManifestUnreadable(
-            f"does not specify a known data directory: {settings.why_unknown}", config_fault=settings.config_fault
+            f"cannot determine the data directory: {settings.why_unknown}", config_fault=settings.config_fault
         )
     inside = settings.launch()
     found = _VERSION.search(str(container.get("image", "")))
@@ -95,7 +95,7 @@ def joining(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     container = _etcd_container(pod)
     settings = EtcdSettings(_command(container)[1:], _environment(container))
     if settings.problem:
-        raise ManifestUnreadable(f"cannot be used because {settings.problem}")
+        raise ManifestUnreadable(settings.problem)
     how = settings.joining(members)
     # Arguments follow the command, so flags added to them are the last ones (Kubernetes, container command and args).
     where = "args" if container.get("args") else "command"
@@ -137,9 +137,9 @@ def _load(text: bytes) -> dict[str, Any]:
     try:
         pod = yaml.safe_load(text)
     except (yaml.YAMLError, UnicodeDecodeError) as error:
-        raise ManifestUnreadable(f"is not valid YAML: {str(error).splitlines()[0]}") from error
+        raise ManifestUnreadable(f"the pod manifest is not valid YAML: {str(error).splitlines()[0]}") from error
     if not isinstance(pod, dict) or pod.get("kind") != "Pod":
-        raise ManifestUnreadable("does not define a Pod")
+        raise ManifestUnreadable("the file does not define a Pod")
     return pod
 
 
@@ -147,7 +147,7 @@ def _containers(pod: dict[str, Any]) -> list[dict[str, Any]]:
     spec = pod.get("spec")
     found = spec.get("containers") if isinstance(spec, dict) else None
     if not isinstance(found, list) or not all(isinstance(each, dict) for each in found) or not found:
-        raise ManifestUnreadable("has no containers")
+        raise ManifestUnreadable("the pod manifest has no containers")
     return found
 
 
@@ -156,15 +156,15 @@ def _etcd_container(pod: dict[str, Any]) -> dict[str, Any]:
         words = _words(container)
         if container.get("name") == "etcd" or (words and PurePosixPath(words[0]).name == "etcd"):
             return container
-    raise ManifestUnreadable("has no container named etcd")
+    raise ManifestUnreadable("the pod manifest has no container named etcd")
 
 
 def _command(container: dict[str, Any]) -> list[str]:
     words = _words(container)
     if not words:
-        raise ManifestUnreadable("does not specify a command for its container")
+        raise ManifestUnreadable("the pod manifest does not specify a command for the container")
     if PurePosixPath(words[0]).name in ("sh", "bash", "ash", "dash"):
-        raise ManifestUnreadable("runs its command through a shell")
+        raise ManifestUnreadable("the pod manifest runs the container's command through a shell")
     return words
 
 
@@ -197,6 +197,8 @@ def _on_host(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:
     for at, source, below in sorted(mounts, key=lambda mount: len(mount[0].parts), reverse=True):
         if inside.is_relative_to(at):
             if source is None:
-                raise ManifestUnreadable(f"stores {path} on a volume that is not a hostPath volume")
+                raise ManifestUnreadable(f"the pod manifest stores {path} on a volume that is not a hostPath volume")
             return str(PurePosixPath(source) / below / inside.relative_to(at))
-    raise ManifestUnreadable(f"stores {path} in the container's file system, which is deleted with the container")
+    raise ManifestUnreadable(
+        f"the pod manifest stores {path} in the container's file system, which is deleted with the container"
+    )

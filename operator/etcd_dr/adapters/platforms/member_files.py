@@ -94,11 +94,11 @@ def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log:
     snapshot = _tried(lambda: _newest_snapshot(files), RAFT_SNAPSHOT, unread)
     requests: tuple[V2Request, ...] | None = None
     if not reads_log:
-        unread[LOG] = "reading the WAL was not requested"
+        unread[LOG] = "the WAL was skipped because this check does not need it"
     elif not files.logs:
         unread[LOG] = "no WAL files were found in the expected location"
     elif RAFT_SNAPSHOT in unread:
-        unread[LOG] = "reading the WAL requires the raft snapshot, which could not be read"
+        unread[LOG] = "cannot read the WAL because the raft snapshot is unreadable"
     else:
         requests = _tried(lambda: _requests(files, behind=snapshot.index if snapshot else 0), LOG, unread)
     return MemberRecords(member_id, database, snapshot, requests or (), unread)

@@ -169,8 +169,9 @@ class ShellNode:
             raise NodeFault(
                 f"{found.fixed} is a mount point, so the old data cannot be moved aside",
                 subject=self.name,
-                next_step=f"Nothing has been changed yet. Mount that disk at {PurePosixPath(found.fixed).parent} "
-                "instead, or restore this member manually with `etcd-dr snapshot fetch`.",
+                next_step=f"Nothing has been changed yet. Change the disk's mount point from {found.fixed} to "
+                f"{PurePosixPath(found.fixed).parent}. Alternatively, download a snapshot with `etcd-dr "
+                "snapshot fetch` and restore this member manually.",
             )
         return found.disk.free_bytes if found.disk is not None else None
 
@@ -230,7 +231,7 @@ class ShellNode:
         placed = directory.look(is_running=False, peeks=False)
         if placed.data is None:
             raise NodeFault(
-                f"the data was written below the mount point of an unmounted disk: {placed.missing_disk}",
+                f"the data was written to the wrong file system: {placed.missing_disk}",
                 subject=self.name,
                 next_step=hint(
                     "Abort this recovery:",

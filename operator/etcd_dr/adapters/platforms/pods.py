@@ -247,7 +247,11 @@ class PodService(EtcdService):
         has_node = pod is not None and "nodeName" in pod["spec"]
         for name, claim in self._claims.items():
             if claim is None or not claim["spec"].get("volumeName"):
-                return "" if self.is_empty else f"PVC {name} has no volume, although another PVC of the pod is bound"
+                return (
+                    ""
+                    if self.is_empty
+                    else f"PVC {name} is not bound to a volume, although another PVC of the same pod is bound"
+                )
             if "deletionTimestamp" in claim["metadata"]:
                 return (
                     f"PVC {name} is being deleted and will be removed when the pod is deleted. To keep the data, "
@@ -327,7 +331,11 @@ class PodService(EtcdService):
         if launch.forces_new_cluster:
             launch = replace(launch, forces_new_cluster=f"the pod template of StatefulSet {self.report}")
         if settings.config_file:
-            launch = replace(launch, problem=f"etcd's settings are in {settings.config_file}, which all members share")
+            launch = replace(
+                launch,
+                problem=f"etcd's settings are in the shared file {settings.config_file}, so they cannot be changed "
+                "for a single member",
+            )
         elif command.script and command.arguments:
             launch = replace(launch, problem=f"etcd's flags are set in a {command.script} script")
         return settings, launch

@@ -333,8 +333,8 @@ class EtcdSettings:
         # Given anew, and empty, it counts as set all the same (3.6, 3.7).
         if self.flags.get("discovery-endpoints") and not self.config_file:
             return (
-                "--discovery-endpoints is still set and must be removed (it applies only to the initial bootstrap "
-                "and cannot be overridden)"
+                "--discovery-endpoints must be removed from etcd's flags, because it applies only to the initial "
+                "bootstrap and cannot be overridden"
             )
         return self.hidden
 
@@ -389,7 +389,7 @@ def hidden_by(program: str, script: bytes) -> str:
     """
     if not script or _PASSES_ON.search(script.decode(errors="replace").replace("\\\n", " ")):
         return ""
-    return f"{program} is a script, so etcd may not receive flags and environment variables that are set outside it"
+    return f"{program} is a wrapper script that may not pass flags and environment variables on to etcd"
 
 
 def place_of(name: str, files: Mapping[str, str]) -> tuple[str, int] | None:

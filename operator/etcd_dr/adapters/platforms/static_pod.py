@@ -112,11 +112,13 @@ class StaticPodService(EtcdService):
             try:
                 manifest = read_manifest(text, path=where, read_config=partial(probe.output, READ_CONFIG))
             except ManifestUnreadable as error:
-                called = where if probe.is_for_doctor else f"the manifest {self._file}"
-                seen = replace(seen, why_unknown=f"{called} {error}", config_fault=error.config_fault)
+                called = where if probe.is_for_doctor else self._file
+                seen = replace(seen, why_unknown=f"{called}: {error}", config_fault=error.config_fault)
         elif not probe.is_for_doctor:
             moved = f", but an etcd manifest was found at {seen.elsewhere[0]}" if seen.elsewhere else ""
-            seen = replace(seen, why_unknown=f"the manifest {self._file} is missing from {self._manifests_dir}{moved}")
+            seen = replace(
+                seen, why_unknown=f"the pod manifest {self._file} is missing from {self._manifests_dir}{moved}"
+            )
         if manifest is not None:
             seen = replace(seen, etcd=manifest.launch, etcd_version=manifest.version)
         apiserver = next((m for m in seen.manifests.value or () if m.pod == "kube-apiserver"), None)
@@ -213,11 +215,11 @@ class StaticPodService(EtcdService):
         found = self._find(self._file).get(self._file)
         if found is None:
             raise self.visit.fault(
-                f"{self._file} is missing from {self._manifests_dir}, and no copy that a recovery moved aside was "
-                "found",
+                f"the pod manifest {self._file} was not found in {self._manifests_dir} or among the files that "
+                "recoveries moved aside",
                 next_step=hint(
-                    "Restore the manifest from a backup of the node or from a snapshot's companion files, then run "
-                    "the same command again. To download the companion files, run:",
+                    "Restore the pod manifest from a backup of the node or from a snapshot's companion files, then "
+                    "run the same command again. To download the companion files, run:",
                     ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
                 ),
             )
@@ -250,7 +252,7 @@ class StaticPodService(EtcdService):
         try:
             copy = joining(text, joins)
         except ManifestUnreadable as error:
-            raise self.visit.fault(f"cannot start etcd as a joining member: the manifest {error}") from error
+            raise self.visit.fault(f"cannot start etcd as a joining member: {error}") from error
         part = f"{self._file}.joining"
         self.visit.write_file(f"{self.recovery_dir}/{part}", copy, mode="600")
         self.visit.output(pod_scripts.TAKE_PLACE, *self._places(self._file), part)
@@ -270,7 +272,7 @@ class StaticPodService(EtcdService):
                 f"cannot find {', '.join(done.output.decode().splitlines())} in {self._manifests_dir} or in this "
                 "recovery's directory on the node",
                 next_step=hint(
-                    "Another recovery may have moved the manifest. To search for it, run on the node:",
+                    "Another recovery may have moved the pod manifest. To search for the file, run on the node:",
                     ShellCommand(f"ls {self._beside}/etcd-dr-*/"),
                 ),
             )
@@ -300,7 +302,7 @@ class StaticPodService(EtcdService):
             yield
         except ManifestUnreadable as error:
             raise self.visit.fault(
-                f"the manifest {file} {error}",
+                f"cannot use {file}: {error}",
                 next_step=f"Compare {self._manifests_dir}/{file} with the same file on another control-plane node.",
             ) from error
 
@@ -353,8 +355,9 @@ class StaticPodService(EtcdService):
             f"{for_count(len(running), 'is still running after its manifest was', 'are still running after their manifests were')} "
             "moved aside",
             next_step=hint(
-                "The kubelet does not stop pods until it has connected to an API server, and crictl is missing or "
-                "failed on the node. Stop the remaining processes manually on the node:",
+                "etcd-dr could not stop the containers because crictl is missing or failed on the node. The kubelet "
+                "does not stop pods until it has connected to an API server. Stop the remaining processes manually "
+                "on the node:",
                 ShellCommand(by_hand),
                 "Then run the same etcd-dr command again.",
             ),

@@ -65,7 +65,7 @@ def _is_yes(value: str) -> bool:
 DISASTER_RECOVERY = ScriptSetting(
     "bitnami-restore",
     "Bitnami's start script (disasterRecovery.enabled)",
-    "deletes a member's data and restores its own latest snapshot if the member starts while most other members are "
+    "replaces a member's data with Bitnami's latest snapshot if the member starts while most other members are "
     "unreachable",
     lambda _, variables: _is_yes(variables.get(_RESTORES, "")),
     {"env": [{"name": _RESTORES, "value": "no", "valueFrom": None}]},
@@ -73,8 +73,8 @@ DISASTER_RECOVERY = ScriptSetting(
 PRESTOP = ScriptSetting(
     "bitnami-prestop",
     "Bitnami's preStop hook (removeMemberOnContainerTermination)",
-    "removes a member from the cluster when its pod stops, which makes the next start delete the member's data, "
-    "including restored data",
+    "removes a member from the cluster when its pod stops. The next start then deletes the member's data, including "
+    "restored data",
     lambda container, variables: (
         "/scripts/etcd/prestop.sh" in str(container.get("lifecycle", {}).get("preStop"))
         and not _is_yes(variables.get("ETCD_DISABLE_PRESTOP", ""))

@@ -53,8 +53,8 @@ class Owner:
             return advice
         return hint(
             advice,
-            f"etcd-dr cannot determine whether it is paused ({self.why_unknown}). After you pause it, mark it as "
-            "paused:",
+            f"etcd-dr cannot determine whether {self.title} is paused ({self.why_unknown}). After you pause it, mark "
+            "it as paused:",
             ShellCommand(self.say),
         )
 
@@ -78,9 +78,11 @@ def refuse_unpaused(owners: Iterable[Owner], *, statefulset: str) -> None:
     """Raise OwnerActive unless all are paused."""
     if active := [owner for owner in owners if not owner.is_paused]:
         raise OwnerActive(
-            "controllers or scripts that could interfere with a recovery are not confirmed as paused: "
+            "these controllers or scripts may still be active and could interfere with the recovery: "
             f"{', '.join(owner.title for owner in active)}",
             subject=f"StatefulSet {statefulset}",
-            next_step=hint(*to_pause(active), "Nothing was changed. After they are paused, try again."),
+            next_step=hint(
+                *to_pause(active), "Nothing was changed. After you pause the controllers or scripts, try again."
+            ),
             context={"owners": ", ".join(owner.name for owner in active)},
         )

@@ -32,7 +32,7 @@ ETCD_UNITS = ("etcd.service", "etcd-member.service")
 
 _RENEW: Mapping[str, str] = {
     "server": "Renew the certificate. Do not restart anything else until it is renewed.",
-    "peer": "Renew the certificate before any peer has to reconnect.",
+    "peer": "Renew the certificate before the members have to reconnect to each other.",
     "client": (
         "Issue a new client certificate and save it in the same location. etcd-dr rereads the certificate each time "
         "it is used."
@@ -43,7 +43,8 @@ _KUBEADM_RENEWS: Mapping[str, str] = {
     "server": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-server")),
     "peer": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-peer")),
     "client": hint(
-        "On kubeadm, renew the original of the client certificate, for example:",
+        "If the client certificate was copied from kubeadm, renew the kubeadm certificate and copy it again. For "
+        "example:",
         ShellCommand("kubeadm certs renew etcd-healthcheck-client"),
     ),
 }
@@ -51,8 +52,8 @@ _KUBEADM_RENEWS: Mapping[str, str] = {
 
 RESTART_KUBELET = hint(
     ShellCommand("talosctl -e {node} -n {node} service kubelet restart"),
-    "The command can hang if the kubelet keeps crashing. If it has not finished after two minutes, press Ctrl-C and "
-    "run it again, because the kubelet may have been stopped but not started.",
+    "The command can hang if the kubelet keeps crashing. If the command has not finished after two minutes, press "
+    "Ctrl-C and run it again. Otherwise, the kubelet may remain stopped.",
 )
 """The end of a hint: a command, and what to do if it hangs. Talos starts the kubelet only while somebody waits for the answer
 (machined/pkg/system/system.go, APIRestart)."""
@@ -191,8 +192,8 @@ class Platform:
     def renew_raft_snapshots(self) -> str:
         """Return a hint for making each member write a raft snapshot with its current version."""
         return (
-            "On one member at a time, restart etcd with --snapshot-count=1 and write a few keys. Then restart etcd "
-            "without that flag."
+            "To force a raft snapshot, restart etcd with --snapshot-count=1 and write a few keys. Then restart etcd "
+            "without that flag. Do this on one member at a time."
         )
 
     def choose_release(self, release: str) -> str:
@@ -296,14 +297,15 @@ class StaticPod(Platform):
         return (
             "In /etc/kubernetes/manifests/etcd.yaml, set the image to etcd "
             f"{release}{f' ({program})' if program else ''}, and use only settings that this version supports. The "
-            "kubelet then restarts etcd. The manifest from before the last kubeadm upgrade is in "
+            "kubelet then restarts etcd. During an upgrade, kubeadm saves the previous pod manifest in "
             "/etc/kubernetes/tmp/kubeadm-backup-manifests-*."
         )
 
     def renew_raft_snapshots(self) -> str:
         return (
-            "On one node at a time, add --snapshot-count=1 to the command in /etc/kubernetes/manifests/etcd.yaml. "
-            "Wait two minutes so that Kubernetes makes enough writes, then remove the flag."
+            "To force a raft snapshot, add --snapshot-count=1 to the command in "
+            "/etc/kubernetes/manifests/etcd.yaml. Wait two minutes so that Kubernetes makes enough writes, then "
+            "remove the flag. Do this on one node at a time."
         )
 
     def choose_release(self, release: str) -> str:
@@ -364,8 +366,8 @@ class Pods(Platform):
 
     def renew_raft_snapshots(self) -> str:
         return (
-            "Add --snapshot-count=1 to the StatefulSet's pod template. After all pods run with the flag, write a "
-            "few keys. Then remove the flag."
+            "To force a raft snapshot, add --snapshot-count=1 to the StatefulSet's pod template. After all pods run "
+            "with the flag, write a few keys. Then remove the flag."
         )
 
     def renew(self, role: CertificateRole) -> str:
@@ -415,7 +417,8 @@ class Talos(Platform):
 
     def renew_raft_snapshots(self) -> str:
         return hint(
-            'On one node at a time, add snapshot-count: "1" to cluster.etcd.extraArgs and reboot the node:',
+            'To force a raft snapshot, add snapshot-count: "1" to cluster.etcd.extraArgs and reboot the node. Do '
+            "this on one node at a time:",
             ShellCommand("talosctl -n NODE edit machineconfig"),
             ShellCommand("talosctl -n NODE reboot"),
             "After etcd has served requests for two minutes, remove the setting and reboot the node again.",
@@ -431,10 +434,10 @@ class Talos(Platform):
     def promote(self, member_id: str) -> str:
         """Talos offers no such call (machine API, EtcdMember*)."""
         return hint(
-            "Talos promotes a learner automatically, but only during the first ten minutes after it joins. If that "
-            "time has passed, remove the member:",
+            "Talos promotes a new learner automatically, but stops trying after ten minutes. If the learner joined "
+            "more than ten minutes ago, it must join again. First, remove the member:",
             ShellCommand(self.remove_member(member_id)),
-            "Then wipe its node so that the node joins again. If etcd has its own volume, add ETCD to "
+            "Then wipe the member's node so that it joins again. If etcd has its own volume, add ETCD to "
             "--system-labels-to-wipe:",
             ShellCommand("talosctl -n NODE reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"),
         )
@@ -450,9 +453,9 @@ class Talos(Platform):
             return hint(
                 "Create a new talosconfig while the current one is still valid:",
                 ShellCommand("talosctl config new --roles os:admin talosconfig"),
-                "If it has already expired, see `etcd-dr docs talos`. Keep a talosconfig with the os:admin role "
-                "outside the cluster. A recovery requires that role, and a talosconfig in a pod is unavailable when "
-                "etcd is down.",
+                "If the talosconfig has already expired, see `etcd-dr docs talos`. A recovery requires a "
+                "talosconfig with the os:admin role. Keep a copy outside the cluster, because a copy in a pod is "
+                "unavailable when etcd is down.",
             )
         return _RENEW[role]
 
@@ -499,9 +502,9 @@ class K3s(Platform):
 
     def renew_raft_snapshots(self) -> str:
         return (
-            f'On one server at a time, add etcd-arg: ["snapshot-count=1"] to {self._SERVER.distribution.settings} '
+            f'To force a raft snapshot, add etcd-arg: ["snapshot-count=1"] to {self._SERVER.distribution.settings} '
             "and restart the server. After etcd has served requests for two minutes, remove the setting and restart "
-            "the server again."
+            "the server again. Do this on one server at a time."
         )
 
 

@@ -48,7 +48,9 @@ _CONSEQUENCES = {
     "front-proxy-ca": "aggregated APIs, such as the metrics API, reject requests from the API server until they load the new CA",
     "etcd/ca": "etcd rejects members and clients whose certificates were signed by the old CA",
 }
-_OF_ANY_AUTHORITY = "kubelets, kubeconfigs and pods that use the old CA are not trusted and do not trust the API server"
+_OF_ANY_AUTHORITY = (
+    "TLS authentication with the API server fails for kubelets, kubeconfigs and pods that use the old CA"
+)
 
 
 class Expectations(StoredRecord):
@@ -101,8 +103,8 @@ def compare_by_hand(expected: Expectations | None, unseen: Sequence[str], *, sna
     if not paths or not unseen:
         return ()
     told = (
-        f"Could not inspect {', '.join(unseen)}, so it is unknown whether the service account keys there "
-        f"({', '.join(paths)}) match the recovered data."
+        f"Could not inspect {', '.join(unseen)}. The service account keys there ({', '.join(paths)}) may not match "
+        "the recovered data."
     )
     fetch = f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"
     return (
@@ -126,22 +128,26 @@ def _tokens(then: Sequence[NodeFiles], now: Sequence[NodeFiles], snapshot_id: st
             code="tokens.refused",
             summary=(
                 (
-                    f"the service account key on {_names(others)} ({', '.join(paths)}) differs from the key in the "
-                    "snapshot, so the API server there rejects existing tokens (401), including those in running "
-                    "pods and Secrets"
+                    f"the service account key on {_names(others)} ({', '.join(paths)}) has changed since the "
+                    "snapshot was taken, so the API server there rejects existing tokens in pods and Secrets "
+                    "(401)"
                 )
-                + (f" (the key on {_names(same)} matches)" if same else "")
+                + (f" (the key on {_names(same)} is unchanged)" if same else "")
             ),
             before=hint(
-                "If the node was reinstalled, the key in the snapshot is correct. Restore the key as part of the "
-                "recovery:",
+                "If the node was reinstalled, restore the old key from the snapshot's companion files as part of "
+                "the recovery:",
                 ShellCommand(f"etcd-dr recover plan {' '.join(f'--put-back {path}' for path in paths)}"),
                 "If the key was rotated on purpose, keep the new key. The old key may have been compromised.",
             ),
             after=hint(
-                "If you keep the new key, restart all workloads and recreate the Secrets of type "
-                "kubernetes.io/service-account-token. To accept the old tokens in the meantime, pass the old public "
-                "key in a second --service-account-key-file flag. To download the old key files, run:",
+                hint(
+                    "If you keep the new key, restart all workloads and recreate the Secrets of type "
+                    "kubernetes.io/service-account-token.",
+                    "Existing tokens can stay valid until then. To allow them, pass the old public key to "
+                    "kube-apiserver in a second --service-account-key-file flag.",
+                    "To download the old key, run:",
+                ),
                 ShellCommand(f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"),
             ),
         )
@@ -161,8 +167,8 @@ def _tokens_among(nodes: Sequence[NodeFiles]) -> Iterator[Difference]:
                 summary=f"{signer.node} signs tokens with a key ({path}) that the API server on {_names(deaf)} does "
                 "not accept, so pods get 401 errors from that API server",
                 before=hint(
-                    "Install the same service account key pair on all control-plane nodes. Use the key pair of the "
-                    "node that signed the tokens in use. To compare the keys, run this command on each node:",
+                    "Install the same service account key pair on all control-plane nodes. Copy it from the node "
+                    "that signed the existing tokens. To compare the keys, run this command on each node:",
                     ShellCommand(f"openssl pkey -in {path} -pubout | sha256sum"),
                 ),
                 after="Restart kube-apiserver and kube-controller-manager on each node where you changed the key "
@@ -180,7 +186,8 @@ def _authorities(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterato
         if others:
             yield Difference(
                 code="authority.changed",
-                summary=f"the CA on {_names(others)} ({path}) differs from the CA in the snapshot, so {consequence}",
+                summary=f"the CA on {_names(others)} ({path}) has changed since the snapshot was taken, so "
+                f"{consequence}",
                 before=hint(
                     "If the node was reinstalled, restore all of the snapshot's companion files, including the "
                     "matching certificates, as part of the recovery:",
@@ -249,8 +256,8 @@ def _flags(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterator[Diff
             again = " ".join(f"--{flag}={value}" for value in before.get(flag, ()))
             yield Difference(
                 code=f"apiserver.{flag.replace('-', '_')}",
-                summary=f"the kube-apiserver flag --{flag} on {node.node} was {was} when the snapshot was taken and "
-                f"is now {now_is}, so {consequence}",
+                summary=f"the kube-apiserver flag --{flag} on {node.node} has changed since the snapshot (was {was}, "
+                f"now {now_is}), so {consequence}",
                 before=f"If this change was not intended, set {again} for kube-apiserver on each node."
                 if again
                 else f"If this change was not intended, remove --{flag} from kube-apiserver on each node.",
@@ -279,7 +286,7 @@ def _changed_flags(
     if ENCRYPTS in then and ENCRYPTS not in now:
         yield ENCRYPTS, "the API server cannot read encrypted objects, such as Secrets"
     if not _contains(now.get("service-cluster-ip-range", ()), then.get("service-cluster-ip-range", ())):
-        yield "service-cluster-ip-range", "restored Services have IP addresses outside the range"
+        yield "service-cluster-ip-range", "restored Services have IP addresses outside the current Service IP range"
 
 
 def _listed(said: Sequence[str]) -> set[str]:
@@ -340,7 +347,7 @@ def compare_left(left: KubernetesLeft, machines: Sequence[Machine], *, removes_a
         names = [node.name for node in gone]
         yield Difference(
             code="kubernetes.gone_nodes",
-            summary="the snapshot contains control-plane nodes that are not among the current nodes: "
+            summary="the snapshot lists control-plane nodes that are no longer part of the cluster: "
             f"{', '.join(names)}",
             after=hint("If these machines are permanently gone, delete their Node objects:", delete_nodes(names)),
             hinders=False,
@@ -354,9 +361,9 @@ def _old_addresses(keys: Sequence[str], *, removes_addresses: bool) -> Differenc
     commands = [ShellCommand(f"etcdctl del {key}") for key in keys if address_of(key)]
     return Difference(
         code="kubernetes.old_addresses",
-        summary=f"the snapshot contains API server addresses that never expire ({addresses}), so some in-cluster "
-        "requests are sent to those addresses",
-        after="The recovery removes these addresses before it starts an API server."
+        summary=f"the snapshot contains stale API server addresses that never expire ({addresses}), so some "
+        "in-cluster requests may fail",
+        after="The recovery removes the stale addresses automatically before it starts an API server."
         if removes_addresses
         else hint(
             "Delete the stale API server addresses. A running API server registers its own address again within ten "
@@ -371,8 +378,7 @@ def closed_webhooks(webhooks: Sequence[ClosedWebhook]) -> Difference:
     """Return what is said of webhooks that refuse everything. That is no worse than it was before the disaster."""
     return Difference(
         code="kubernetes.closed_webhooks",
-        summary="required admission webhooks are unavailable and block every write that they apply to: "
-        f"{webhook_words(webhooks)}",
+        summary=f"required admission webhooks are unavailable and block all matching writes: {webhook_words(webhooks)}",
         after=hint(
             "If writes are rejected, change failurePolicy from Fail to Ignore until the webhooks are running again:",
             switch_off(webhooks),
@@ -421,12 +427,13 @@ def compare_login(
     was_changed = result == LoginResult.CHANGED
     told = f"the password of etcd user {login.user} was changed after the snapshot was taken at {then}"
     if not was_changed:
-        told = f"the passwords of etcd users revert to their values in the snapshot taken at {then}"
+        told = f"the restore reverts all etcd passwords to their values at {then}, when the snapshot was taken"
     yield Difference(
         code="login.changed" if was_changed else "login.of_then",
         summary=told,
         after=hint(
-            f"The recovery sets the configured password for {login.user} before it stops any node.",
+            f"The recovery automatically gives user {login.user} the configured password in the restored data, "
+            "before it stops any node.",
             reset_passwords(others) if others else None,
         ),
         hinders=False,
@@ -439,8 +446,8 @@ def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
         return "", ""
     names = ", ".join(map(plain, users.names)) if users is not None else ""
     way_out = (
-        f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}), and put any password in "
-        "etcd.password_file. The recovery sets that password for the user."
+        f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}). Write a password of your "
+        "choice to the file in etcd.password_file. The recovery assigns that password to the user."
     )
     if not login.user:
         return "etcd authentication is enabled in the snapshot, but no user is configured", way_out
@@ -451,7 +458,7 @@ def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
         is_known = False
     if is_known:
         return "", ""
-    return f"the configured user {login.user} does not exist in the snapshot or has no password in it", way_out
+    return f"in the snapshot, the configured etcd user {login.user} does not exist or has no password", way_out
 
 
 def other_users(known: KnownUsers, login: str) -> str:

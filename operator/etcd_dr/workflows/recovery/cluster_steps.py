@@ -28,6 +28,7 @@ from etcd_dr.domain.text import for_count
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
+    MemberTimeout,
     NodeError,
     NodeFault,
     RecoveryError,
@@ -49,9 +50,7 @@ _PROMOTION_SECONDS = 660.0
 """After which Talos has given up a learner: it tries for 10 minutes; 135 s were seen (siderolabs/talos#14097)."""
 _TRIES = 5
 _AGREEMENT_SECONDS = 60.0
-_NO_WRITE = (
-    "a test write and read through the cluster (requires etcd client certificates in addition to the talos section)"
-)
+_NO_WRITE = "the write test was skipped because no etcd client certificates are configured"
 _WITHOUT_STORE: Facts = {"skipped": "this recovery does not write to the store"}
 
 
@@ -87,10 +86,12 @@ def await_members(step: steps.MembersWait, work: Work) -> Facts:
     """
     processes = _ProcessWatch([each.node for each in work.plan.steps if isinstance(each, steps.StartEtcd)], work)
     promotions = _PromotionWatch(step, work) if isinstance(step, steps.TalosAwaitMembers) else None
+    denied_places: set[str] = set()
 
     def look() -> Facts:
         processes.check()
-        listed, statuses = _look_at_all(step, work)
+        denied_places.clear()
+        listed, statuses = _look_at_all(step, work, on_denied=denied_places.add)
         awaited = [each for each in listed or () if {id_text(each.id), each.name}.isdisjoint(step.may_be_absent)]
         missing = [told for told in statuses.values() if isinstance(told, str)]
         missing += [f"member {_named(member)} is still a learner" for member in awaited if member.is_learner]
@@ -114,7 +115,12 @@ def await_members(step: steps.MembersWait, work: Work) -> Facts:
             "version": first.version,
         }
 
-    return work.retry(look, seconds=step.deadline_seconds)
+    try:
+        return work.retry(look, seconds=step.deadline_seconds)
+    except MemberTimeout as error:
+        if denied_places:
+            error.next_step = hint(old_passwords(work), error.next_step)
+        raise
 
 
 def _named(member: Member) -> str:
@@ -122,11 +128,11 @@ def _named(member: Member) -> str:
 
 
 def _look_at_all(
-    step: steps.MembersWait, work: Work
+    step: steps.MembersWait, work: Work, *, on_denied: Callable[[str], None]
 ) -> tuple[Sequence[Member] | None, Mapping[str, MemberStatus | str]]:
     """Return the member list as the first place has it, None: it cannot be read now; and the status of each, or what it lacks.
 
-    Raises NodeFault for one that will not serve by waiting.
+    Calls `on_denied` with each place that denies access. Raises NodeFault for one that will not serve by waiting.
     """
 
     def list_members() -> Sequence[Member] | None:
@@ -145,8 +151,9 @@ def _look_at_all(
         except EtcdError as error:
             if isinstance(error, AccessDenied) and step.through_nodes:  # the users of etcd itself came with the data
                 raise
-            told = f"{error.message}{old_passwords(work)}" if isinstance(error, AccessDenied) else error.message
-            return f"{error.subject}: {told}" if error.subject else told
+            if isinstance(error, AccessDenied):
+                on_denied(place)
+            return str(error)
 
     with ThreadPoolExecutor(1 + len(step.places), thread_name_prefix="await") as pool:
         listed = pool.submit(list_members)
@@ -269,8 +276,8 @@ def _check_ids(step: steps.AwaitCluster, statuses: Mapping[str, MemberStatus]) -
     missing = [f"{name} {member_id}" for name, member_id in step.member_ids.items() if member_id not in answered]
     if missing:
         told = (
-            f"no endpoint leads to {for_count(len(missing), 'member', 'members')} {', '.join(missing)} (IDs of the "
-            f"responding members: {', '.join(answered)})"
+            f"{for_count(len(missing), 'member', 'members')} {', '.join(missing)} did not respond at any endpoint "
+            f"(IDs of the responding members: {', '.join(answered)})"
         )
         raise _wrong(", ".join(statuses), told)
 
@@ -509,11 +516,14 @@ def _hashes_of_copies(paths: Mapping[str, Path], statuses: Mapping[str, Database
     try:
         asked = {name: boltdb.hash_kv(path, revision=at, compact_revision=base) for name, path in paths.items()}
     except RevisionUnavailable as error:
-        return {"hash": None, "not_compared": f"the members' data ({error.message}); {_NO_WRITE}"}
+        return {"hash": None, "not_compared": f"the members' data could not be compared ({error.message}); {_NO_WRITE}"}
     facts = _compare_hashes(asked, predicted, work)
     if predicted is not None and not facts["is_as_predicted"]:
         return facts | {
-            "not_compared": f"the predicted hash (a compaction or write occurred in the meantime); {_NO_WRITE}"
+            "not_compared": (
+                "the data was not compared with the recovery source because the cluster has since been compacted or "
+                f"written to; {_NO_WRITE}"
+            )
         }
     return facts | {"not_compared": _NO_WRITE}
 
@@ -633,7 +643,7 @@ def accept_cluster_id(step: steps.AcceptClusterId, work: Work) -> Facts:
 
 def keep_both_ids(_: steps.AcceptClusterId, __: Work) -> Facts:
     """Undo nothing: snapshots may exist under either id, and both stay the cluster's own."""
-    return {"kept": "the store still accepts both the old and the new cluster ID"}
+    return {"kept": "the old and new cluster IDs both remain registered in the store, which is harmless"}
 
 
 def take_fresh_snapshot(step: steps.TakeSnapshot, work: Work) -> Facts:

@@ -190,8 +190,8 @@ class MirroredJournal:
 
 def _parted(recovery_id: str, *, here: str, there: JournalEntry, number: int) -> JournalDamaged:
     return JournalDamaged(
-        f"the recovery was continued elsewhere: journal entry {number} in the store (written by "
-        f"{there.by or 'another run'} at {there.at}) differs from the entry in {here}",
+        f"this recovery was resumed from another machine or state directory, so the journal in {here} conflicts with "
+        f"the store (entry {number}, written by {there.by or 'another run'} at {there.at})",
         subject=f"recovery {recovery_id}",
         next_step=hint(
             "To resume from the journal in the store, use a new, empty state directory:",
@@ -255,7 +255,7 @@ class StoreJournal:
         numbered = [stored for stored in listed if entry_number(stored.key.removeprefix(folder)) is not None]
         if self._most_entries is not None and len(numbered) > self._most_entries:
             raise damaged(
-                f"the journal has {len(numbered)} entries, which is more than any recovery writes",
+                f"the journal has too many entries ({len(numbered)})",
                 subject=self._store.url(folder),
             )
         with ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="journal") as pool:
@@ -282,8 +282,8 @@ class StoreJournal:
             f"{what} exists only in the store and is not trusted: {self._doubts[recovery_id, doubts[0]].summary}",
             subject=f"recovery {recovery_id}",
             next_step=hint(
-                "Anyone with write access to the store could have forged this record, which controls the actions "
-                "run on your nodes.",
+                "The plan and the journal determine what etcd-dr does on your nodes. Anyone with write access to "
+                "the store could have forged them.",
                 "If you are sure that the recovery is yours, trust it explicitly:",
                 ShellCommand(f"{resume} --trust-unsigned {recovery_id}"),
                 "Otherwise, resume from the local journal on the machine where the recovery was started:",
@@ -322,7 +322,7 @@ class StoreJournal:
             self._archive.write_once(key, record, limit_bytes=limit_bytes)
         except ObjectExists as error:
             raise Busy(
-                f"{what} already exists because this recovery was continued elsewhere",
+                f"{what} already exists because this recovery was resumed from another machine or state directory",
                 subject=self._store.url(key),
                 next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             ) from error

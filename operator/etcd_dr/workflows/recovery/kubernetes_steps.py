@@ -146,7 +146,7 @@ def restart_kubelet(step: steps.RestartKubelet, work: Work) -> Facts:
     if (work.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
         return {
             "restarted": False,
-            "why": "the kubelet was already restarted after etcd was verified and has since run a new pod",
+            "why": "an earlier step already restarted the kubelet, and the kubelet has started a new pod",
         }
     try:
         return {"restarted": work.node(step.node).restart_kubelet(deadline=work.limits.node_deadline)}

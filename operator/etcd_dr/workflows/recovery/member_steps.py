@@ -236,11 +236,12 @@ def add_learner(step: steps.AddLearner, work: Work) -> Facts:
             found = _listed(asked, step.peer_urls)
             if found is not None and not found.is_learner:
                 raise RecoveryError(
-                    f"voting member {found.label} ({id_text(found.id)}) has the same peer URLs and would rejoin "
-                    "without its data",
+                    f"cannot add the learner because voting member {found.label} ({id_text(found.id)}) already uses "
+                    "its peer URLs",
                     subject=work.plan.cluster,
                     next_step=hint(
-                        "The member must be removed first. Abort this recovery, then create a new plan:",
+                        "The old member must be removed first, because a voting member cannot safely rejoin without "
+                        "its data. Abort this recovery, then create a new plan:",
                         ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
                         ShellCommand("etcd-dr recover plan"),
                     ),
@@ -454,8 +455,8 @@ def disarm_alarms(step: steps.DisarmAlarms, work: Work) -> Facts:
             others = sorted({alarm.kind for alarm in raised} - kinds)
             if others and member.disarms_all_at_once:
                 raise VerificationFailed(
-                    "cannot disarm the planned alarms because Talos would also disarm the new "
-                    f"{' and '.join(others)} {for_count(len(others), 'alarm', 'alarms')}",
+                    "cannot disarm the alarms in the plan, because Talos disarms all alarms at once and would also "
+                    f"clear the new {' and '.join(others)} {for_count(len(others), 'alarm', 'alarms')}",
                     subject=work.plan.cluster,
                     next_step=hint(
                         "Abort this recovery, then create a new plan:",

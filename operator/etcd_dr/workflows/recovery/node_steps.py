@@ -58,7 +58,8 @@ def check_this_machine(step: steps.Preflight | steps.TalosPreflight, work: Work)
             "only "
             f"{free_bytes} bytes are free",
             subject=str(work.place.directory),
-            next_step="Free disk space, or resume with --state-dir DIRECTORY to use another state directory.",
+            next_step="Free disk space on this machine, then resume the recovery. If the journal is in the store, "
+            "you can instead resume on a larger disk with --state-dir DIRECTORY.",
             context={"free_bytes": free_bytes, "needed_bytes": step.local_bytes_needed},
         )
     return facts
@@ -73,8 +74,8 @@ def _check_can_save(work: Work) -> None:
     except EtcdDrError as error:
         error.next_step = hint(
             error.next_step,
-            "Nothing has been changed yet. This recovery saves a snapshot to the store. To continue without the "
-            "snapshot, run:",
+            "Nothing has been changed yet. The recovery must be able to save a new snapshot to the store. To "
+            "continue without that snapshot, run:",
             ShellCommand(f"etcd-dr recover resume {work.recovery_id} --without-store"),
         )
         raise

@@ -211,8 +211,8 @@ def _in_progress(archive: Archive) -> str:
     if held is None:
         return ""
     return hint(
-        f"The recovery that {held.by} started at {held.since:%Y-%m-%d %H:%M:%S} UTC has not finished. No other "
-        "recovery can run until it is finished or aborted. Check its progress:",
+        f"Another recovery is unfinished (started by {held.by} at {held.since:%Y-%m-%d %H:%M:%S} UTC). You must "
+        "finish or abort it before you start a new recovery. Check its progress:",
         ShellCommand(f"etcd-dr recover status {held.recovery_id}"),
     )
 
@@ -403,8 +403,8 @@ class LogReader:
                     break
                 if span.first > later.revision + LEAST_BUMP:
                     notes.append(
-                        "this list also includes changes that were already discarded by a recovery before "
-                        f"{moment(span.since)}"
+                        "some of the listed changes are already lost, because an earlier recovery (before "
+                        f"{moment(span.since)}) discarded them"
                     )
                 elif span.first > later.revision + 1:
                     notes.append(f"changes between {moment(until)} and {moment(span.since)} were not recorded")
@@ -418,8 +418,8 @@ class LogReader:
                     return later.given_up(since=since, until=until, notes=notes)
             if restored is not None:
                 notes.append(
-                    f"changes after {moment(restored)} are not listed because a snapshot was restored with another "
-                    "tool at that time, which reset the revision to an older value"
+                    f"another tool restored a snapshot at {moment(restored)} and rolled back the revision, so later "
+                    "changes are not listed"
                 )
             elif endpoints and self.feeds is not None:
                 now = self.archive.context.clock.now()
@@ -440,7 +440,7 @@ class LogReader:
         is_short = first > later.revision + 1
         later.take(member.changes(since=first))
         told = (
-            f"changes from {moment(since)} through revision {first - 1} are unknown because the members have already "
+            f"changes between {moment(since)} and revision {first - 1} cannot be listed because etcd has already "
             "compacted them"
         )
         return [told] if is_short else []

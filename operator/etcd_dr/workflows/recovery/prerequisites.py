@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 
 from etcd_dr.domain.cluster import EtcdVersion
 from etcd_dr.domain.readiness.kit import KitCheck, failed, left_out, passed, warned
@@ -103,7 +103,7 @@ def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: Resto
         yield failed("bootstrap", problem, hint("Check the nodes:", ShellCommand("etcd-dr doctor")))
     else:
         yield passed("bootstrap", f"{member.node} can bootstrap etcd from the snapshot")
-    yield left_out("plan", "on Talos, a restore can be planned only after the cluster has lost quorum")
+    yield left_out("plan", "this check does not apply to a Talos cluster that has quorum")
 
 
 def _check_local_disk(data_bytes: int, ports: RestoreCheckPorts) -> KitCheck:
@@ -147,7 +147,7 @@ def _check_write_access(survey: Survey, archive: Archive) -> KitCheck:
     if problem:
         next_step = "Use credentials with write access. Otherwise, the restore needs --without-store."
         return warned("journal", f"cannot write to the store: {problem}", next_step)
-    return passed("journal", "the store accepts the recovery's lock and journal")
+    return passed("journal", "the recovery lock and journal can be written to the store")
 
 
 def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> KitCheck:
@@ -164,7 +164,10 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
     for member in assessment.members:
         name, report, failure = member.node or member.name, member.node_state.value, member.node_state.failure
         if not member.node:
-            problem, next_step = "no known node runs this member", "Specify every node with --ssh-node ADDRESS."
+            problem, next_step = (
+                "this member does not run on any known node",
+                "Specify every node with --ssh-node ADDRESS.",
+            )
         elif report is None:
             problem, next_step = (failure.message, failure.next_step) if failure else ("the node was not inspected", "")
         elif report.talos is not None:
@@ -174,12 +177,12 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
             problem, next_step = report.why_no_launch, hint("Check the node:", ShellCommand("etcd-dr doctor"))
         elif report.fixed:
             problem = f"{report.fixed} is a mount point, so the old data cannot be moved aside"
-            next_step = "Mount that disk at etcd's data directory instead."
+            next_step = f"Change the disk's mount point from {report.fixed} to {PurePosixPath(report.fixed).parent}."
         elif report.disk is None:
             yield warned(f"node {name}", f"{report.place}: the free disk space is unknown")
             continue
         else:
-            problem = f"{size(report.disk.free_bytes)} of disk space free, and the restore needs {size(needed_bytes)}"
+            problem = f"the disk has {size(report.disk.free_bytes)} free, and the restore needs {size(needed_bytes)}"
             next_step = f"Free disk space on the file system of {member.launch.data_dir}. Do not delete etcd's files."
             if report.disk.free_bytes >= needed_bytes:
                 yield passed(f"node {name}", f"{report.place}: {problem}")

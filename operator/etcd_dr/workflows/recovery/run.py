@@ -79,12 +79,14 @@ _NEW_PLAN = hint("Nothing was changed. Create a new plan:", ShellCommand("etcd-d
 _WRITES_TO_THE_STORE = ("accept-cluster-id", "take-snapshot")
 """Steps that are left out without a store."""
 _STAYS = {
-    ("accept-cluster-id",): "The store still accepts both the old and the new cluster ID.",
+    ("accept-cluster-id",): "The old and new cluster IDs both remain registered in the store. No action is needed.",
     ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
-    ("put-companions",): "Missing files that were restored from the snapshot remain on the nodes.",
-    ("reserve-volume",): "Reserved volumes remain reserved for their original PVCs.",
+    ("put-companions",): "Companion files that the recovery restored remain on the nodes.",
+    ("reserve-volume",): "PersistentVolumes that the recovery pre-bound to their original PVCs remain pre-bound.",
     ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
-    ("talos-wipe",): "Wiped nodes remain wiped. Their previous data is in the copies that this recovery saved.",
+    (
+        "talos-wipe",
+    ): "Aborting does not restore wiped nodes. Their previous data is in the copies that this recovery saved.",
     (
         "talos-bootstrap",
         "talos-await-members",
@@ -176,10 +178,11 @@ def abort_recovery(
             run.end()
             ended = f" at {moment(recorder.progress.ended_at)}" if recorder.progress.ended_at else ""
             raise UsageError(
-                f"cannot abort a recovery that finished{ended}, because all later writes would be lost",
+                f"cannot abort the recovery because it already finished{ended}",
                 subject=f"recovery {recovery_id}",
                 next_step=hint(
-                    "The old data is still set aside on the nodes. For details, see the report:",
+                    "Rolling back the recovery would discard all writes made since it finished. The old data is "
+                    "still set aside on the nodes. For details, see the report:",
                     ShellCommand(f"etcd-dr recover status {recovery_id}"),
                     "To check the current state of the cluster, run:",
                     ShellCommand("etcd-dr recover assess"),
@@ -295,7 +298,8 @@ def _store_is_needed() -> Iterator[None]:
     except StoreError as error:
         error.next_step = hint(
             error.next_step,
-            "This run changed nothing. A recovery writes its lock, its journal and a new snapshot to the store.",
+            "Nothing was changed. The recovery needs write access to the store for its lock, its journal and a new "
+            "snapshot.",
             "To continue without the store, add --without-store to the command. In that case, make sure that no "
             "one else is recovering this cluster, and take a snapshot afterward. Only this machine will be able "
             "to resume the recovery.",
@@ -324,7 +328,7 @@ class _Run:
             self.release()
             raise
         except EtcdDrError as error:
-            self._end_unbegun(f"the final check before the first step did not complete: {error}", has_held=has_held)
+            self._end_unbegun(f"the final check before the recovery did not complete: {error}", has_held=has_held)
             if isinstance(error, Cancelled):
                 raise Cancelled(error.message, subject=subject, next_step=_NEW_PLAN) from error
             raise

@@ -110,14 +110,14 @@ def _fetch_snapshot(step: FetchSnapshot, work: Work, files: FileSink) -> Facts:
     told, trailer = manifest.trailer_digest, examination.trailer.digest
     if told is not None and trailer != told.hex:
         raise _unusable(
-            f"the snapshot's trailing checksum is {trailer}, but its manifest records {told.hex}",
+            f"the snapshot's trailing checksum is {trailer}, but the snapshot manifest specifies {told.hex}",
             subject=step.snapshot_id,
         )
     kept, own = manifest.database.hash_kv, status.hash_kv
     if kept and own and own != HashKv(kept.hash, kept.revision, kept.compact_revision):
         raise _unusable(
-            f"the snapshot's hash (HashKV) is {own.hash} at revision {own.revision}, but its manifest records "
-            f"{kept.hash} at revision {kept.revision}",
+            f"the snapshot's hash (HashKV) is {own.hash} at revision {own.revision}, but the snapshot manifest "
+            f"specifies {kept.hash} at revision {kept.revision}",
             subject=step.snapshot_id,
         )
     digest = manifest.plain_digest if examination.trailer.present else _append_trailer(work, path)
@@ -155,7 +155,10 @@ def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: 
         raise _changed(manifest, f"the change log no longer reaches revision {planned.revision}")
     moment = _find(planned, snapshot, log.believing(known.snapshots))
     if moment is None:
-        raise _changed(manifest, f"a newer snapshot contradicts the change log before revision {planned.revision}")
+        raise _changed(
+            manifest,
+            f"cannot restore to revision {planned.revision} because the change log does not match a newer snapshot",
+        )
     decoder = work.ports.tools.decoder
     built = fetch_moment(moment, path, archive=archive, decoder=decoder, files=files, overwrite=True, with_digest=True)
     if built.changes_digest != planned.digest:
@@ -190,10 +193,11 @@ def _manifest(step: FetchSnapshot, work: Work) -> Manifest:
     planned = work.plan.source.plain_digest if work.plan.source is not None else None
     if planned is not None and planned != str(manifest.plain_digest):
         raise SnapshotDamaged(
-            f"the manifest records digest {manifest.plain_digest}, but the plan expects {planned}",
+            f"the snapshot manifest specifies digest {manifest.plain_digest}, but the plan expects {planned}",
             subject=store.url(key),
             next_step=hint(
-                "The manifest changed after the plan was created. Abort this recovery, then create a new plan:",
+                "The snapshot manifest in the store changed after the plan was created. Abort this recovery, then "
+                "create a new plan:",
                 ShellCommand("etcd-dr recover abort"),
                 ShellCommand("etcd-dr recover plan"),
             ),
@@ -373,7 +377,7 @@ def _fit_login(step: FetchSnapshot | FetchSurvivor, work: Work, path: Path) -> F
 
 
 def old_passwords(work: Work) -> str:
-    """Return what a refused login may come from after a restore, to go behind the refusal; empty: not from the snapshot."""
+    """Return the hint for a login failure after a restore. It is empty if no snapshot was restored or no user is set."""
     source, login = work.plan.source, work.ports.tools.login
     if source is None or source.kind != "snapshot" or login is None or not login.in_use.user:
         return ""
@@ -381,18 +385,18 @@ def old_passwords(work: Work) -> str:
         return ""
     then = moment(SnapshotId.parse(source.name).taken_at)
     return (
-        f". The restore reverted all etcd passwords to their values at {then}. Configure the password that "
-        f"{login.in_use.user} had at that time, then resume the recovery"
+        f"The restore reverted all etcd passwords to their values at {then}. Before you resume the recovery, give "
+        f"etcd-dr the password that {login.in_use.user} had at that time (etcd.password_file or --password-file)."
     )
 
 
 def explained(error: EtcdDrError, work: Work) -> EtcdDrError:
-    """Return the error of a step; a refused login with what it may come from."""
-    words = old_passwords(work) if isinstance(error, AccessDenied) else ""
-    if not words:
+    """Return the error of a step. The hint of a login failure after a restore starts with the password advice."""
+    advice = old_passwords(work) if isinstance(error, AccessDenied) else ""
+    if not advice:
         return error
     told = AccessDenied(
-        f"{error.message}{words}", subject=error.subject, next_step=error.next_step, context=error.context
+        error.message, subject=error.subject, next_step=hint(advice, error.next_step), context=error.context
     )
     told.__cause__ = error
     return told

@@ -158,8 +158,8 @@ def _locked(archive: Archive, held: RecoveryLock, wanted: RecoveryLock) -> Recov
             ShellCommand(f"etcd-dr recover abort {held.recovery_id}"),
         )
     return RecoveryLocked(
-        f"the cluster is locked by recovery {held.recovery_id}, which {held.by} has been running from {held.place} "
-        f"since {since}",
+        f"the cluster is locked by recovery {held.recovery_id} (held by {held.by} since {since}, state directory "
+        f"{held.place})",
         subject=archive.store.url(lock_key(archive.layout)),
         next_step=next_step,
         context={

@@ -408,7 +408,7 @@ def bootstrap(step: steps.TalosBootstrap, work: Work) -> Facts:
                 continue
         work.retry(partial(_check_restored, step, work, boot=boot), seconds=step.deadline_seconds)
     raise NodeFault(
-        f"the bootstrap did not persist after {_ROUNDS} attempts, possibly because the node keeps rebooting",
+        f"etcd is still not running after {_ROUNDS} bootstrap attempts, possibly because the node keeps rebooting",
         subject=step.node,
         next_step=hint(
             "Check the node and its kernel log:",
@@ -449,7 +449,7 @@ def _check_others(step: steps.TalosBootstrap, work: Work) -> None:
         talos = look_at_node(work, name)
         if talos.has_data is not False:
             raise NodeFault(
-                "cannot bootstrap another node while this node still has etcd data",
+                "cannot bootstrap the new cluster because this node still has etcd data",
                 subject=name,
                 next_step=hint(
                     "This node was either bootstrapped separately or not wiped. Inspect the node:",
@@ -482,7 +482,7 @@ def _upload(step: steps.TalosBootstrap, work: Work) -> int:
             work.ports.pause(work.limits.look_again_seconds)
         else:
             return attempt
-    raise AssertionError("the last attempt returns or raises")
+    raise AssertionError("the upload retry loop ended without a result")
 
 
 def _pieces(database: Path, work: Work) -> Iterator[bytes]:

@@ -46,7 +46,9 @@ def bind_volume(step: steps.BindVolume, work: Work) -> Facts:
     work.node(step.node).stop_etcd(recovery_id=work.recovery_id, deadline=work.limits.node_deadline)
     with _opened(work) as volumes:
         if (present := volumes.bound_to(step.claim)) not in ("", step.volume):
-            volumes.annotate(present, {GIVEN_UP: f"recovery {work.recovery_id} replaced it with {step.volume}"})
+            volumes.annotate(
+                present, {GIVEN_UP: f"recovery {work.recovery_id} replaced this volume with {step.volume}"}
+            )
         _until_done(lambda: volumes.bind(step.volume, step.claim), work)
         volumes.annotate(step.volume, _UNMARKED)
     return {"kept": step.instead_of}
@@ -75,9 +77,9 @@ def _verdict(step: steps.BindVolume, work: Work) -> str:
     last = {entry.step: entry for entry in work.recorder.entries if entry.kind in (EntryKind.DONE, EntryKind.FAILED)}
     failed = {work.plan.step(name).kind: entry for name, entry in last.items() if entry.kind is EntryKind.FAILED}
     if check.kind in failed and f"{_label(check, step.node)}: " in failed[check.kind].detail:
-        return f"recovery {work.recovery_id} found its data unusable"
+        return f"the data on this volume failed validation during recovery {work.recovery_id}"
     if check.serving_revision is not None and failed.keys() & {"await-cluster", "verify-cluster"}:
-        return f"its member failed to serve requests from it during recovery {work.recovery_id}"
+        return f"etcd failed to serve requests from this volume during recovery {work.recovery_id}"
     return ""
 
 
@@ -116,8 +118,8 @@ def check_volumes(step: steps.CheckVolumes, work: Work) -> Facts:
             "; ".join(f"{_label(step, node)}: {why}" for node, why in unfit.items()),
             subject=work.plan.cluster,
             next_step=hint(
-                "etcd was not started on the volume. Abort the recovery, then create a new plan, which will not use "
-                "the volume:",
+                "etcd was not started on the volume. Abort the recovery, then create a new plan. The new plan will "
+                "not use this volume:",
                 ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
                 ShellCommand("etcd-dr recover plan"),
             ),
@@ -129,7 +131,7 @@ def check_volumes(step: steps.CheckVolumes, work: Work) -> Facts:
 
 
 def give_up_volumes(step: steps.GiveUpVolumes, work: Work) -> Facts:
-    return _mark(step, f"recovery {work.recovery_id} continued without it", work)
+    return _mark(step, f"recovery {work.recovery_id} continued without this volume", work)
 
 
 def keep_volumes(step: steps.GiveUpVolumes, work: Work) -> Facts:

@@ -170,7 +170,7 @@ class OnceForAll:
         """
         with self._turn:
             if self._has_failed:
-                raise Cancelled("this step depends on a shared database that could not be restored")
+                raise Cancelled("this step was canceled because the database restore failed in another step")
             if self._restored is None:
                 self._has_failed = True
                 self._restored = restore(None)
