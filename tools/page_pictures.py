@@ -22,7 +22,7 @@ PICTURES: dict[str, tuple[str, dict[str, Any]]] = {
     "status-page-answer-dark.png": ("clusters/prod", {**_ANSWER, "dark": True}),
     "status-page-cluster-light.png": ("clusters/prod?range=7d", {"width": 1100, "height": 1440}),
     "status-page-cluster-dark.png": ("clusters/edge-berlin", {"width": 1100, "height": 900, "dark": True}),
-    "status-page-overview-light.png": ("", {"width": 1100, "height": 540}),
+    "status-page-overview-light.png": ("", {"width": 1100, "height": 760}),
     "status-page-phone-light.png": ("clusters/staging", {"width": 390, "height": 844, "scale": 1.5}),
     "status-page-phone-dark.png": ("", {"width": 390, "height": 844, "scale": 1.5, "dark": True}),
 }

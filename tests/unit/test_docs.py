@@ -180,7 +180,7 @@ def texts_of(path: Path) -> Iterator[str]:
 @cache
 def refusal_of(command: str) -> str:
     """Return what the parser of the program says against a command that can be pasted; empty: it takes it."""
-    call = re.split(r" [>#|] |  |; | && ", command)[0]
+    call = re.split(r" [>#|] |  |; | && |\n", command)[0]
     refusals = [_parsed(shlex.split(call.replace("\0", value))[1:]) for value in ("1", " 1", "")]
     return "" if "" in refusals else refusals[0]
 

@@ -32,8 +32,6 @@ from etcd_dr.paste import Paste
 DASH = "\N{EN DASH}"
 _LABELS = {
     "unproven": "unverified",
-    "sound": "ready",
-    "unsound": "not ready",
     "obstacle": "blocker",
     "doubt": "unknown",
     "reservation": "warning",
@@ -77,7 +75,7 @@ def commands(text: str, cluster: str = "") -> list[tuple[str, str]]:
 
 
 def with_command(sentence: str, line: str) -> str:
-    """Return a hint that consists of a sentence and a command. Either can be empty."""
+    """Return a hint that consists of a sentence and a command."""
     return hint(sentence, ShellCommand(line))
 
 
@@ -163,7 +161,7 @@ def render_report(report: MonthlyReport, origin: ReportOrigin, *, file: str) -> 
             for title, found in (
                 ("Damaged", report.damaged),
                 ("No trusted signature", report.unsigned),
-                ("Vanished", report.vanished),
+                ("Missing", report.vanished),
                 ("Unreadable", report.unreadable),
             )
             if found

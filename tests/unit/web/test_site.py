@@ -179,6 +179,14 @@ def test_data_loss_comes_before_the_quorum_of_a_cluster_that_restarted_empty(cli
     assert re.findall(r'id="to-([a-z-]+)"', overview).index("prod") < 2
 
 
+def test_backticks_in_a_hint_become_inline_code(client: PageClient) -> None:
+    failure = Failure("store.denied", "access denied", "Set `<a>` in the file.\nOne ` stays.")
+
+    page = page_with(client, failures=1, last_failure=failure)
+
+    assert "Set <code>&lt;a&gt;</code> in the file. One ` stays." in page
+
+
 def test_hostile_names_are_harmless(client: PageClient) -> None:
     """Names of a bucket or a member are text on the page, and control characters are seen as what they are."""
     report, failure = report_of(healthy(3), "prod"), Failure(HOSTILE, HOSTILE, hint(HOSTILE, ShellCommand(HOSTILE)))
@@ -355,7 +363,7 @@ def test_next_version_is_told_with_the_command_that_looks_at_all_and_with_what_i
     calm = page_with(client).partition('<div id="next-version"')[2].partition('<section id="vanished"')[0]
     page, said = page_with(client, outlook=outlook(**{"enable-v2": "false"})), document(client, "prod")["next_version"]
 
-    assert ("<b>unverified</b>" in calm, 'class="findings"' in calm) == (True, False)
+    assert ("<b>inconclusive</b>" in calm, 'class="findings"' in calm) == (True, False)
     assert '<code class="command">etcd-dr upgrade check --cluster prod --to 3.6</code>' in calm
     assert '<span class="code">upgrade.setting_gone</span>' in page
     assert (said["etcd"], said["running"], said["verdict"]) == ("3.6", "3.5.30", "unsound")

@@ -117,8 +117,8 @@ spec:
                 rollBack:
                   type: boolean
                   description: >-
-                    Restore even if the cluster has quorum, or would regain it with less data than it had. Discards all
-                    writes after the restore point.
+                    Allow a restore that discards all writes after the restore point. Required if the cluster has
+                    quorum, or if it can regain quorum but has lost some data.
                 foreignSnapshot: {type: boolean, description: Allow a snapshot from a different etcd cluster.}
                 otherMinor: {type: boolean, description: Allow a snapshot from a different minor version of etcd.}
                 noBump: {type: boolean, description: Skip the revision bump. Watch clients will miss events.}

@@ -102,8 +102,8 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("{make}"),
             "Then copy the deleted files that etcd still has open:",
             ShellCommand("{copy}"),
-            "Take a snapshot only after the copy has finished. Older etcd releases cannot send a snapshot in this "
-            "state and may crash:",
+            "Wait until that command has finished, because a snapshot request in this state fails on older etcd "
+            "releases and may crash etcd. Then take a snapshot:",
             ShellCommand("etcd-dr snapshot save --endpoint {url} {node}.db"),
             "Then replace the member, or rebuild the cluster from its data:",
             ShellCommand("etcd-dr recover plan"),
