@@ -465,9 +465,9 @@ spec:
                 minimum: 0
                 type: integer
               rollBack:
-                description: Restore even if the cluster has quorum, or would regain
-                  it with less data than it had. Discards all writes after the restore
-                  point.
+                description: Allow a restore that discards all writes after the restore
+                  point. Required if the cluster has quorum, or if it can regain quorum
+                  but has lost some data.
                 type: boolean
               snapshot:
                 description: The snapshot to restore. Defaults to the newest verified
