@@ -271,7 +271,7 @@ def test_what_members_wrote_after_the_end_of_the_log_is_in_the_list(world: Recor
     assert listed.notes == ()
     assert [row.comes_back_names for row in listed.kinds if row.comes_back] == [("settings",)]
     assert cut_short is not None
-    assert "are unknown" in cut_short.notes[0]
+    assert "already compacted" in cut_short.notes[0]
     assert any("etcd-dr objects restore -n shop --before-deletion" in reason for reason in offered)
 
 
@@ -286,7 +286,7 @@ def test_history_that_was_restored_by_hand_since_is_named_beside_the_list(world:
 
     assert listed is not None
     assert [row.gone_again_names for row in listed.kinds] == [("prices",)]
-    assert "restored with another tool" in listed.notes[0]
+    assert "another tool restored a snapshot" in listed.notes[0]
 
 
 def test_log_that_was_cut_since_the_plan_stops_the_run_before_anything_is_touched(world: RecordedDisaster) -> None:
@@ -303,7 +303,7 @@ def test_log_that_a_snapshot_refuted_since_the_plan_is_not_used(world: RecordedD
     refuted = compared(world.snapshot, base, agrees=False).manifest
     world.store.put(world.layout.manifest(world.snapshot.id), canonical_json(refuted), if_absent=False)
 
-    assert "contradicts the change log" in str(world.fail(plan))
+    assert "does not match a newer snapshot" in str(world.fail(plan))
 
 
 def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: RecordedDisaster) -> None:

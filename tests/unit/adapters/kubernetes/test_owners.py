@@ -76,7 +76,7 @@ def test_owner_is_known_and_refused_unless_paused(metadata: Document, api: Docum
 
     assert ", ".join(f"{each.name} {each.state}" for each in owners) == expected
     if expected.endswith(("active", "unknown")):
-        with pytest.raises(OwnerActive, match="not confirmed as paused") as refused:
+        with pytest.raises(OwnerActive, match="may still be active") as refused:
             refuse_unpaused(owners, statefulset="shop/etcd")
         assert ("etcd-dr.io/paused-" in refused.value.next_step) == expected.endswith("unknown")
     else:

@@ -226,7 +226,7 @@ def unreadable(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         if manifest.problem:
             path = f"{node.manifests_dir}/{manifest.file}"
             yield Found(
-                f"{path} {manifest.problem}",
+                f"{path}: {manifest.problem}",
                 hint(
                     "The kubelet skips manifests that it cannot parse. Compare the file with the same manifest on "
                     "another node, or move it out of the directory. To show the file, run:",
