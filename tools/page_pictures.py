@@ -16,7 +16,7 @@ from real.peers.chromium import Chromium, find_chromium
 PLACE = Path(__file__).resolve().parents[1] / "docs" / "images"
 MOST_BYTES = 200_000
 
-_ANSWER = {"width": 1100, "height": 290, "scale": 1.5}
+_ANSWER = {"width": 1100, "height": 330, "scale": 1.5}
 PICTURES: dict[str, tuple[str, dict[str, Any]]] = {
     "status-page-answer-light.png": ("clusters/prod", _ANSWER),
     "status-page-answer-dark.png": ("clusters/prod", {**_ANSWER, "dark": True}),
