@@ -144,7 +144,7 @@ def test_what_shows_the_log_to_be_wrong_is_not_deleted_in_passing() -> None:
     """That part would be believed again."""
     world = LoggedWorld(days=1)
 
-    with pytest.raises(UsageError, match="marks part of the change log as invalid"):
+    with pytest.raises(UsageError, match="shows that part of the change log is invalid"):
         check_deletable(world.archive, compared(world.taken[3], world.taken[0], agrees=False), world.catalogue)
     check_deletable(world.archive, world.taken[3], world.catalogue)
 
@@ -267,5 +267,5 @@ def test_a_folder_full_of_names_is_refused() -> None:
         def list(self, prefix: str) -> Iterator[StoreEntry]:
             return repeat(StoreEntry(f"{prefix}x", 1, NOON))
 
-    with pytest.raises(StoreError, match="has more than"):
+    with pytest.raises(StoreError, match="has too many objects"):
         list_changes(Archive(Flooded(), ClusterLayout("", "prod"), fake_context()))

@@ -372,8 +372,8 @@ def _notes(found: _Watched) -> Iterator[str]:
     elif found.drilled is not None and found.drilled.is_restorable:
         took = duration(timedelta(seconds=found.restored_seconds or found.drilled.duration_seconds))
         yield (
-            "drill passed: the newest good backup was restored and running on etcd "
-            f"{found.drilled.record.started_with} in {took}"
+            f"drill passed: restored the newest good backup and started etcd {found.drilled.record.started_with} "
+            f"in {took}"
         )
     elif good is not None and found.drilled is None:
         yield found.here(

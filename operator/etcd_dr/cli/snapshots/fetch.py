@@ -51,8 +51,8 @@ _NAMED_BY_K3S = re.compile(r".+-[0-9a-f]{8}", re.ASCII)
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 _BLOCK_BYTES = 1 << 20
 _RAISES_NOTHING = (
-    "This command does not bump the revision, so controllers would silently miss changes. Fetch the file with "
-    "--raised first."
+    "This restore command does not bump the revision, so Kubernetes controllers would silently miss changes. Fetch "
+    "the file with --raised first."
 )
 _LARGER_THAN_QUOTA = (
     "After the changes are applied, the file exceeds etcd's default quota (2 GiB), so etcd would reject all writes. "

@@ -115,7 +115,7 @@ def status_page(inspected: InspectedFile) -> Page:
     if usage is not None and usage.table is not None:
         yield ["", *usage_page(usage.table)]
     elif examination.is_intact:
-        yield "use --full to calculate the space usage of a database of this size"
+        yield "space usage was not calculated because the database is large. Use --full to calculate it"
     if examination.findings:
         rows = (
             ((each.severity.value, "bad" if each.is_error else "doubtful"), each.code, each.where, each.detail)

@@ -132,8 +132,8 @@ class _Choice:
             began, ended = map(time_document, found.unsure)
             yield (
                 f"using the state at {began}, because the changes between {began} and {ended} have no exact "
-                "timestamps. During that period, either another process took over the recording or the clock "
-                "was adjusted"
+                "timestamps. The clock was adjusted during this period, or another process took over the "
+                "recording"
             )
 
     def _wrong_clock(self) -> Iterator[str]:
@@ -168,7 +168,7 @@ class _Choice:
         missing = revisions_between(written_in(self.catalogue.snapshots), after=at, up_to=asked)
         if missing is None:
             yield (
-                f"revision {asked} does not exist, because a recovery skipped it with a revision bump. Using "
+                f"revision {asked} does not exist, because a recovery bumped the revision past it. Using "
                 f"revision {at}, the last revision before the bump"
             )
         else:

@@ -372,7 +372,10 @@ def _standstill(known: KnownChanges, proven_at: datetime) -> Iterator[Finding]:
         if known.seen_at - proven_at > limit:
             code, said = (
                 "changes.stopped",
-                "continuous recording is enabled, but the store has no change log with a base snapshot",
+                (
+                    "continuous recording is enabled, but the store has no change log, or the change log has no "
+                    "base snapshot"
+                ),
             )
             next_step = (
                 "Check that the operator is running, and check its log for errors about the change log. See "
@@ -401,8 +404,8 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
             f"point-in-time recovery is not available for any time after {moment(begin)} ({length} ago): {gap.reason}"
         )
         next_step = hint(
-            "The gap ends with the next snapshot, which the operator takes automatically. If no snapshot appears, "
-            "take one manually:",
+            "Point-in-time recovery resumes from the next snapshot, which the operator takes automatically. If no "
+            "snapshot appears, take one manually:",
             ShellCommand("etcd-dr snapshot save"),
         )
     elif last is not None and known.seen_at - last[1] < _RECENT:

@@ -61,7 +61,7 @@ def bases_to_keep(kept: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tz
         return {}
     since = newest.taken_at - kept.keep
     needed = {
-        each.manifest.id: "needed to mark part of the change log as invalid" for each in _refuting(kept, snapshots)
+        each.manifest.id: "prevents the use of an invalid part of the change log" for each in _refuting(kept, snapshots)
     }
     for span in kept.log.believing(snapshots).spans:
         bases = span.bases(snapshots)
@@ -99,7 +99,7 @@ def removable_segments(
         elif first is None or span.came_by(revision_of(first)) > since:
             if any(name == str(span.stretch) or _is_within(name, span) for name in doubtful):
                 continue
-            until, reason = min(until, newest.taken_at - _SETTLED), "no base snapshot remains"
+            until, reason = min(until, newest.taken_at - _SETTLED), "its base snapshot no longer exists"
         gone = tuple(
             segment
             for segment in listed

@@ -57,5 +57,5 @@ def _emptied_cluster(snapshot: Snapshot, beginning: NewBeginning) -> Caution:
 def _before_recovery(snapshot: Snapshot) -> Caution:
     return Caution(
         CautionKind.BEFORE_RECOVERY,
-        f"snapshot {snapshot.id} is a safety snapshot: it contains the state that a recovery was about to replace",
+        f"snapshot {snapshot.id} is a safety snapshot: it contains the state of the cluster just before a recovery",
     )

@@ -284,8 +284,8 @@ def _wrong(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
 
 def _way_to_the_key(right: str | None, others: Iterable[Manifest]) -> str:
     add = (
-        "Copy the keys from that file into the affected file, and list them before any keys with the same name. Do "
-        "not remove any key."
+        "Copy the keys from the working file into the affected file. If two keys have the same name, list the "
+        "copied key first. Do not remove any key."
     )
     if right is not None:
         return f"{_said(right)} decrypts all sampled objects. {add}"
@@ -293,8 +293,8 @@ def _way_to_the_key(right: str | None, others: Iterable[Manifest]) -> str:
         stored = {file.name for file in other.companions.files} if other.companions else set()
         if any(each.opens_all and each.name in stored for each in other.key_files):
             return hint(
-                f"Snapshot {other.id} contains a file that could decrypt all sampled objects when the snapshot was "
-                f"taken. {add} Pin the snapshot and fetch the file:",
+                f"Snapshot {other.id} contains a working file, which decrypted all sampled objects at the time of "
+                f"the snapshot. {add} Pin the snapshot and fetch the working file:",
                 ShellCommand(f"etcd-dr snapshot pin {other.id}"),
                 ShellCommand(f"etcd-dr snapshot fetch {other.id} --companions NEW-DIRECTORY"),
             )

@@ -322,8 +322,8 @@ def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
     if new:
         yield Judgement(
             Severity.WARNING,
-            f"found {count(len(new), 'unsigned snapshot')} stored {when}. The machine that wrote to the store either "
-            "has no signing key or is not yours",
+            f"found {count(len(new), 'unsigned snapshot')} stored {when}. Either one of your machines has no signing "
+            "key, or someone else is writing to the store",
             hint(
                 f"Check where the {for_count(len(new), 'snapshot', 'snapshots')} came from:",
                 ShellCommand(f"etcd-dr snapshot show {new[0].id}"),
@@ -395,8 +395,8 @@ def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
     others = f" (and {len(vanished) - 1} more)" if len(vanished) > 1 else ""
     if lost:
         summary = (
-            f"snapshot {last.snapshot_id}{others} is missing from the store. It has no signed removal record and is "
-            f"still referenced by {last.named_by}"
+            f"snapshot {last.snapshot_id}{others} is missing from the store, but is still referenced by "
+            f"{last.named_by}. There is no signed record of its removal"
         )
         next_step = hint(
             "After you have found the cause, acknowledge the removal:",

@@ -158,7 +158,7 @@ def _objection(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
     # Every member reports the alarms of all.
     alarmed = {int(found) for text in status.errors for found in _CORRUPT_ALARM.findall(text)}
     if alarmed and observed.is_proxy:
-        return "the endpoint is a gRPC proxy and may select a member that has a CORRUPT alarm"
+        return "the endpoint is a gRPC proxy and may forward the request to a member that has a CORRUPT alarm"
     return "the member has a CORRUPT alarm" if status.member_id in alarmed else ""
 
 
@@ -176,7 +176,10 @@ def _behind(observed: ObservedMember, quorum_revision: int | None, max_applied_l
     if status is None or quorum_revision is None:
         return ""
     if observed.revision < quorum_revision:
-        return f"the member is at revision {observed.revision}, but the cluster had reached revision {quorum_revision}"
+        return (
+            f"the member is at revision {observed.revision}, but the cluster has already reached revision "
+            f"{quorum_revision}"
+        )
     lag = status.raft_index - status.raft_applied_index
     return (
         f"the member has {count(lag, 'unapplied raft entry', 'unapplied raft entries')}"
@@ -199,16 +202,16 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: st
     version = observed.version
     if version is not None and version.may_send_another_file:
         warnings.append(
-            f"etcd {version} on {observed.label} has a bug that can send pages of a replaced database file with a "
-            "valid checksum (fixed in 3.4.38, 3.5.23 and 3.6.5). Only the verification levels `intact` and "
-            "`consistent` detect this"
+            f"etcd {version} on {observed.label} has a bug that can corrupt a snapshot if the database file is "
+            "replaced (fixed in 3.4.38, 3.5.23 and 3.6.5). The checksum remains valid, so only the verification "
+            "levels `intact` and `consistent` detect the corruption"
         )
     if quorum_revision is None and not _progress(observed):
         warnings.append(
-            f"the snapshot may not contain the latest writes: permission to check whether {observed.label} is up to "
-            "date was denied"
+            f"the snapshot may not contain the latest writes: cannot check whether {observed.label} is up to date "
+            "(permission denied)"
         )
-        reason = "role and progress unknown"
+        reason = "role and revision unknown"
     elif quorum_revision is None:
         warnings.append(
             f"the snapshot may not contain the latest writes: it was taken from the local data of {observed.label}, "

@@ -249,8 +249,7 @@ def _decisions(
             peculiar.append(
                 KeepReason(
                     ReasonCode.MISDATED,
-                    "timestamp is unreliable: it comes from the file's modification time and conflicts with "
-                    f"snapshot {other.id}",
+                    f"unreliable timestamp: the file's modification time conflicts with snapshot {other.id}",
                 )
             )
         reasons[snapshot.manifest.id] += peculiar

@@ -71,11 +71,11 @@ _REQUIRED_MATCH = {
 }
 _UNKNOWN_CONTENTS = (Content.ENCRYPTED, Content.UNSUPPORTED, Content.UNREADABLE)
 _SKIP_REASONS = {
-    Content.UNDECODABLE: "damaged files without a backup file name",
-    Content.FAILED_OUTPUT: "empty files, incomplete files or error output without a backup file name",
-    Content.ENCRYPTED: "encrypted files without a backup file name",
-    Content.UNSUPPORTED: "files in an unsupported format without a backup file name",
-    Content.UNREADABLE: "unreadable files without a backup file name",
+    Content.UNDECODABLE: "damaged files that are not named like backups",
+    Content.FAILED_OUTPUT: "empty files, incomplete files or error output that are not named like backups",
+    Content.ENCRYPTED: "encrypted files that are not named like backups",
+    Content.UNSUPPORTED: "files in an unsupported format that are not named like backups",
+    Content.UNREADABLE: "unreadable files that are not named like backups",
     Content.TEXT: "text files",
     Content.ARCHIVE: "archives without an etcd database",
 }

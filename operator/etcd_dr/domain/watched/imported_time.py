@@ -92,7 +92,8 @@ def imported_time(clues: TimeClues, catalogue: Catalogue, *, now: datetime) -> I
             return _not_ahead(
                 earlier,
                 "name",
-                f"{told}. The time was adjusted to just before snapshot {other.id}, which has a higher revision",
+                f"{told}. Snapshot {other.id} contains newer data, so the imported snapshot was dated one second "
+                "earlier to keep the snapshots in order",
                 now=now,
             )
         if other is not None and name.is_rough:

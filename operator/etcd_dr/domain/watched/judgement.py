@@ -127,7 +127,9 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
             f"{_file_name(earlier)} ({earlier.manifest.database.revision}). The file may be a copy of an old backup, "
             "or the cluster may have been restored between the two backups"
         )
-        next_step = "If the date is correct, add it to the file name, for example etcd-2026-08-20T03:00:00Z.db."
+        next_step = (
+            "If the file's date is correct, add the date to the file name, for example etcd-2026-08-20T03:00:00Z.db."
+        )
     elif not catalogue.counts(newest):
         reason = (
             f"it contains {count(newest.manifest.database.live_keys, 'key')}, but {_file_name(good)} contains "
@@ -156,7 +158,10 @@ def _judge_token(ledger: WatchLedger) -> Iterator[Finding]:
         return
     severity, step = (
         Severity.WARNING,
-        hint(f"Check the token from a server ({_TOKEN_FILE}):", ShellCommand("etcd-dr watch --token-file FILE")),
+        hint(
+            f"Copy the token from {_TOKEN_FILE} on a server, then check it:",
+            ShellCommand("etcd-dr watch --token-file FILE"),
+        ),
     )
     if token.is_for_agents:
         summary = (

@@ -47,7 +47,7 @@ def check_padding(stages: Sequence[StageFacts], path: str) -> PaddingWarning | N
         if layer_filters := _shell_filters(layer):
             filters += layer_filters
         else:
-            instruction = f"Extract the file from its {layer.name} layer to UNPACKED_FILE, then write a clean copy"
+            instruction = f"Unpack the file ({layer.name}) to UNPACKED_FILE, then write a clean copy"
             path = "UNPACKED_FILE"
             filters = []
     if NO_TRAILER in names:

@@ -87,8 +87,7 @@ def list_changes(archive: Archive, stretch: SnapshotId | None = None) -> list[Se
     for number, entry in enumerate(store.list(folder)):
         if number == MOST_SEGMENTS:
             raise StoreError(
-                f"the change log has more than {MOST_SEGMENTS} objects, which exceeds the maximum expected after "
-                "pruning",
+                f"the change log has too many objects (more than {MOST_SEGMENTS}), so pruning may not be working",
                 subject=store.url(folder),
                 next_step="If etcd-dr has no permission to delete objects there, add a lifecycle rule for this "
                 "prefix only. "

@@ -318,7 +318,7 @@ class StretchWriter:
         if len(payload) < size_bytes:
             self.is_lost = True
             raise FileUnreadable(
-                f"{size_bytes - len(payload)} bytes of recorded changes are missing from the scratch file",
+                f"{size_bytes - len(payload)} bytes of recorded changes are missing from the temporary file",
                 subject=self._scratch.place,
                 next_step=hint(
                     "etcd-dr reads these changes from etcd again. Check the kernel log for disk errors:",

@@ -112,8 +112,8 @@ def claim_for(cluster_id: int, order: SnapshotOrder, *, ports: Toolset) -> Claim
     if newest_id == own_id:
         return Claim(order, ports, cluster_id)
     warning = (
-        f"the endpoints point to cluster {own_id}, but the store prefix was last used by cluster {newest_id}. Check "
-        "that the endpoints do not point to an old cluster that a recovery replaced"
+        f"the endpoints point to cluster {own_id}, but the store prefix was last used by cluster {newest_id}. If you "
+        "ran a recovery, check whether the endpoints still point to the old cluster"
     )
     return Claim(order, ports, cluster_id, warnings=(warning,))
 

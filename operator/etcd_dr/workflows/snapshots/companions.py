@@ -139,9 +139,7 @@ def read_companions(
     key = archive.layout.companions(snapshot_id)
     subject = archive.store.url(key)
     if max(facts.plain_size_bytes, facts.stored_size_bytes) > _LARGEST_ARCHIVE_BYTES:
-        raise SnapshotDamaged(
-            "the manifest declares a size for the companion files that exceeds the limit", subject=subject
-        )
+        raise SnapshotDamaged("the size of the companion files in the manifest exceeds the limit", subject=subject)
     stored = archive.store.get(key, limit_bytes=max(1, facts.stored_size_bytes))
     if _digest(stored) != facts.stored_digest:
         raise SnapshotDamaged("the stored companion files do not match the checksum in the manifest", subject=subject)

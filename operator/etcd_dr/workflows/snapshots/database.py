@@ -302,7 +302,7 @@ class _Comparison:
         if self.witnesses.needs_another and not self._has_another_than_source():
             verb = "may be" if self.source_id == _UNKNOWN_SOURCE else "is"
             detail = (
-                f"the hash matches {named}, but that member {verb} the source of the snapshot. No other member was "
+                f"the hash matches {named}, but the snapshot {verb} from the same member. No other member was "
                 f"available for comparison{unusable}"
             )
             return ProofResult.INCONCLUSIVE, detail

@@ -118,7 +118,7 @@ class SlotArbiter:
         """Make this the snapshot of its slot. Raises Busy when it has another one, or when the work took days."""
         if self.now() - entered.begun_at > KEPT_FOR.total_seconds() / 2:
             raise Busy(
-                "the snapshot took too long, so another replica may already have taken this scheduled snapshot",
+                "the scheduled snapshot took too long, and another replica may have taken it in the meantime",
                 subject=self.archive.cluster,
                 next_step=hint(
                     "No snapshot was stored. List the available snapshots:", ShellCommand("etcd-dr snapshot list")
@@ -142,7 +142,7 @@ class SlotArbiter:
                 if found.manifest.id == manifest.id:
                     return
                 raise Busy(
-                    f"{found.holder} already took snapshot {found.manifest.id} for the schedule slot "
+                    f"{found.holder} already took snapshot {found.manifest.id}, which was scheduled for "
                     f"{exact_time_document(entered.slot)}",
                     subject=self.archive.cluster,
                     next_step="No action is required. This replica removed its duplicate upload.",
@@ -151,7 +151,7 @@ class SlotArbiter:
                 "slot.decision_replaced",
                 level="warning",
                 slot=exact_time_document(entered.slot),
-                reason="the previous slot decision has no trusted signature",
+                reason="the existing record of this scheduled snapshot has no trusted signature",
             )
             self.archive.write(key, decision)
 

@@ -79,7 +79,7 @@ from etcd_dr.workflows.watched.unwrap import unwrap_file
 
 _LARGE_FILE_BYTES = 16 << 20
 """A skipped file of this size counts toward the read limit, which bounds the download of unrelated archives."""
-_NO_RECORD = "files with a deleted, unsigned or unreadable etcd-dr record"
+_NO_RECORD = "files whose etcd-dr metadata is missing, unsigned or unreadable"
 _OMITTED = "hidden files and symbolic links"
 
 
@@ -434,7 +434,7 @@ def _record_file(
     ) as plain:
         if not plain.is_streamable:
             raise UnsupportedFormat(
-                "the archive format cannot be streamed, so a recovery cannot read the backup in place",
+                "a recovery cannot use this backup directly, because its archive format does not support streaming",
                 subject=name,
                 next_step=hint(
                     "Extract the archive, then import the database:", ShellCommand("etcd-dr snapshot import FILE")

@@ -100,7 +100,7 @@ def test_versions_that_may_send_another_file_are_warned_about(version: str) -> N
     """Where the trailer alone proves too little, the choice says which proofs tell."""
     [candidate] = choose_member((member(2, version=version),), quorum_revision=100).candidates
 
-    is_warned = any("replaced database file" in warning for warning in candidate.warnings)
+    is_warned = any("database file is replaced" in warning for warning in candidate.warnings)
     assert is_warned is (version in ("3.3.27", "3.4.37", "3.5.22", "3.6.4"))
 
 
