@@ -169,7 +169,8 @@ class RevisionAmbiguous(SnapshotAmbiguous):
     def repeat(self, command: str) -> None:
         """Set the hint to one variant of `command` for each candidate. `command` must not specify a restore point."""
         self.next_step = (
-            "This revision number occurs more than once in the cluster's history. Select one of these restore points."
+            "The cluster's history contains this revision number more than once. Select one of the following "
+            "restore points."
         )
         for description, option in self._ways:
             self.next_step = hint(self.next_step, f"{description}:", ShellCommand(f"{command} {option}"))

@@ -139,7 +139,7 @@ def _report(run: Run, discovery: Discovery, target: Target) -> Target:
     """Print what was detected, and return the target with this host's setup if it is a node."""
     setup = next(node.setup for node in discovery.nodes if node.setup is not None)
     names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in discovery.nodes)
-    line = f"detected etcd as {setup.description}; {count(len(discovery.nodes), 'node')}: {names}"
+    line = f"detected etcd as {setup.description} on {count(len(discovery.nodes), 'node')}: {names}"
     run.note(plain(f"{line}{_certificate_text(target.etcd)}"))
     local: NodeSetup | None = next((node.setup for node in discovery.nodes if node.is_local), None)
     return target.but(local_setup=local)

@@ -492,7 +492,7 @@ def _release_before_unknown(look: ClusterLook, report: StandingReport) -> UsageE
     return UsageError(
         said,
         next_step=hint(
-            f"If the upgrade to a version newer than {minor_text(newest)} started with {', '.join(silent)}, run:",
+            f"If you started an upgrade from {minor_text(newest)} on {', '.join(silent)}, run:",
             ShellCommand(f"etcd-dr upgrade back --to {minor_text(newest)}"),
             f"If all members were just upgraded to {minor_text(newest)}, run:",
             ShellCommand(before),

@@ -269,7 +269,7 @@ class TripwireSection(Section):
         """One count alone is compared with nothing, so the wire would never trip."""
         if self.within < 2 * self.interval:
             raise ValueError(
-                f"within ({duration_text(self.within)}) must be at least twice the interval "
+                f"`within` ({duration_text(self.within)}) must be at least twice the interval "
                 f"({duration_text(self.interval)}), so that two key counts can be compared"
             )
         return self
@@ -469,8 +469,8 @@ class ChangesSection(Section):
         if keep < _SHORTEST_KEPT:
             raise CorrectableValue(
                 f"{long_duration_text(keep)} is shorter than the minimum retention of "
-                f"{long_duration_text(_SHORTEST_KEPT)}; older changes are deleted, so use a large value such as "
-                "3650d to keep them"
+                f"{long_duration_text(_SHORTEST_KEPT)}; changes are deleted after this period, so use a large value "
+                "such as 3650d for long-term retention"
             )
         return keep
 

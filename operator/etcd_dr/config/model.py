@@ -68,8 +68,8 @@ class LeaseSection(Section):
         last_write = self.renew_deadline + 2 * self.request_timeout
         if last_write >= self.duration:
             raise ValueError(
-                f"renew_deadline plus twice request_timeout ({duration_text(last_write)}) must be shorter than "
-                f"duration ({duration_text(self.duration)}), or two replicas could be leaders at the same time"
+                f"renew_deadline + 2 * request_timeout ({duration_text(last_write)}) must be shorter than duration "
+                f"({duration_text(self.duration)}), or two replicas could be leaders at the same time"
             )
         if 2 * self.retry_period > self.renew_deadline:
             raise ValueError(

@@ -247,8 +247,8 @@ class RecordingTurn:
             reader.recorder.begin(opened, at=at, overlaps=since is not None)
             if since is not None and opened.revision - since > MOST_CAUGHT_UP:
                 raise RevisionUnavailable(
-                    "the change log is too far behind to catch up without slowing down etcd "
-                    f"({opened.revision - since} revisions, limit {MOST_CAUGHT_UP})",
+                    f"the change log is {opened.revision - since} revisions behind (limit: {MOST_CAUGHT_UP}), and "
+                    "catching up would slow down etcd",
                     subject=self._endpoint,
                     next_step="Recording will restart from a new snapshot.",
                     context={"reason": "far", "revision": opened.revision},

@@ -466,8 +466,8 @@ GAUGES = (
         Row(
             "snapshots_vanished",
             lambda s: len(s.catalogue.vanished),
-            "Number of snapshots that have disappeared from the store. These snapshots are listed in a signed "
-            "record, and no deletion was recorded for them.",
+            "Number of snapshots that are listed in a signed record but are missing from the store, excluding "
+            "recorded deletions.",
         ),
         Row(
             "catalog_uncommitted",
@@ -501,7 +501,7 @@ GAUGES = (
         Row(
             "drill_rto_seconds",
             "measured.rto_seconds",
-            "Recovery time in the latest complete drill, measured up to the point when etcd served requests.",
+            "Time until etcd served requests in the latest complete drill.",
         ),
         Row(
             "drill_rto_objective_seconds",
@@ -628,7 +628,7 @@ GAUGES = (
         Row(
             "rpo_projected_seconds",
             "rpo.projected",
-            "Projected data loss window just before the next snapshot is verified.",
+            "Data loss window that is expected by the time the next snapshot is verified.",
         ),
         Row(
             "rpo_schedule_seconds",

@@ -232,7 +232,7 @@ def _read_name(word: str, directory: StoreSection, named: StoreSection) -> SaidS
         directory,
         doubt=f"the store is ambiguous: it could be {here} or {configured}",
         next_step=f"To use the directory, specify ./{word}. To use the configured store, rename the directory. If "
-        "that store is already the cluster's store, you can omit the store name instead.",
+        "the cluster already uses the configured store, you can omit the store name instead.",
     )
 
 
@@ -273,8 +273,8 @@ def _left_out(text: str, url: str) -> str:
     if not ending or "?" in url:
         return ""
     return (
-        f"ignoring the trailing {ending!r} in the store URL. If existing snapshots have it in their prefix, encode "
-        f"it as {quote(ending)}"
+        f"ignoring the trailing {ending!r} in the store URL. If the prefix of your existing snapshots ends with "
+        f"{ending!r}, write {quote(ending)} instead"
     )
 
 

@@ -36,8 +36,8 @@ def find_space_alarm(seen: ClusterRound, *, due_ids: Container[int]) -> SpaceAla
 def _next_step(seen: ClusterRound, due_ids: Container[int]) -> str:
     if any(alarm.kind != "NOSPACE" for alarm in raised_alarms(seen.view)):
         return hint(
-            "Do not disarm the NOSPACE alarm yet, because that would also clear another active alarm. Check the "
-            "cluster:",
+            "Do not disarm the NOSPACE alarm yet. Another alarm is active, and disarming clears all alarms. Check "
+            "the cluster:",
             ShellCommand("etcd-dr health"),
         )
     statuses = seen.view.statuses
