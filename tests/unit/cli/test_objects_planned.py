@@ -46,7 +46,11 @@ ENDS = {
     "the same command helps later": (ended(Outcome.WAITS, "kubectl describe pvc data"), 75, False),
     "a dry run passes": (tried("dry run succeeded"), 0, False),
     "a dry run is refused": (tried("dry run failed: denied by policy", is_rejected=True), 1, True),
-    "another namespace has other rules": (tried("dry run failed in substitute namespace default: quota"), 0, False),
+    "another namespace has other rules": (
+        tried("dry run failed in namespace default (used in place of the missing namespace): quota"),
+        0,
+        False,
+    ),
 }
 
 

@@ -94,23 +94,23 @@ FAULTS: Mapping[Cause, Fault] = {
                 "database is not in use.",
             ),
         ),
-        summary="the data directory {directory} {said}; etcd still has the deleted files open, but they will be "
-        "lost when etcd exits",
+        summary="the data directory {directory} {said}; etcd still has the deleted files open, but their data will "
+        "be lost when etcd exits",
         next_step=hint(
             "Do not stop or restart etcd. etcd exits within 30 s if one of its directories is missing, so recreate "
             "the directories now:",
             ShellCommand("{make}"),
             "Then copy the deleted files that etcd still has open:",
             ShellCommand("{copy}"),
-            "Wait until that command has finished, because a snapshot request in this state fails on older etcd "
-            "releases and may crash etcd. Then take a snapshot:",
+            "Wait until the copy has finished. While the files are missing, a snapshot request fails on older etcd "
+            "releases and may crash etcd. After the copy has finished, take a snapshot:",
             ShellCommand("etcd-dr snapshot save --endpoint {url} {node}.db"),
             "Then replace the member, or rebuild the cluster from its data:",
             ShellCommand("etcd-dr recover plan"),
         ),
         evidence="{lost} deleted from {directory} while etcd was running. Do not stop etcd, because it still has "
-        "the deleted data open. The data will be lost as soon as etcd exits{soon}, is restarted manually "
-        "or automatically{probe}, or creates a new file",
+        "the deleted data open. The data will be lost as soon as etcd exits{soon} or creates a new file. "
+        "The data will also be lost if etcd is restarted manually or automatically{probe}",
     ),
     Cause.DISK_FULL: Fault(
         codes=(
@@ -132,7 +132,7 @@ FAULTS: Mapping[Cause, Fault] = {
         ),
         summary="low disk space: {free} free in {directory}",
         next_step=hint(
-            "Free disk space, or etcd will stop. Delete images, logs or journals. Do not delete etcd's files. To "
+            "Free up disk space, or etcd will stop. Delete images, logs or journals. Do not delete etcd's files. To "
             "find large directories, run:",
             ShellCommand("{look}"),
         ),
@@ -159,8 +159,9 @@ FAULTS: Mapping[Cause, Fault] = {
         next_step=hint(
             "Check the node's addresses:",
             ShellCommand("{look}"),
-            "If the registered URL is correct, only the flag is out of date. etcd no longer uses that flag. If the "
-            "node's address has changed, run a recovery to update the member list:",
+            "If the registered peer URL is correct, only --initial-advertise-peer-urls is out of date. An existing "
+            "member does not use this flag. If the node's address has changed, run a recovery to update the member "
+            "list:",
             ShellCommand("etcd-dr recover plan"),
         ),
         on_talos=hint(
@@ -202,7 +203,8 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("{compare}"),
             "Then replace the member whose hash differs.",
         ),
-        evidence="the CORRUPT alarm is a false positive, because the member's hash matches the majority of members",
+        evidence="the CORRUPT alarm is a false positive, because the member has the same hash as the majority of "
+        "members",
     ),
     # The codes are those of the rules on certificates, which say more of each one.
     Cause.CERTIFICATE_EXPIRED: Fault(
@@ -212,7 +214,7 @@ FAULTS: Mapping[Cause, Fault] = {
     Cause.MANIFEST_WRONG: Fault(
         evidence="the etcd manifest or systemd unit is missing on {node}",
         by_hand=hint(
-            "Correct the errors in the etcd configuration or certificates that the log reports. To show the "
+            "Check the etcd log for configuration or certificate errors, and correct them. To show the "
             "configuration and the log, run:",
             ShellCommand("{platform.start_and_log}"),
         ),

@@ -387,7 +387,7 @@ CAUSES: tuple[LogCause, ...] = (
         "Check the owner and mode of the data directory and the key files. Common causes are SELinux and a restore "
         "that ran as another user.",
         pattern=r"(?<!etcdserver: )permission denied|error listing data dir|read-only file system",
-        summary="permission to read or write a file was denied",
+        summary="permission was denied when reading or writing a file",
         next_step=hint(
             "The user that runs etcd must own the files and have access to them, and the data directory must have "
             "mode 0700. If the file system has become read-only, check `dmesg` for errors. Check the owner and mode:",
@@ -412,7 +412,7 @@ CAUSES: tuple[LogCause, ...] = (
         "log.disk_full",
         "critical",
         "etcd logs `no space left on device`.",
-        "Free disk space. Do not delete etcd's files.",
+        "Free up disk space. Do not delete etcd's files.",
         pattern=r"no space left on device|disk quota exceeded",
         summary="the disk is full",
         next_step=hint(
@@ -572,9 +572,9 @@ CAUSES: tuple[LogCause, ...] = (
         r'|"local-member-id":"(?P<itself>\w+)","(added|recovered-remote)-peer-id":"(?P=itself)".*-peer-is-learner":true',
         summary="the member is a learner that has not been promoted",
         next_step=hint(
-            "A learner cannot vote. After it has caught up with the leader, promote it:",
+            "A learner cannot vote. After the learner has caught up with the leader, promote it:",
             ShellCommand("etcd-dr recover plan"),
-            "To promote it manually, look up its ID and pass the ID to etcdctl:",
+            "To promote the learner manually, look up its member ID and pass the ID to etcdctl:",
             ShellCommand("etcd-dr members"),
             ShellCommand("etcdctl member promote ID"),
         ),

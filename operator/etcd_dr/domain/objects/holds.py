@@ -39,8 +39,8 @@ _BY_ITSELF = {
         ShellCommand("kubectl describe {place}"),
     ),
     "kubernetes.io/pv-protection": hint(
-        "The volume remains in use until its PVC is deleted. The volume is then deleted too. To keep the disk, set "
-        "the reclaim policy to Retain:",
+        "The volume is still in use by a PVC, and will be deleted as soon as the PVC is deleted. To keep the disk, "
+        "set the reclaim policy to Retain:",
         ShellCommand("kubectl patch pv {name} {retain}"),
     ),
     "external-provisioner.volume.kubernetes.io/finalizer": hint(
@@ -221,8 +221,8 @@ def _way_past(finalizer: str, place: _Place, *, index: int = 0) -> str:
             ShellCommand(f"kubectl patch {place} --type=json -p '{json.dumps(patch, separators=(',', ':'))}'"),
         )
     return hint(
-        f"The finalizer {finalizer} is removed automatically when its controller runs. Removing it manually skips "
-        "the controller's cleanup, so do that only if the controller is permanently gone.",
+        f"The finalizer {finalizer} is normally removed by its controller. Removing the finalizer manually skips the "
+        "controller's cleanup. Remove it manually only if the controller is permanently gone.",
         by_hand,
     )
 
@@ -251,11 +251,11 @@ def made_anew(
         else "Wait for the PVC's controller to recreate the PVC, then scale the workload up again.",
     )
     aim = (
-        f"The following steps switch back to volume {old_volume} and keep both disks. Data that was written to the "
-        "new volume stays there, but the application no longer sees it. Run these commands in order:"
+        f"The following steps bind the PVC to the original volume {old_volume} and keep both disks. Data on the new "
+        "volume is kept, but the application can no longer access it. Run these commands in order:"
     )
     return Hold(
-        f"the PVC was recreated on {new}, which has none of the original data but may have newer data; the original "
-        f"volume {old_volume} still exists",
+        f"the PVC was recreated on {new}, and the original data is still on volume {old_volume}; the new volume "
+        "contains none of the original data, but may contain newer data",
         hint(aim, *steps),
     )

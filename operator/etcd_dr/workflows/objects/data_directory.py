@@ -502,9 +502,7 @@ def _notes(found: MemberFiles, log: MemberLog, both: LogVersions, *, problem: st
     if problem:
         yield f"{problem}; showing only the data in the WAL"
         if not both.is_exact:
-            yield (
-                "the revisions are in the correct order, but the revision numbers differ from those that etcd assigned"
-            )
+            yield ("the revision numbers shown differ from the original etcd revisions, but their order is correct")
     elif found.wal is None:
         yield "no WAL found; if etcd uses a separate --wal-dir, set ETCD_WAL_DIR to that directory"
     elif log.first - 1 > applied > 0:

@@ -299,7 +299,7 @@ def _check_cluster(minutes: Minutes, objects: ObjectHistory, server: ObjectServe
         raise UsageError(
             f"the source ({minutes.place}) belongs to a different cluster than {server.cluster}",
             next_step="Select the matching cluster with --kubeconfig FILE or --kube-context NAME. To restore "
-            "objects into a different cluster, specify --from now.",
+            "objects into a different cluster, specify `--from now`.",
         )
 
 

@@ -238,7 +238,7 @@ def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dic
         if planned.action is not ObjectAction.CREATE or planned.is_in_the_way:
             continue
         if resource is None:
-            said[planned.identity] = DryRunResult("cannot run a dry run for this object until its CRD exists")
+            said[planned.identity] = DryRunResult("dry run skipped, because the object's CRD does not exist yet")
             continue
         is_strange = found.namespace in missing
         if is_strange and found.own_kind == "Service":
@@ -249,7 +249,7 @@ def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dic
             server.create(resource, STAND_IN if is_strange else found.namespace, body, dry_run=True)
             said[planned.identity] = DryRunResult("dry run succeeded")
         except KubernetesError as error:
-            where = f" in substitute namespace {STAND_IN}" if is_strange else ""
+            where = f" in namespace {STAND_IN} (used in place of the missing namespace)" if is_strange else ""
             said[planned.identity] = DryRunResult(
                 f"dry run failed{where}: {error.message.replace(prepared.name, found.name)}", is_rejected=not is_strange
             )

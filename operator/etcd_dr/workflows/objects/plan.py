@@ -379,8 +379,8 @@ class _Planner:
         if said := finished_by(found):
             reason = (
                 (
-                    f"the volume snapshot was already taken ({said}), so restoring it would take a new snapshot of "
-                    "the disk's current contents"
+                    f"restoring this completed volume snapshot ({said}) would take a new snapshot of the disk's "
+                    "current contents"
                 )
                 if said.endswith(".readyToUse")
                 else f"the workload has already finished ({said}), so restoring it would run it again"

@@ -407,8 +407,8 @@ def carry_out_for_good(
     if made:
         took = duration(timedelta(seconds=clock.monotonic() - begun))
         ports.tell(
-            f"{count(made, 'object')} created in {took}; waiting {LOOK_AGAIN_SECONDS:g} s to verify that nothing is "
-            "deleted again"
+            f"{count(made, 'object')} created in {took}; waiting {LOOK_AGAIN_SECONDS:g} s to verify that the "
+            "restored objects are not deleted again"
         )
         try:
             ports.pause(LOOK_AGAIN_SECONDS)

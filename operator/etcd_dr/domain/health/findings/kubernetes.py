@@ -257,7 +257,7 @@ _Cause = partial(
     repeated_within=timedelta(minutes=2),
 )
 EDIT = "talosctl -e {node} -n {node} edit machineconfig --mode=no-reboot"
-REGISTERS_AGAIN = "If the node was deleted by mistake, restart the kubelet to register the node again:"
+REGISTERS_AGAIN = "If the Node object was deleted by mistake, restart the kubelet to register the node again:"
 
 CONTROLLER_CAUSES: tuple[LogCause, ...] = (
     # internal/app/machined/pkg/controllers/k8s/nodeip.go. Every node says it while it boots, until it has an address.
@@ -661,9 +661,9 @@ def _approve(signer: str) -> str:
             by_hand,
         )
     return hint(
-        "`kubectl logs`, `exec` and `top` fail on these nodes until the requests are approved. If kubelets rotate "
-        "their serving certificates (rotate-server-certificates), Kubernetes does not approve the requests "
-        "automatically. Install an approver for them.",
+        "`kubectl logs`, `exec` and `top` fail on these nodes until the certificate signing requests are approved. "
+        "Kubernetes does not automatically approve requests for kubelet serving certificates "
+        "(rotate-server-certificates). Install a controller that approves these requests.",
         by_hand,
     )
 
@@ -690,8 +690,8 @@ def silent_workers(seen: TalosObservation) -> Iterator[Found]:
                 "The worker uses the cluster endpoint to find a control plane node, and then requests its "
                 "certificate from trustd (port 50001) on that node. Verify that the worker can reach the endpoint "
                 "and trustd. The worker's console shows what it is waiting for.",
-                "The worker may be healthy if a firewall blocks only the connections from this machine. To test "
-                "this, connect through a control plane node:",
+                "If a firewall blocks only the connections from this machine, the worker itself may be healthy. To "
+                "check, connect through a control plane node:",
                 ShellCommand(f"talosctl -e {asked} -n {worker.rpartition('(')[2].rstrip(')')} version"),
             ),
             member=worker,

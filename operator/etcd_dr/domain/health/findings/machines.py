@@ -258,15 +258,15 @@ _KNOWN_FAULTS: tuple[tuple[Callable[[EtcdVersion], bool], Severity, str, str], .
     (
         lambda version: EtcdVersion(3, 5, 1) <= version <= EtcdVersion(3, 5, 19),
         Severity.INFO,
-        "this version can leave a promoted member recorded as a learner, so an upgrade to 3.6 can demote the member",
+        "a promoted member can remain recorded as a learner, so an upgrade to 3.6 can demote the member",
         "etcd#19557 affects 3.5.1 to 3.5.19; the wrong record can survive an upgrade, see etcd#20793",
     ),
     (
         lambda version: version.may_send_another_file,
         Severity.INFO,
         (
-            "this version can produce a corrupt snapshot that mixes two databases if the member is receiving a "
-            "raft snapshot at the same time (etcd-dr detects this during verification)"
+            "a snapshot can be corrupt if it is taken while the member receives a raft snapshot (the file mixes "
+            "two databases, which etcd-dr detects during verification)"
         ),
         "bbolt reopens the file by path, fixed in bbolt 1.3.12 and 1.4.3",
     ),
@@ -305,7 +305,8 @@ def version_affected(_: ClusterRound, __: EndpointObservation, status: MemberSta
     Code(
         "member.version_mixed",
         "info, warning",
-        "Members run different etcd versions. This becomes a warning if the minor versions differ for an hour.",
+        "Members run different etcd versions. The severity rises to `warning` if the minor versions differ for an "
+        "hour.",
         "Finish the upgrade.",
     )
 )

@@ -38,7 +38,7 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         named = _RECOVERY.search(path)
         recovery = named[1] if named else "ID"
         yield Found(
-            f"a recovery has stopped etcd or one of its clients on this node and is blocking its restart: {path}",
+            f"a recovery is keeping etcd or one of its clients stopped on this node: {path}",
             hint(
                 "If the recovery is still running, wait for it to finish. Check its status:",
                 ShellCommand(f"etcd-dr recover status {recovery}"),
@@ -122,9 +122,8 @@ def etcd_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
             "First check whether the member's data still exists:",
             ShellCommand(node.command(f"ls {data}/member")),
             _bring_back(seen, node, found),
-            "If the data does not exist (for example, after `kubeadm reset`), do not start etcd on this node, "
-            "because it would bootstrap a second cluster. Follow the remaining steps only if the data does not "
-            "exist.",
+            "If the data is missing (for example, after `kubeadm reset`), do not start etcd on this node, because "
+            "etcd would bootstrap a second cluster. The remaining steps apply only if the data is missing.",
             _join_again(seen, node),
         ),
         evidence={"manifests_dir": node.manifests_dir, "elsewhere": listing(node.elsewhere) or None},
@@ -164,7 +163,7 @@ def _bring_back(seen: HostsObservation, node: NodeReport, found: str) -> str:
 def _join_again(seen: HostsObservation, node: NodeReport) -> str:
     """Return how a node without data becomes a member again. Members are removed and added by the quorum alone."""
     regain = hint(
-        "Members cannot be removed or added without quorum. If quorum is lost, restore it first:",
+        "Members cannot be removed or added without quorum. If quorum is lost, recover the cluster first:",
         ShellCommand("etcd-dr recover assess"),
     )
     if seen.has_quorum is False:
@@ -262,7 +261,7 @@ def other_directory(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     Code(
         "etcd.same_identity",
         "critical",
-        "Two nodes run as the same member.",
+        "Two nodes have the same member name or peer URL.",
         "A manifest was copied from another node. Correct its name and addresses.",
         "The member names and peer URLs of all nodes.",
     )

@@ -28,8 +28,9 @@ from etcd_dr.hints import ShellCommand, hint
 _DOWNGRADE_OPEN = Code(
     "etcd.downgrade_open",
     "critical, warning",
-    "A downgrade was enabled and never finished. On etcd 3.5, members that stop cannot start again. Members also "
-    "fail to start if `etcdutl` restores them from a snapshot that was taken after the downgrade was enabled.",
+    "A downgrade was enabled and never finished. On etcd 3.5, a stopped member cannot start again. Snapshots taken "
+    "after the downgrade was enabled are also affected. A member that `etcdutl` restores from such a snapshot fails "
+    "to start.",
     "Do not restart any member. Run `etcdctl downgrade cancel` with etcdctl 3.6 or later. On etcd 3.5, the command "
     "reports a timeout but succeeds. Then take a new snapshot.",
     "The `cluster/downgrade` record in the database. On etcd 3.6 and later, the downgrade status that the members "
@@ -46,11 +47,11 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
                 "Do not restart any member until the downgrade is canceled. Use etcdctl 3.6 or later, because "
                 "etcdctl 3.5 does not have this command. The command reports a timeout but succeeds:",
                 ShellCommand(commands.cancel_downgrade_of_old()),
-                "Then take a new snapshot, which shows whether the downgrade was canceled:",
+                "Then take a new snapshot. etcd-dr uses the snapshot to confirm that the downgrade was canceled:",
                 ShellCommand("etcd-dr snapshot save"),
-                "Snapshots taken since the downgrade was enabled are also affected. etcd 3.5 cannot start on data "
-                "that etcdutl restores from them. To restore such a snapshot, use `etcd-dr recover run`, which "
-                "cancels the downgrade in the restored copy.",
+                "Snapshots taken after the downgrade was enabled are also affected. If you restore such a snapshot "
+                "with etcdutl, etcd 3.5 fails to start. Use `etcd-dr recover run` instead, which cancels the "
+                "downgrade in the restored copy.",
             ),
             evidence={"target": target},
             severity=Severity.CRITICAL,
@@ -162,7 +163,8 @@ _REMOVED = Code(
     "A database still lists removed members. etcd 3.6 treats them as current members, and etcd 3.7 counts them as "
     "voting members. The severity is `info` on 3.4 and `critical` before an upgrade to an affected version.",
     "Before the upgrade, start each member once with etcd 3.5.26 or a later 3.5 release. On 3.6, do not remove the "
-    "stale members until every member has written a new raft snapshot. Otherwise, all members crash.",
+    "stale members until every member has written a new raft snapshot. Removing a stale member earlier crashes all "
+    "members.",
     "The databases in the latest snapshot and on the nodes, compared with the member list and the raft configuration.",
 )
 _LEARNER = Code(
@@ -338,12 +340,17 @@ def v2_requests_before(seen: UpgradeSurvey) -> Iterator[Found]:
             f"requests, such as {first}"
         )
         + (
-            " (every health probe creates such a request on etcd 3.4 or with --enable-v2)"
+            " (on etcd 3.4 or with --enable-v2, every health probe writes a v2 request to the WAL)"
             if first.method == "QGET"
             else ""
         ),
         hint(
-            "Remove --enable-v2 first. Otherwise, every health probe adds another v2 request." if makes_more else None,
+            (
+                "Remove --enable-v2 first. While this flag is set, every health probe writes another v2 request to "
+                "the WAL, which would crash the new etcd version."
+            )
+            if makes_more
+            else None,
             "Before the upgrade, make each member write a new raft snapshot."
             if seen.reaches(3, 6)
             else hint(passes_over, "Alternatively, make each member write a new raft snapshot before the upgrade."),
@@ -380,8 +387,8 @@ def storage_version_before(seen: UpgradeSurvey) -> Iterator[Found]:
                 hint(
                     f"A snapshot from etcd {minor_text(storage)} was restored on this member. Take a snapshot now:",
                     ShellCommand("etcd-dr snapshot save"),
-                    f"Then upgrade directly to the latest {minor_text(storage)} release, because the minor versions "
-                    "in between cannot start on this database. Check the upgrade first:",
+                    f"Then upgrade directly to the latest {minor_text(storage)} release. Intermediate minor versions "
+                    "cannot start on this database. Before you upgrade, run:",
                     ShellCommand(f"etcd-dr upgrade check --to {minor_text(storage)}"),
                 ),
                 member=member.label,

@@ -112,10 +112,10 @@ def unread(report: StatefulSetReport | None, failure: str) -> Iterator[Found]:
         "statefulset.began_anew",
         "warning, info",
         "All pods are Ready, but the data is gone.",
-        "A StatefulSet recreates lost PVCs, and etcd then bootstraps an empty cluster with the old IDs. Run "
-        "`etcd-dr recover hold`, and check the old volumes before you restore from the store. This finding is "
-        "reported for one day. Its severity drops to info if the cluster's revision is at least that of the last "
-        "snapshot from before the new PVCs were created.",
+        "If PVCs are lost, the StatefulSet creates new PVCs, and etcd bootstraps an empty cluster with the old IDs. "
+        "Run `etcd-dr recover hold`, and check the old volumes before you restore from the store. This finding is "
+        "reported for one day. The severity drops to info if the cluster has reached the revision of the last "
+        "snapshot taken before the PVCs were recreated.",
         "PVCs that were created more than ten minutes after the StatefulSet, or whose previous volume is Released.",
     )
 )
@@ -132,12 +132,12 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     has_its_past = before is not None and seen.revision is not None and seen.revision >= before > 1
     created = f"new PVCs were created for {listing(pods)} starting at {since:%Y-%m-%d %H:%M} UTC"
     yield Found(
-        f"{created}, but the revision has not decreased"
+        f"{created}, but the cluster's revision has not decreased"
         if has_its_past
         else f"etcd may have been bootstrapped again with empty data: {created}",
         hint(
-            "This is expected after a recovery or a scale-up. If the old PVCs were lost, block pod scheduling and "
-            "check where the data still exists:",
+            "New PVCs are expected after a recovery or a scale-up. If the old PVCs were lost, block pod scheduling "
+            "and check where the data still exists:",
             ShellCommand("etcd-dr recover hold"),
             ShellCommand("etcd-dr recover assess"),
         ),
@@ -156,7 +156,7 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         "warning, info",
         "A PVC was deleted, but its volume still exists.",
         "The volume contains the member's data from the time of the deletion, and can be bound again. The severity "
-        "drops to info when the new PVC is one day old.",
+        "drops to info one day after the PVC is recreated.",
         _BY_API,
     )
 )
@@ -560,8 +560,8 @@ def _wants_quorum(probe: Document) -> bool:
         "statefulset.disaster_recovery",
         "warning",
         "After all pods restart, etcd contains the data of an old snapshot.",
-        "If most members are unreachable, the Bitnami start script deletes intact data and restores its own latest "
-        "snapshot. Disable this feature while the cluster is healthy.",
+        "If most members are unreachable, the Bitnami startup script deletes the member's data, even if the data is "
+        "intact, and restores the chart's latest snapshot. Disable this feature while the cluster is healthy.",
         "ETCD_DISASTER_RECOVERY in the pod template.",
     )
 )

@@ -173,7 +173,8 @@ _LAST_WORDS = timedelta(minutes=10)
         "host.kubelet",
         "warning, critical",
         "Static pods do not start or stop.",
-        "Start the kubelet. Running containers keep running without it, but static pods cannot be started or stopped.",
+        "Start the kubelet. While the kubelet is down, existing containers keep running, but static pods cannot be "
+        "started or stopped.",
         "The output of `systemctl show kubelet`, and the kubelet's journal if the kubelet is down.",
     )
 )
@@ -220,7 +221,7 @@ def runtime(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     yield Found(
         f"the container runtime is not responding: {said[:200]}",
         hint(
-            "Running containers keep running, but new containers cannot start. Check the runtime and the free disk "
+            "Existing containers keep running, but new containers cannot start. Check the runtime and the free disk "
             "space:",
             ShellCommand(node.command(f"systemctl status {name}")),
             ShellCommand(node.command(f"journalctl -u {name} -n 50")),
@@ -386,7 +387,7 @@ def not_bootstrapped(seen: TalosObservation) -> Iterator[Found]:
         return
     if all(node.has_data is False for node, _ in services):
         yield Found(
-            "no node runs etcd or has etcd data, so the cluster was either wiped or never bootstrapped",
+            "none of the nodes is running etcd or has etcd data, so the cluster was either wiped or never bootstrapped",
             hint(
                 "If the cluster existed before, plan a recovery:",
                 ShellCommand("etcd-dr recover plan"),
