@@ -162,7 +162,7 @@ def _samples(text: str) -> Iterator[Sample]:
     named = ((line.partition("{")[0].partition(" ")[0], line) for line in text.splitlines())
     wanted = [line for name, line in named if name in _NAMES or (name in _CALLS and _OF_SNAPSHOTS in line)]
     if len(wanted) > _MAX_SAMPLES:
-        raise PageMalformed(f"/metrics returned more than {_MAX_SAMPLES} relevant samples")
+        raise PageMalformed(f"/metrics returned more than {_MAX_SAMPLES} samples for the metrics that etcd-dr reads")
     for family in text_string_to_metric_families("\n".join(wanted) + "\n"):
         for sample in family.samples:
             if math.isfinite(sample.value):

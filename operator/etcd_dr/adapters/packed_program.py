@@ -109,7 +109,8 @@ def started(file: Path, archive: KitArchive, *, scratch: ScratchDirectories) -> 
             f"the archive is built for {named['architecture']}, but this machine is {this_architecture()}",
             subject=file.name,
             next_step="Test the kit on a control-plane node. If the nodes have the same architecture as this "
-            "machine, recreate the kit with --archive FILE and an archive for that architecture.",
+            "machine, the kit contains the wrong archive. In that case, recreate the kit and specify the "
+            "correct archive with --archive FILE.",
         )
     with scratch.open(expected_bytes=archive.unpacked_bytes) as place:
         with _opened(file) as packed:

@@ -352,7 +352,7 @@ def _signers_in(path: Path) -> Iterator[Signer]:
         found += 1
     if not found:
         raise ConfigError(
-            "the trusted signers file contains no keys, so no record in the store would be trusted",
+            "the trusted signers file contains no public keys, so etcd-dr would not trust any record in the store",
             subject=str(path),
             next_step=MAKE_ONE,
         )

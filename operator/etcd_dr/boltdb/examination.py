@@ -248,8 +248,8 @@ def _hash_kv(
     if live == 0 and not before_bump:
         if finished_compaction != compact_revision and reader.records_up_to(compact_revision - 1):
             raise _Inconclusive(
-                f"cannot compute HashKV: there are no live keys at revision {revision}, and older records have not "
-                "been compacted yet"
+                f"cannot compute HashKV: the database has no live keys at revision {revision}, and compaction has "
+                "not removed the older records yet"
             )
         compacted = 0
     checksum = crc32c(KEY_BUCKET)
@@ -338,11 +338,11 @@ def _must_be_answerable(
         )
     if compact_revision < contents.compact_revision or revision < compact_revision:
         raise RevisionUnavailable(
-            f"cannot compute HashKV for revision {revision} (compact revision {compact_revision}): the file is "
-            f"compacted at revision {contents.compact_revision}",
+            f"cannot compute HashKV for revision {revision} with compact revision {compact_revision}: the history in "
+            f"the file was compacted at revision {contents.compact_revision}",
             subject=source.name,
-            next_step="Request HashKV from the member at the file's revision, and use the compact revision from the "
-            "response.",
+            next_step="Request HashKV from the member for the snapshot's revision. Use the compact revision that "
+            "the member returns.",
             context={**context, "reason": "compacted"},
         )
 

@@ -229,9 +229,11 @@ def _meta_at(view: memoryview, offset: int, *, page_size: int | None = None) -> 
         raise _Unfit("meta.page_size", f"invalid page size {own_size}")
     # What bbolt would never write (meta.go, Write).
     if not 2 <= root < high_water:
-        raise _Unfit("meta.root", f"root page {root} is out of bounds for high-water mark {high_water}")
+        raise _Unfit("meta.root", f"root page {root} is out of bounds (the database has {high_water} pages)")
     if freelist != NO_FREELIST and not 2 <= freelist < high_water:
-        raise _Unfit("meta.freelist", f"freelist page {freelist} is out of bounds for high-water mark {high_water}")
+        raise _Unfit(
+            "meta.freelist", f"freelist page {freelist} is out of bounds (the database has {high_water} pages)"
+        )
     if page_size not in (None, own_size):
         raise _Unfit(
             "meta.page_size", f"page size {own_size} does not match page size {page_size} in the other meta page"

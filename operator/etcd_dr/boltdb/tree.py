@@ -204,7 +204,7 @@ def _is_readable(
         findings.lost(
             "element.bounds",
             f"{where}, element {outside[0]}",
-            f"the page has out-of-bounds elements ({len(outside)} of {count})",
+            f"damaged page: the data of {len(outside)} of {count} elements is out of bounds",
         )
         return False
     by_place = np.argsort(start, kind="stable")
@@ -221,7 +221,7 @@ def _is_readable(
         return False
     empty = int((elements.key_size[first : first + count] == 0).sum())
     if empty:
-        findings.error("key.empty", where, f"the page has empty keys ({empty} of {count})")
+        findings.error("key.empty", where, f"damaged page: the key is empty in {empty} of {count} elements")
     if gap or (start[1:] != end[:-1]).any():
         findings.warning(
             "page.layout", where, "the page is intact, but its layout differs from the standard bbolt layout"
@@ -510,7 +510,9 @@ def _check_separator_form(
         page = part.page[elements.owner[index]]
         start, size = int(elements.start[index]), int(elements.key_size[index])
         key = image.view[start : start + size]
-        findings.error("key.malformed", f"{where}, page {page}", f"separator key {shown(key)} is not a valid revision")
+        findings.error(
+            "key.malformed", f"{where}, page {page}", f"damaged branch page: key {shown(key)} is not a valid revision"
+        )
 
 
 def _check_separators(pages: Pages, level: _Level[K], parent: Ints, lower: K, is_first: Flags, *, where: str) -> None:
@@ -526,7 +528,7 @@ def _check_separators(pages: Pages, level: _Level[K], parent: Ints, lower: K, is
         pages.findings.error(
             "key.order",
             f"{where}, page {level.page[parent[index]]}",
-            f"separator key {lower.text(index)} is out of order",
+            f"damaged branch page: key {lower.text(index)} is out of order",
         )
 
 

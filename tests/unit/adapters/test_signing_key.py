@@ -127,7 +127,7 @@ def test_own_key_is_trusted_without_being_listed(tmp_path: Path) -> None:
         (RSA_PUBLIC.decode(), "line 1: ssh-rsa is not a supported signing key type"),
         (f"ca@prod cert-authority {PUBLIC}", "line 1: the key has unsupported allowed_signers options"),
         (f'git@prod namespaces="git" {PUBLIC}', "line 1: the key has unsupported allowed_signers options"),
-        ("# nobody yet\n", "contains no keys"),
+        ("# nobody yet\n", "contains no public keys"),
     ],
 )
 def test_wrong_file_of_signers_is_told_when_the_store_is_opened(tmp_path: Path, line: str, message: str) -> None:

@@ -377,7 +377,8 @@ class _Sink:
                 f"the decoded data exceeds the size limit of {self._limit_bytes} bytes",
                 subject=self._subject,
                 next_step=hint(
-                    "If the file came from an external source, do not trust it. Otherwise, choose another snapshot:",
+                    "If the file came from an external source, do not trust the file. If the file is one of your "
+                    "own snapshots, choose another snapshot:",
                     ShellCommand("etcd-dr snapshot list"),
                 ),
                 context={"limit_bytes": self._limit_bytes},
@@ -414,8 +415,8 @@ def _split(
                 f"the file uses the encoding {stage.name[:40]!r}, which this version of etcd-dr does not support",
                 subject=subject,
                 next_step=hint(
-                    "The file was written by a newer version of etcd-dr. Upgrade to that version or later. To show "
-                    "the installed version, run:",
+                    "The file was written by a newer version of etcd-dr. Upgrade etcd-dr to at least the version "
+                    "that wrote the file. To show the installed version, run:",
                     ShellCommand("etcd-dr version"),
                 ),
             )

@@ -436,8 +436,8 @@ def decrypt(
         next_step=hint(
             "Use --identity FILE or encryption.identity_files to specify the identity file for one of the file's "
             "recipients.",
-            "If you already specified that file, the age header may be damaged. Verify the checksum of the stored "
-            "snapshot:",
+            "If you already specified the correct identity file, the snapshot's age header may be damaged. Verify "
+            "the checksum of the stored snapshot:",
             ShellCommand("etcd-dr snapshot verify SNAPSHOT"),
             "If the key is lost, see `etcd-dr docs lost-key`.",
         ),

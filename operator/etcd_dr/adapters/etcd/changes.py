@@ -111,7 +111,7 @@ class MemberHistory:
             f"Watch request failed: etcd compacted the history {_MOST_WATCHES} times while etcd-dr was reading it",
             subject=self._connection.endpoint,
             next_step=hint(
-                "Find out why etcd is compacted so often, or read from a snapshot instead. To list the snapshots, run:",
+                "Check why compaction runs so often, or read from a snapshot instead. To list the snapshots, run:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
             context={"call": "Watch"},

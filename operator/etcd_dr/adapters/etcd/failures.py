@@ -80,7 +80,7 @@ _ANSWERS: tuple[tuple[str, type[EtcdError], str], ...] = (
 """What etcd says, behind the name of gRPC's code: the first that is found counts. The last is what
 tells causes apart."""
 _NEXT_STEPS = {
-    RevisionUnavailable: "Specify a revision between the compact revision and the current revision.",
+    RevisionUnavailable: "Specify a revision between the last compacted revision and the current revision.",
     AccessDenied: hint(
         "Snapshot and HashKV requests require an etcd user with the root role. Set username and password_file, or "
         "use a client certificate with that user's name as its common name (CN). To show a user's roles, run:",
@@ -366,9 +366,7 @@ def _about_its(
             next_step = "Use a name from the certificate in the endpoint URL, or set server_name to that name."
         case "expired":
             # The leaf is what we can see; its authority may have expired instead.
-            until = (
-                f" (expiration date of the member's certificate: {_moment(shown.not_valid_after_utc)})" if shown else ""
-            )
+            until = f" (member certificate valid until {_moment(shown.not_valid_after_utc)})" if shown else ""
             message, next_step = (
                 f"the member's certificate or a certificate in its chain has expired{until}",
                 "Renew the expired certificate on the member's host.",

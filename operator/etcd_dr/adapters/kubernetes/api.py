@@ -64,7 +64,7 @@ _RIGHTS = hint(
 _AGAIN = hint(
     "Check whether the API server is ready:",
     ShellCommand("kubectl get --raw /readyz"),
-    "You can take a snapshot without the API server:",
+    "Taking a snapshot does not require the API server. To take a snapshot, run:",
     ShellCommand("etcd-dr snapshot save"),
 )
 _SLOW = hint(

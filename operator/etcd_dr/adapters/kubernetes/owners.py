@@ -29,7 +29,9 @@ _STATEMENT_LASTS = timedelta(hours=24)
 _LEAST_PAUSE = timedelta(hours=1)
 """A pause that ends sooner may end in the middle of the recovery."""
 _METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
-_PUTS_BACK = "reverts changes to the StatefulSet's pod template. Pods could then start before their data is restored"
+_PUTS_BACK = (
+    "reverts changes to the StatefulSet's pod template, which could start the pods before their data is restored"
+)
 _HYPERSHIFT, _DRUID, _ETCD_OPERATOR = "hypershift.openshift.io", "druid.gardener.cloud", "operator.etcd.io"
 
 
@@ -210,9 +212,9 @@ def _helm(look: _Look) -> Iterator[Owner]:
         yield Owner(
             "helm",
             f"Helm release {namespace}/{name}",
-            "reverts changes to the StatefulSet's pod template during an upgrade or rollback. Pods could then start "
-            f"before their data is restored. Wait for any running Helm operation to finish (see `{history}`). Do not "
-            "start a new Helm operation",
+            "reverts changes to the StatefulSet's pod template during an upgrade or rollback, which could start the "
+            f"pods before their data is restored. Wait for any running Helm operation to finish (see `{history}`). "
+            "Do not start a new Helm operation",
             OwnerState.UNKNOWN,
             why_unknown=found.why_not or f"the release status is {status}, so Helm is still running or was killed",
         )
@@ -306,7 +308,7 @@ def _script(look: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], l
     state = OwnerState.ACTIVE if is_set else OwnerState.UNKNOWN if pods else OwnerState.PAUSED
     pause = [setting.turn_off(report)] * is_set + (disarm(pods) if pods else [])
     why_unknown = (
-        f"these pods still use their original settings: {', '.join(pods)}"
+        f"these pods still run with the settings that they were created with: {', '.join(pods)}"
         if pods
         else "no pod is currently running with this setting"
     )

@@ -56,8 +56,8 @@ class PortForward:
         if self._opened_at - max(self._asked_at, time.monotonic() - seconds) <= seconds / 2:
             return None
         return MemberNotAsked(
-            f"opening the port-forward through the Kubernetes API took {self._opened_at - self._asked_at:.1f} s of "
-            f"the {seconds:.3g} s timeout",
+            f"opening the port-forward through the Kubernetes API took {self._opened_at - self._asked_at:.1f} s (the "
+            f"request timeout is {seconds:.3g} s)",
             subject=self._url,
             next_step="Increase the timeout, for example with --command-timeout 30s.",
         )

@@ -217,7 +217,7 @@ def need_recovery_rights(pods: StatefulSetApi) -> None:
             f"the operator does not have permission to {permission} in namespace {pods.namespace}",
             subject=str(pods),
             next_step=hint(
-                "Bind the recovery Roles with this command, and unbind them after the recovery:",
+                "Bind the recovery Roles, and unbind them when the recovery is complete. To bind the Roles, run:",
                 ShellCommand("helm upgrade RELEASE CHART --reuse-values --set recovery.bind=true"),
             ),
         )

@@ -154,6 +154,6 @@ def _not_free(name: str, why: str) -> NodeFault:
         next_step=hint(
             "Check the state of the volume:",
             ShellCommand(f"kubectl describe persistentvolume {name}"),
-            "Then abort the recovery and create a new plan.",
+            "After you check the volume, abort the recovery and create a new plan.",
         ),
     )

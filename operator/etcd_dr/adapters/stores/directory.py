@@ -97,7 +97,8 @@ _FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
         StoreMisconfigured,
         "cannot write objects atomically because the store spans multiple file systems",
         hint(
-            "Use the mounted directory itself as the store. To list the mounts, run:",
+            "Keep the store on one file system by using the mount point as the store directory. To list the mounts, "
+            "run:",
             ShellCommand("findmnt -R -T {root}"),
         ),
     ),
@@ -484,7 +485,8 @@ class DirectoryObjectStore(FileTree):
                 put_if_absent=False,
                 object_lock=False,
                 detail=f"the file system does not support hard links ({error.strerror}), so concurrent writers can "
-                "overwrite each other's files (etcd-dr only checks for an existing file before each write)",
+                "overwrite each other's files. etcd-dr checks for an existing file before each write, but "
+                "the check is not atomic",
             )
         finally:
             upload.abort()

@@ -112,7 +112,8 @@ def translate(
             f"{call} request timed out after {round(seconds, 1):g} s",
             subject=address,
             next_step=hint(
-                "Talos blocks this request while etcd is down. Check the state of etcd:", ShellCommand("etcd-dr doctor")
+                "Talos does not respond to this request while etcd is down. Check the state of etcd:",
+                ShellCommand("etcd-dr doctor"),
             )
             if call.startswith("Etcd")
             else hint(

@@ -96,7 +96,8 @@ class TalosMemberFiles:
 
     def database(self) -> DatabasePeek:
         raise PeekFailed(
-            "cannot read the database: etcd is not responding, and Talos provides no other access to the database"
+            "cannot read the database: etcd is not responding, and on Talos the database is accessible only through "
+            "etcd"
         )
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
@@ -359,7 +360,7 @@ class TalosMember:
             return self.etcd.hash_kv(revision=revision, deadline=deadline)
         if self.scratch is None:
             next_step = (
-                "Configure etcd client certificates in addition to the `talos` configuration section, or enable "
+                "Configure etcd client certificates (keep the `talos` configuration section), or enable "
                 "talos.compare_copies."
             )
             raise self._not_served("HashKV is not available through the Talos API", next_step, call="HashKV")
@@ -389,7 +390,7 @@ class TalosMember:
         except AccessDenied as error:
             if not self.is_lenient or not _may_not_ask(error):
                 raise
-            message = "the client certificate's Talos role does not have permission to check quorum"
+            message = "cannot check quorum: the Talos role in the client certificate does not have permission"
             raise self._not_served(message, error.next_step, call="EtcdMemberList", reason="role") from error
         return 0
 
@@ -402,7 +403,7 @@ class TalosMember:
     def _reader(self) -> EtcdMember:
         if self.etcd is None:
             next_step = (
-                "To count keys between snapshots, configure etcd client certificates in addition to the `talos` "
+                "To count keys between snapshots, configure etcd client certificates. Keep the `talos` "
                 "configuration section."
             )
             raise self._not_served("cannot count keys through the Talos API", next_step, call="Range")

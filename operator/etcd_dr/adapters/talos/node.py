@@ -212,7 +212,7 @@ class GrpclibTalosNode:
                 return reading
         host = f"[{self._host}]" if ":" in self._host else self._host
         raise EtcdError(
-            "cannot determine the node's time: the node's logs contain no timestamp for the request",
+            "cannot determine the node's time: no timestamp for etcd-dr's test request was found in the node's logs",
             subject=self.address,
             next_step=COMPARE_CLOCKS.replace("NODE", host),
         )

@@ -117,20 +117,20 @@ class ConditionalWrites(Enum):
 
     HONOURED = "conditional writes are supported (a second write to the same key was rejected with HTTP 412)"
     IGNORED = (
-        "the store ignores If-None-Match, so concurrent writers can overwrite each other's objects (etcd-dr only "
-        "checks for an existing object before each write)"
+        "the store ignores If-None-Match, so concurrent writers can overwrite each other's objects. etcd-dr checks "
+        "for an existing object before each write, but the check is not atomic"
     )
     REFUSED = (
-        "the store rejects If-None-Match, so concurrent writers can overwrite each other's objects (etcd-dr only "
-        "checks for an existing object before each write)"
+        "the store rejects If-None-Match, so concurrent writers can overwrite each other's objects. etcd-dr checks "
+        "for an existing object before each write, but the check is not atomic"
     )
     LOCKED = (
-        "If-None-Match support is unknown because a bucket lock rejected the test write (etcd-dr sends the header "
-        "and also checks for an existing object before each write)"
+        "If-None-Match support is unknown because a bucket lock rejected the test write. etcd-dr sends "
+        "If-None-Match and also checks for an existing object before each write"
     )
     UNKNOWN = (
-        "these credentials are not allowed to write the test object, so If-None-Match support is unknown (etcd-dr "
-        "sends the header and also checks for an existing object before each write)"
+        "If-None-Match support is unknown because these credentials are not allowed to write the test object. "
+        "etcd-dr sends If-None-Match and also checks for an existing object before each write"
     )
 
 
@@ -483,8 +483,8 @@ class S3ObjectStore(S3Bucket):
         return ObjectExists(
             "the object already exists and was not overwritten",
             subject=self.url(key),
-            next_step="etcd-dr generates unique object keys, so find out which client wrote this object before you "
-            "continue.",
+            next_step="etcd-dr generates unique object keys, so this conflict is unexpected. Identify the client "
+            "that wrote the object before you continue.",
         )
 
     def new_object(self) -> tuple[str, Parameters]:

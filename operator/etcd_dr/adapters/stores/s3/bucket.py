@@ -363,8 +363,8 @@ class S3Bucket:
         """Sign here, and ask the store nothing. The URL ends earlier where the credentials do."""
         if self.access:
             raise StoreError(
-                "cannot use a presigned URL with SSE-C, because the download would require the key that protects "
-                "all snapshots",
+                "cannot use a presigned URL with SSE-C: the download would require sharing the encryption key that "
+                "protects all snapshots",
                 subject=self.url(key),
             )
         bundle = self.section.ca_file or os.environ.get("AWS_CA_BUNDLE")

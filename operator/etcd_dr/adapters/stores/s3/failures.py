@@ -73,7 +73,7 @@ _SSE_C_BLOCKED = (
     "bucket's BlockedEncryptionTypes setting. See `etcd-dr docs stores/encryption-at-rest`."
 )
 _NAME_IN_ENDPOINT = (
-    "If the endpoint includes the bucket name, remove it by setting `endpoint: {server}` (endpoint={server} in a "
+    "The endpoint must not include the bucket name. If it does, set `endpoint: {server}` (endpoint={server} in a "
     "store URL)."
 )
 _NAME_IN_HOST = (
@@ -179,7 +179,8 @@ MEANINGS = (
         hint(
             "Increase the proxy's body size limit to {body_limit} MB. For nginx, set client_max_body_size. For "
             "ingress-nginx, set the annotation nginx.ingress.kubernetes.io/proxy-body-size.",
-            "Reducing part_size_bytes helps only if the proxy accepts 5 MiB, the minimum S3 part size.",
+            "Alternatively, reduce part_size_bytes. The proxy must still accept at least 5 MiB, the minimum S3 part "
+            "size.",
         ),
         "413",
     ),
@@ -250,7 +251,7 @@ MEANINGS = (
     ),
     Meaning(
         StoreMisconfigured,
-        "the store rejected {request} without giving a reason ({reason})",
+        "the store rejected {request} and returned no error details ({reason})",
         hint(
             "Common causes are the wrong SSE-C key for the object, expired temporary credentials, or an http:// "
             "endpoint on a TLS port. For more details, try the AWS CLI:",
