@@ -358,7 +358,7 @@ def _tell_written(
                 ),
             ]
             yield [
-                "Send this public key to the auditor once, over a different channel than the reports:",
+                "Send this public key to the auditor once. Do not use the same channel as for the reports:",
                 (signer.key, "whole"),
             ]
 

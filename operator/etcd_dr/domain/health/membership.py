@@ -34,8 +34,8 @@ _ANY_PLATFORM = Platform()
 _SWITCHED = re.compile(r"\b([0-9a-f]{1,16}) switched to configuration voters=\(([\d ]*)\)(?: learners=\(([\d ]*)\))?")
 _HAS_SETTLED = re.compile(r"starting a new election|became leader|elected leader|ready to serve client requests")
 _CORRECTED_AT_A_START = hint(
-    "etcd 3.6 corrects this record when a member starts. To check whether the record was corrected, take a new "
-    "snapshot:",
+    "etcd 3.6 corrects the membership record when a member starts. To check whether the record was corrected, take "
+    "a new snapshot:",
     ShellCommand("etcd-dr snapshot save"),
 )
 _WAIT_FOR_EACH = hint("After each restart, wait until the member is healthy:", ShellCommand("etcd-dr health"))
@@ -282,8 +282,8 @@ def _restart_twice(commands: Platform) -> str:
     return hint(
         f"Before you upgrade to etcd 3.6, restart each member with {_repairing(commands)}, one member at a time.",
         _WAIT_FOR_EACH,
-        "After all members run that release, restart the affected members once more. Only these releases correct "
-        "the membership record in a member's database, and they do so only at startup.",
+        "After all members run that release, restart the affected members once more. The membership record in a "
+        "member's database is corrected only at startup, and only by these releases.",
         _CHECK_AGAIN,
     )
 

@@ -220,7 +220,7 @@ def other_keys_check(
         what = (
             f"new snapshots will require the private key for {' or '.join(sorted(following))}, which is not available"
         )
-        return warned("all snapshots", what, "Store that private key with the kit as well.")
+        return warned("all snapshots", what, "Keep that private key with the kit as well.")
     if len(snapshots) < 2 or not keys.recipients or not any(each.locks for each in snapshots):
         return None
     return passed("all snapshots", f"the available keys can decrypt all {len(snapshots)} snapshots")
@@ -277,7 +277,7 @@ def _needed(facts: KitFacts) -> Iterator[str]:
         keys = " or ".join(f"`{_code(recipient)}`" for recipient in each.recipients)
         yield (
             f"- The private key for {keys}, which is required for {each.snapshot_count} of "
-            f"{count(each.total, 'snapshot')}. The most recent of these is from {newest}."
+            f"{count(each.total, 'snapshot')}. The newest snapshot that requires this key was taken at {newest}."
         )
     if facts.next_recipients:
         keys = " or ".join(f"`{recipient}`" for recipient in facts.next_recipients)
@@ -285,8 +285,8 @@ def _needed(facts: KitFacts) -> Iterator[str]:
     for file in facts.files:
         yield f"- `{_code(file.path)}` ({file.setting})"
     yield (
-        "- Store credentials with list, read, write and delete permissions. A recovery keeps its lock and its "
-        "journal in the store."
+        "- Credentials for the store, with list, read, write and delete permissions. A recovery keeps its lock "
+        "and its journal in the store."
     )
     yield "  If you have only read access, add `--without-store` to `recover run` and `recover resume`."
     if facts.archive is None:
@@ -353,8 +353,8 @@ def _steps(facts: KitFacts) -> Iterator[str]:
         yield "To undo an accidental deletion, specify a time one second before the deletion."
     yield "\nDo not start, wipe or reinstall a node manually until you have read the output of `recover assess`."
     yield (
-        "A member that is merely down has not lost any data. A member that has lost its data can be replaced while "
-        "the other members are running."
+        "A stopped member still has its data. If a member has lost its data, you can replace it while the other "
+        "members are running."
     )
 
 
@@ -426,12 +426,12 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
         yield f"\n{LEFT_BY_34}."
     if facts.covered_until is not None:
         yield (
-            "\nThese commands restore the state at the time of the snapshot. To restore to a later revision, apply "
-            "the change log before you restore."
+            "\nThese commands restore the state at the time of the snapshot. To restore to a later revision, "
+            "first apply the change log to the snapshot."
         )
         yield (
-            "In `changes/`, find the newest folder whose name is equal to or sorts before the snapshot's name. "
-            "Download that folder, save it as `STRETCH`, and run:"
+            "In `changes/`, sort the folders by name and find the last one whose name sorts at or before the "
+            "snapshot's name. Download that folder to a local directory named `STRETCH`, and run:"
         )
         yield "\n```sh\nmkdir plain"
         decrypt = " | age -d -i /PATH/TO/KEY" if facts.is_encrypted else ""
@@ -465,9 +465,9 @@ _OWN_RESTORES = {
         "talosctl -e NODE -n NODE bootstrap --recover-from=./raised.db",
         "```",
         (
-            "\nOnly after the other commands have succeeded, wipe etcd on all control-plane nodes, then run the "
-            "last command against one of them. The other nodes "
-            "join automatically."
+            "\nRun the `etcdutl` and `openssl` commands first. Only after both have succeeded, wipe etcd on all "
+            "control-plane nodes. Then run `talosctl bootstrap` against one node. The other nodes join "
+            "automatically."
         ),
         "See `etcd-dr docs talos` for the full procedure. Print that page now and keep it with this kit.",
     ),

@@ -41,9 +41,9 @@ _SNAPSHOT_NOW = hint("Take a snapshot now:", ShellCommand("etcd-dr snapshot save
 _SNAPSHOT_IN_TIME = hint(
     "Take a snapshot before the RPO is exceeded:",
     ShellCommand("etcd-dr snapshot save"),
-    "If this happens every day, set a more frequent schedule in schedule.cron.",
+    "If this warning appears every day, set a more frequent schedule in schedule.cron.",
 )
-_SCHEDULE_DOES_NOT = hint("Then find out why the schedule does not take snapshots:", ShellCommand("etcd-dr health"))
+_SCHEDULE_DOES_NOT = hint("Then find out why scheduled snapshots are not being taken:", ShellCommand("etcd-dr health"))
 _LOG_DOES_NOT = hint(_SNAPSHOT_NOW, "Then find out why changes are not being recorded:", ShellCommand("etcd-dr health"))
 _RECORD_OFTEN = "Set changes.interval to a value shorter than objectives.rpo."
 _DRILL_NOW = hint("Run a drill to measure how long each phase takes:", ShellCommand("etcd-dr drill run"))
@@ -290,7 +290,7 @@ def _rto_status(
 ) -> tuple[ObjectiveStatus, str]:
     text = f"a restore would take about {long_duration(expected)}"
     if growth > 1.05:
-        text += f", allowing for {growth - 1:.0%} database growth since the drill"
+        text += f", adjusted for {growth - 1:.0%} database growth since the drill"
     if basis is RtoBasis.DRILL_WITHOUT_FETCHING:
         text += ", including an estimated download time"
     if objective is None:

@@ -405,8 +405,8 @@ class MonthlyReport:
             before = f"before {when(lines_since)} " if self.lines_since is not None else ""
             yield (
                 f"Backups deleted from the store {before}left no record, so this report may undercount the "
-                "backups. Periods that deleted backups may have covered are shown as “no evidence” instead of "
-                "as gaps."
+                "backups. If a deleted backup may have covered a period, the report shows that period as “no "
+                "evidence” instead of as a gap."
             )
         if self.unsigned:
             yield for_count(

@@ -270,7 +270,7 @@ def _mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
             "data.mass_deletion",
             f"{trip.fall.percent:.0f}% of all keys were deleted at {trip.fall.at:%Y-%m-%d %H:%M} UTC and may be "
             f"missing from the newest snapshot; snapshot {trip.snapshot_id} contains them",
-            hint("Review the deletion before you restore anything else.", undo_step(trip.fall)),
+            hint("Review the deletion before you start a restore.", undo_step(trip.fall)),
         )
         return
     fall = fall_between_snapshots(facts.stored, facts.tripwire) if facts.tripwire is not None else None
@@ -493,7 +493,7 @@ def _server_token(server: Server, kept: CompanionsFacts | None, *, is_watched: b
     return _reservation(
         code,
         f"{told}, but the token is not stored with the snapshots",
-        f"Add {file} to companions.files in etcd-dr.yaml, and keep a copy outside of the cluster. {steps}",
+        f"Add {file} to companions.files in etcd-dr.yaml, and keep a copy outside the cluster. {steps}",
     )
 
 
@@ -532,12 +532,14 @@ def _level(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
             "snapshot.not_compared",
             "the snapshot passed the integrity check, but its contents were not compared with the live members",
             hint(
-                "Compare the snapshot with the members before they compact its revision:",
+                "Compare the snapshot with the live members before the snapshot's revision is compacted:",
                 ShellCommand("etcd-dr snapshot verify --level consistent"),
             ),
         )
     if sum(s.is_proven and facts.stored.counts(s) for s in facts.stored.snapshots) == 1:
-        yield _note("snapshot.only_one", "there is only one verified snapshot, so there is none to fall back on")
+        yield _note(
+            "snapshot.only_one", "there is only one verified snapshot, so there is no fallback if it is lost or damaged"
+        )
 
 
 @_rule

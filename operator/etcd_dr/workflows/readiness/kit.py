@@ -383,8 +383,9 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
     yield warned(
         "lock",
         f"cannot write to the store: {problem}",
-        "With these credentials, you must run a recovery with --without-store, which does not prevent concurrent "
-        "recoveries. Store credentials that have write access together with the kit. See `etcd-dr docs security`.",
+        "With these credentials, a recovery requires --without-store, which disables the protection against "
+        "concurrent recoveries. Keep credentials with write access together with the kit. See `etcd-dr docs "
+        "security`.",
     )
 
 

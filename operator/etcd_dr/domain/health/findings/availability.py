@@ -40,7 +40,7 @@ _ASSESS = hint(
 _LOST = Code(
     "quorum.lost",
     "critical",
-    "Linearizable reads fail, and too few voting members respond or agree on a leader.",
+    "Linearizable reads fail. Too few voting members respond, or too few agree on a leader.",
     "Restart the unreachable voting members with their existing data. See `etcd-dr docs runbooks/quorum`.",
 )
 
@@ -83,7 +83,7 @@ def lost_by_the_nodes(seen: TalosObservation) -> Iterator[Found]:
     yield Found(
         f"quorum is lost: etcd is running on {running} of {count(len(seen.control_planes), 'control-plane node')}",
         hint(
-            "See the findings of each node for the cause. No data is lost as long as the nodes' disks are intact.",
+            "Check each node's findings for the cause. No data is lost as long as the nodes' disks are intact.",
             _ASSESS,
         ),
         evidence=dict(states),
@@ -325,7 +325,7 @@ def several_ids(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "cluster.unexpected_id",
         "critical",
-        "The store prefix belongs to a cluster with a different ID.",
+        "The cluster ID differs from the cluster ID recorded in the store.",
         "If the cluster was restored, take a snapshot. Otherwise, correct the endpoints, or use another "
         "cluster name or prefix.",
     )
@@ -339,7 +339,7 @@ def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
     is_ours = seen.commands.has_machine_api and newest is not None and seen.has_members_of(newest)
     if known and cluster_id not in known and not is_ours:
         yield Found(
-            "the store prefix belongs to a cluster with a different ID",
+            "the cluster ID differs from the cluster ID recorded in the store",
             hint(
                 "If this cluster was restored, take a snapshot. etcd-dr then compares the data with the store and "
                 "resumes backups:",
@@ -455,7 +455,7 @@ def proxy(seen: ClusterRound) -> Iterator[Found]:
                 if are_all_reached
                 else "the endpoint is a gRPC proxy, so the individual members cannot be checked through it",
                 hint(
-                    "Specify the client URL of each member, as in the proxy's --endpoints flag:",
+                    "Specify the client URL of each member. The proxy's --endpoints flag lists these URLs:",
                     ShellCommand("etcd-dr health --endpoints URL,URL,URL"),
                 ),
                 member=endpoint.endpoint,

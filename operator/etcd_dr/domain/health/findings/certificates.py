@@ -275,7 +275,8 @@ def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         lacking = sorted(host for host in hosts if not held & {host.lower(), f"*.{host.lower().partition('.')[2]}"})
         if lacking:
             yield Found(
-                f"{certificate.path} is not valid for {listing(lacking)}, which this member advertises",
+                f"{certificate.path} does not cover every host that this member advertises (missing: "
+                f"{listing(lacking)})",
                 hint(
                     "Reissue the certificate. Either the node's address or name changed after it was issued, or it "
                     "was copied from another node. To show its subject alternative names, run:",

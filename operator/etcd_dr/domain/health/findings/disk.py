@@ -127,17 +127,16 @@ def make_room(seen: ClusterRound) -> str:
         (
             commands.compacts,
             (
-                "kube-apiserver cannot compact while the alarm is active. Compaction removes only "
-                "overwritten and "
-                "deleted data."
+                "Compact manually, because kube-apiserver cannot compact while the alarm is active. Compaction "
+                "removes only overwritten and deleted data."
             ),
         ),
         (
             not commands.compacts,
             (
                 "kube-apiserver compacts the history within five minutes after the alarm is disarmed. "
-                "Defragment again after that compaction. If you also configure etcd's certificates, `etcd-dr "
-                "recover plan` covers all of these steps."
+                "Defragment again after that compaction. To include all of these steps in `etcd-dr recover "
+                "plan`, add etcd's certificates to the configuration."
             ),
         ),
         (silent, f"Defragment each unreachable member ({silent}) as soon as it responds."),
@@ -191,8 +190,9 @@ def near_quota(seen: ClusterRound, endpoint: EndpointObservation, status: Member
     elif seen.commands.compacts and not seen.commands.has_kubelet:
         next_step = hint(
             _FIND_GROWTH,
-            "Delete unneeded data, or increase --quota-backend-bytes. If Kubernetes uses this cluster, it compacts "
-            "the history every five minutes. To compact now and then defragment, run:",
+            "Delete unneeded data, or increase --quota-backend-bytes. If this cluster backs Kubernetes, "
+            "kube-apiserver compacts the history every five minutes. To reclaim space immediately, compact and "
+            "defragment:",
             ShellCommand(seen.commands.compact(endpoint.endpoint, status.revision)),
             ShellCommand(defrag),
         )
@@ -407,7 +407,7 @@ def data_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
             ShellCommand("etcd-dr recover assess"),
         )
     if aside:
-        said += f"; a recovery moved earlier data to {aside}"
+        said += f"; a recovery moved the previous data to {aside}"
     others_have_theirs = any(
         other.data is not None and not (other.data.is_empty or other.data.is_unused) for other in seen.nodes
     )
@@ -535,8 +535,8 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         yield Found(
             f"only {inodes} of {all_inodes} inodes are free on the file system of {data.directory}",
             hint(
-                "etcd cannot create files without free inodes. Check the inode usage, and find out which files use "
-                "them:",
+                "etcd cannot create files without free inodes. Find out what is using the inodes. To show the inode "
+                "usage, run:",
                 ShellCommand(node.command(f"df -i {data.directory}")),
             ),
             evidence={"free_inodes": inodes, "total_inodes": all_inodes},

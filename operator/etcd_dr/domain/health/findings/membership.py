@@ -120,7 +120,7 @@ def _start_or_remove(seen: ClusterRound, member: Member) -> str:
     start = f"Start the member at {listing(member.peer_urls)} with --initial-cluster-state=existing."
     if sum(not row.has_started for row in seen.view.listed) > 1:
         start += (
-            " Wait until it serves requests before you start the next member, because two members that join at the "
+            " Wait until this member serves requests before you start the next member. Two members that join at the "
             "same time block each other."
         )
     if seen.quorum.verdict.is_held:
@@ -134,9 +134,9 @@ def _start_or_remove(seen: ClusterRound, member: Member) -> str:
             ShellCommand("etcd-dr recover assess"),
         )
     return hint(
-        f"{start} Starting the member restores quorum.",
-        "If no machine has that address, you can rebuild the cluster from the existing data. Run the following "
-        "command to find the member's name, then repeat it with --lost NAME:",
+        f"{start} This restores quorum.",
+        "If no machine has that peer address, you can rebuild the cluster from the existing data. Run the following "
+        "command to find the member's name, then run it again with --lost NAME:",
         ShellCommand("etcd-dr recover assess"),
     )
 
@@ -345,7 +345,7 @@ def node_without_member(seen: HostsObservation, node: NodeReport) -> Iterator[Fo
     has_data = node.data is not None and not node.data.is_empty
     yield Found(
         f"etcd on this node ({node.etcd.member_name}) is not a cluster member"
-        + (" and has the data of a removed member" if has_data else ""),
+        + (", and its data directory belongs to a removed member" if has_data else ""),
         hint(
             "The member was removed or never added. Plan a recovery to join the node to the cluster:",
             ShellCommand("etcd-dr recover plan"),
@@ -451,10 +451,11 @@ def ghosts(seen: TalosObservation) -> Iterator[Found]:
     Code(
         "etcd.learner",
         "info, warning",
-        'A third node does not come up, or etcd reports "rpc not supported for learner" or "too many learner members".',
-        "Talos tries to promote a learner only during the first ten minutes after it joins, and does not retry "
-        "after a reboot (siderolabs/talos#13710). Remove a stuck learner by ID and wipe its EPHEMERAL partition. "
-        "The node then rejoins the cluster.",
+        'The third control-plane node fails to join, or etcd reports "rpc not supported for learner" or "too many '
+        'learner members".',
+        "Talos tries to promote a learner only during the first ten minutes after the learner joins. Talos does not "
+        "retry after a reboot (siderolabs/talos#13710). Remove a stuck learner by ID and wipe the node's EPHEMERAL "
+        "partition. The node then rejoins the cluster.",
         "The learners in EtcdMemberList, and how long their etcd service has been running.",
     )
 )

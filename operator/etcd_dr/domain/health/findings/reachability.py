@@ -59,8 +59,8 @@ def local_fault(seen: ClusterRound) -> Iterator[Found]:
         "member.unreachable",
         "warning",
         "A listed member does not respond or rejects the connection.",
-        "Depending on `error_code`, start the member, check its host for a hang, or compare the "
-        "certificates. A member that is only waiting for quorum needs no action.",
+        "Check `error_code` for the cause. Start a stopped member, check the host of a hung member, or compare the "
+        "certificates if the connection is rejected. A member that is only waiting for quorum needs no action.",
     ),
     Code(
         "endpoint.unreachable",
@@ -159,8 +159,9 @@ def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
         return failure.next_step or refused[failure.code]
     if failure.code == MemberTimeout.code:
         return hint(
-            "After etcd starts, it does not respond until it has connected to a majority of the members. Other "
-            "possible causes are a hung process, a stalled disk, or a firewall that drops packets.",
+            "etcd may be waiting for its peers. After a start, etcd does not respond until it has connected to a "
+            "majority of the members. Other possible causes are a hung process, a stalled disk, or a firewall that "
+            "drops packets.",
             f"Check etcd on {host}:",
             ShellCommand(by_hand),
         )
@@ -331,8 +332,8 @@ def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         yield Found(
             f"the member has no peer connection to {label}, although both respond to this machine",
             hint(
-                f"The other members connect to {label} at {urls}. Check whether its address has changed. If so, a "
-                "recovery can update the address:",
+                f"The other members connect to {label} at {urls}. If that address has changed, a recovery can update "
+                "it:",
                 ShellCommand("etcd-dr recover assess"),
                 "Otherwise, check that the address is reachable from this member's node, and check the peer "
                 "certificates of both members. Start with this member's log:",
@@ -408,8 +409,8 @@ def _round_trips(peer: int, metrics: MemberMetrics) -> Histogram:
     Code(
         "member.applied_lag",
         "warning, critical",
-        "A member has not yet applied 1000 or more committed entries. At 5000, etcd rejects requests and the "
-        "severity is `critical`.",
+        "A member has a backlog of 1000 or more committed entries to apply. At 5000 entries, etcd rejects requests "
+        "and the severity is `critical`.",
         "Check for a slow disk or a very large request.",
         may_pass=True,
     )

@@ -67,8 +67,8 @@ _RTO_CODES = {
     Code(
         "store.versions_unknown",
         "warning, info",
-        "The bucket's object versions cannot be listed, so hidden snapshots are not detected. The severity is "
-        "`info` if it is also unknown whether the bucket is versioned.",
+        "etcd-dr cannot list the bucket's object versions, so it cannot detect snapshots that are hidden by delete "
+        "markers. The severity is `info` if the bucket's versioning status is also unknown.",
         "Grant `s3:GetBucketVersioning` and `s3:ListBucketVersions` on the bucket.",
     ),
 )
@@ -261,9 +261,9 @@ def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "secrets.closed",
         "critical, warning",
-        "The EncryptionConfiguration on disk differs from the one that the API server has in memory, so "
-        "Secrets will be unreadable after its next restart. The check uses the newest verified snapshot. "
-        "The severity is `warning` if another node's file decrypts the Secrets.",
+        "The EncryptionConfiguration on disk differs from the one that kube-apiserver has in memory. After its next "
+        "restart, kube-apiserver will be unable to read Secrets. The check uses the newest verified snapshot. The "
+        "severity is `warning` if another node's file decrypts the Secrets.",
         "Do not restart any kube-apiserver. Add the missing key to the file, ahead of other keys with "
         "the same name. Do not remove any key until every Secret has been rewritten.",
     )
@@ -354,13 +354,14 @@ def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
         keep = hint(
             "Pin the snapshot so that retention does not delete it:",
             ShellCommand(f"etcd-dr snapshot pin {stored.id}"),
-            "If the cluster was restored intentionally, confirm that by taking a new snapshot and pinning it:",
+            "If the cluster was restored intentionally, take and pin a new snapshot to acknowledge the restore:",
             ShellCommand("etcd-dr snapshot save"),
             ShellCommand("etcd-dr snapshot pin latest"),
         )
         if begun is not None:  # then retention keeps it
             keep = hint(
-                "If the cluster was emptied intentionally, confirm that by pinning the first snapshot taken afterward:",
+                "If the cluster was emptied intentionally, acknowledge the data loss by pinning the first snapshot "
+                "taken afterward:",
                 ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
             )
         yield Found(
@@ -454,7 +455,7 @@ def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
         "backup.old",
         "warning, critical, info",
         "The newest verified snapshot is too old. The age limits are the same as for `snapshot.stale`.",
-        "Take a snapshot. A restore discards all writes made after its snapshot.",
+        "Take a snapshot. A restore from the old snapshot would discard all later writes.",
         "The list of snapshots in the store.",
     ),
 )
@@ -494,8 +495,8 @@ def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
     Code(
         "objective.rpo_at_risk",
         "warning",
-        "`objectives.rpo` will be exceeded before the next snapshot is verified. This finding is also reported "
-        "after 80% of the RPO has elapsed if snapshots are failing or are not scheduled.",
+        "The potential data loss will exceed `objectives.rpo` before the next snapshot is verified. If snapshots "
+        "are failing or are not scheduled, this finding is also reported at 80% of the RPO.",
         "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`.",
     ),
 )
@@ -610,7 +611,7 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "changes.behind",
         "warning",
         "The change log has not been updated for three minutes or six times `changes.interval`, whichever is "
-        "longer. Changes made since the last update are not in any store.",
+        "longer. Changes made after the last update are not backed up in any store.",
         _RUNBOOK,
         _CHECKED,
     ),
@@ -619,7 +620,7 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "warning, info",
         "The change log has a gap, so point-in-time recovery is not possible for that period. The severity is "
         "`warning` until the next snapshot closes the gap, and then `info` for one day.",
-        "Use a snapshot to restore to that period. Run `etcd-dr snapshot list` to find one.",
+        "Only snapshots can restore data from the period of the gap. Run `etcd-dr snapshot list` to find one.",
         _CHECKED,
     ),
     Code(
@@ -634,8 +635,8 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "changes.waiting",
         "warning",
-        "Changes that are waiting on disk to be uploaded have reached 80% of `changes.max_waiting_bytes`. If they "
-        "reach the limit, they are discarded.",
+        "The upload backlog on disk has reached 80% of `changes.max_waiting_bytes`. If the backlog reaches the "
+        "limit, the queued changes are discarded.",
         "Find out why uploads to the store fail. See `etcd-dr docs runbooks/store`.",
         _CHECKED,
     ),

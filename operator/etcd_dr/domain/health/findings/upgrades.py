@@ -40,7 +40,7 @@ def steps(seen: UpgradeSurvey) -> Iterator[Found]:
             f"upgrading etcd from {seen.runs} to {seen.coming} skips {listing(map(minor_text, seen.minors[:-1]))}; "
             "this path is untested, and a rollback can go back only one minor version at a time",
             hint(
-                f"Upgrade to the latest {first} release first. Check that step separately:",
+                f"Upgrade to the latest {first} release first. To check that upgrade, run:",
                 ShellCommand(f"etcd-dr upgrade check --to {first}"),
             ),
             evidence={"running": seen.runs, "coming": seen.coming.said},
@@ -62,7 +62,10 @@ def under_way(seen: UpgradeSurvey) -> Iterator[Found]:
         yield Found(
             "an upgrade is already in progress: "
             f"{listing(f'{label} runs {version}' for label, version in running.items())}",
-            hint("Show its progress and the remaining options:", ShellCommand("etcd-dr upgrade status")),
+            hint(
+                "To see the progress of the upgrade and the remaining options, run:",
+                ShellCommand("etcd-dr upgrade status"),
+            ),
             evidence={label: str(version) for label, version in running.items()},
         )
 
@@ -193,7 +196,8 @@ def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: Etc
     evidence = {"running": str(seen.running), "least": str(asked_for)}
     if seen.running >= repaired:
         return Found(
-            f"{what}; only v2 API data is affected, because etcd {repaired} and later fix the known database problems",
+            f"{what}; this matters only for v2 API data, because the members already have the database fixes from "
+            f"etcd {repaired}",
             hint(
                 "If this check read the WAL and the raft snapshot of every member, no action is needed. Otherwise, "
                 f"run this command on each node with etcdutl {asked_for} or later:",
