@@ -149,7 +149,7 @@ def test_pod_is_waited_for_only_while_it_may_come_to_work() -> None:
     pods = [None, making, pod(running={}), pulling]
     assert [bool(why_failed(each, seconds=1)) for each in pods] == [False, False, False, True]
     assert [bool(why_failed(each, seconds=500)) for each in pods] == [True, True, False, True]
-    assert "pods.image is not etcd-dr" in str(why_failed(old, seconds=1))
+    assert "pods.image does not contain etcd-dr" in str(why_failed(old, seconds=1))
 
 
 def test_journal_says_which_way_the_data_went_and_why(tmp_path: Path) -> None:
@@ -162,6 +162,10 @@ def test_journal_says_which_way_the_data_went_and_why(tmp_path: Path) -> None:
     world.run(on_entry=lambda entry: facts.append(entry.facts))
 
     ways = {(each["through"], each.get("why_no_job", each.get("sent_bytes"))) for each in facts if "through" in each}
-    assert ways == {("job", 7), ("exec", "no such URLs"), ("exec", "the database is smaller than pods.job_from_bytes")}
+    assert ways == {
+        ("job", 7),
+        ("exec", "no such URLs"),
+        ("exec", "the database is too small to need a download Job (see control_plane.pods.job_from_bytes)"),
+    }
     assert [(bool(each.file_key), [stage.name for stage in each.stages]) for each in downloads] == [(True, ["zstd"])]
     assert world.is_recovered()

@@ -218,4 +218,4 @@ def test_refused_login_is_told_with_the_day_of_its_password(secured: RecoveryWor
     assert "authentication failed" in error.message
     assert "reverted" not in error.message
     assert f"{secured.snapshot.taken_at:%Y-%m-%d %H:%M}" in error.next_step
-    assert error.next_step.count("the password that root had at that time") == 1
+    assert error.next_step.count("the old password of user root") == 1

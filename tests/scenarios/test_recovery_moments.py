@@ -293,7 +293,7 @@ def test_log_that_was_cut_since_the_plan_stops_the_run_before_anything_is_touche
     plan = world.made_plan()
     world.store.delete(world.segments[-1])
 
-    assert "no longer reaches revision" in str(world.fail(plan))
+    assert "change log segments are no longer available" in str(world.fail(plan))
     assert "stop_etcd" not in world.node_calls
 
 
@@ -303,7 +303,7 @@ def test_log_that_a_snapshot_refuted_since_the_plan_is_not_used(world: RecordedD
     refuted = compared(world.snapshot, base, agrees=False).manifest
     world.store.put(world.layout.manifest(world.snapshot.id), canonical_json(refuted), if_absent=False)
 
-    assert "does not match a newer snapshot" in str(world.fail(plan))
+    assert "does not reproduce the data in a later snapshot" in str(world.fail(plan))
 
 
 def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: RecordedDisaster) -> None:

@@ -111,7 +111,7 @@ def parse_plan_choice(said: PlanChoice) -> Choice:
     if names_snapshot and way not in (None, Way.RESTORE):
         subject = f"--method {said.way}" if said.way else "--volume"
         raise UsageError(
-            "this option cannot be combined with a snapshot or restore point",
+            f"{subject} cannot be combined with a snapshot or restore point",
             subject=subject,
             next_step="Remove one of the conflicting options.",
         )
@@ -144,9 +144,10 @@ def need_checked_members(target: Target) -> None:
             "cannot run a recovery while TLS certificate verification is disabled",
             subject="--insecure-skip-tls-verify (insecure_skip_tls_verify)",
             next_step=hint(
-                "Remove this option, and specify the CA that signed the members' certificates with --cacert FILE. "
-                "If a certificate has expired, renew it on its host first. To assess the cluster without changing "
-                "it, run:",
+                "Remove --insecure-skip-tls-verify (insecure_skip_tls_verify in the configuration). Use "
+                "--cacert FILE to specify the CA that signed the members' certificates.",
+                "If a member's certificate has expired, renew it on that member's host first.",
+                "A read-only assessment works without certificate verification:",
                 ShellCommand("etcd-dr recover assess"),
             ),
         )
@@ -327,9 +328,11 @@ class Session:
         )
         if options.put_back and not any(step.kind == "replace-files" for step in made.steps):
             raise UsageError(
-                "the nodes have no changed companion files to replace",
+                "--put-back has no effect because the plan does not replace any file on the nodes with its copy "
+                "from the snapshot",
                 subject=f"--put-back {' --put-back '.join(options.put_back)}",
-                next_step="Remove --put-back. Files that are missing from a node are restored automatically.",
+                next_step="Remove --put-back. This option is only for overwriting files that differ from the "
+                "snapshot. Missing files are restored without it.",
             )
         self.check_encryption(made)
         return self._with_surroundings(made, look.survey)
@@ -367,9 +370,10 @@ class Session:
         own = {*self.target.encryption.recipients, *known_keys(encryption).recipients}
         if from_store := [recipient for recipient in encryption.recipients if recipient not in own]:
             self.note(
-                "note: new snapshots will be encrypted with the public key of an earlier snapshot "
-                f"({plain(', '.join(from_store))}). If that key is not yours, specify your public key with "
-                "--recipient KEY or your private key with --identity FILE."
+                "note: no recipient (public key) is configured, so new snapshots will be encrypted to the same "
+                f"public key as an earlier snapshot ({plain(', '.join(from_store))}). If that key is not yours, "
+                "specify your own with --recipient KEY. Alternatively, specify --identity FILE, and etcd-dr derives "
+                "the public key from your private key."
             )
 
     def with_recipients_for(self, plan: Plan) -> Session:

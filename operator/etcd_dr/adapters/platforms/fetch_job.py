@@ -178,8 +178,8 @@ def why_failed(pod: Document | None, *, seconds: float) -> str | None:
         said = ended.get("message", "").strip().rpartition("\n")[2]
         if ("etcd_dr" in said and "No module named" in said) or ended.get("reason") == "StartError":
             return (
-                f"cannot download the snapshot because pods.image is not etcd-dr {__version__} or later "
-                f"({one_line(said)})"
+                "cannot download the snapshot because the image specified by control_plane.pods.image does not "
+                f"contain etcd-dr {__version__} or later ({one_line(said)})"
             )
         return f"the pod failed: {one_line(said) or ended.get('reason')}" if ended["exitCode"] else ""
     if status.get("phase") == "Failed":

@@ -415,9 +415,10 @@ class KeeperShell:
             raise NodeFault(
                 "cannot determine the SELinux level of the volume",
                 subject=self.node,
-                next_step="Writing with the wrong SELinux level could lock a running etcd out of its data. Set "
-                "control_plane.pods.keeper_image to an image with GNU coreutils, then run the same "
-                "command again.",
+                next_step="The utility pod reads the SELinux level with `stat -c %C`, which GNU coreutils provides. "
+                "Writing with the wrong level could lock a running etcd out of its data. Set the utility "
+                "pod's image (control_plane.pods.keeper_image) to an image with GNU coreutils, then run "
+                "the same etcd-dr command again.",
             )
         if writes:
             create(writes=True, level=levels.required, preferred_level=stable_level(self.place))
@@ -498,8 +499,8 @@ class KeeperShell:
         )
         if "Image" in why or why.startswith("StartError"):
             next_step = hint(
-                "Set control_plane.pods.keeper_image to an image that the cluster can pull and that contains sh, "
-                "coreutils and tar.",
+                "Set the utility pod's image (control_plane.pods.keeper_image) to an image that the cluster can "
+                "pull. The image must contain sh, coreutils and tar.",
                 next_step,
             )
         return NodeUnreachable(

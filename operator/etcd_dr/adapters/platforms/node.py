@@ -169,9 +169,14 @@ class ShellNode:
             raise NodeFault(
                 f"{found.fixed} is a mount point, so the old data cannot be moved aside",
                 subject=self.name,
-                next_step=f"Nothing has been changed yet. Change the disk's mount point from {found.fixed} to "
-                f"{PurePosixPath(found.fixed).parent}. Alternatively, download a snapshot with `etcd-dr "
-                "snapshot fetch` and restore this member manually.",
+                next_step=hint(
+                    "Nothing has been changed yet. The recovery must rename this directory, and a mount point "
+                    "cannot be renamed.",
+                    f"With etcd stopped on this node, mount the disk at {PurePosixPath(found.fixed).parent} instead, "
+                    f"and move the disk's files into {found.fixed}. Then resume the recovery.",
+                    "Alternatively, download a snapshot with `etcd-dr snapshot fetch` and restore this member "
+                    "manually.",
+                ),
             )
         return found.disk.free_bytes if found.disk is not None else None
 

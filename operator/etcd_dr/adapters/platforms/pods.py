@@ -254,8 +254,9 @@ class PodService(EtcdService):
                 )
             if "deletionTimestamp" in claim["metadata"]:
                 return (
-                    f"PVC {name} is being deleted and will be removed when the pod is deleted. To keep the data, "
-                    f"retain the volume and then delete the pod: `{self._keep_volume(claim)}`"
+                    f"PVC {name} is Terminating, so deleting the pod can destroy the data. To keep the data, set the "
+                    "PersistentVolume's reclaim policy to Retain before you delete the pod: "
+                    f"`{self._keep_volume(claim)}`"
                 )
             if claim.get("status", {}).get("phase") == "Lost":
                 return f"volume {claim['spec']['volumeName']} of PVC {name} no longer exists"
@@ -375,9 +376,11 @@ class PodService(EtcdService):
         for name, claim in self._claims.items():
             if claim is not None and "deletionTimestamp" in claim["metadata"] and self._name in self.report.pods:
                 raise self.visit.fault(
-                    f"PVC {name} is being deleted and will be removed when the pod is deleted",
+                    f"PVC {name} is Terminating, so deleting the pod can destroy the data",
                     next_step=hint(
-                        "To keep the data, retain the volume and then delete the pod:",
+                        "Kubernetes removes the PVC as soon as the pod is gone, and the recovery must delete the "
+                        "pod to stop etcd. To keep the data, set the PersistentVolume's reclaim policy to Retain "
+                        "first. This command sets the policy, then deletes the pod:",
                         ShellCommand(self._keep_volume(claim)),
                     ),
                 )
@@ -577,7 +580,12 @@ class Gate:
         def has_seen_labels() -> bool:
             return bool(self._need_set().document["status"].get("updatedReplicas", 0) >= updated)
 
-        self.wait(has_seen_labels, "the StatefulSet controller to observe the updated pods", until, is_cancelled=False)
+        self.wait(
+            has_seen_labels,
+            "the StatefulSet to report its pods as up to date (status.updatedReplicas)",
+            until,
+            is_cancelled=False,
+        )
 
         def as_before(found: StatefulSet) -> Document:
             strategy = found.notes.get("updateStrategy")

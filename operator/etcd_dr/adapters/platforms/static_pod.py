@@ -215,11 +215,12 @@ class StaticPodService(EtcdService):
         found = self._find(self._file).get(self._file)
         if found is None:
             raise self.visit.fault(
-                f"the pod manifest {self._file} was not found in {self._manifests_dir} or among the files that "
-                "recoveries moved aside",
+                f"the pod manifest {self._file} was not found in {self._manifests_dir} or in the recovery "
+                f"directories {self._beside}/etcd-dr-*",
                 next_step=hint(
-                    "Restore the pod manifest from a backup of the node or from a snapshot's companion files, then "
-                    "run the same command again. To download the companion files, run:",
+                    "Restore the pod manifest from a backup of the node, then run the same command again. You can "
+                    "also take the manifest from a snapshot's companion files (the node's manifests, certificates "
+                    "and keys). To download these files, run:",
                     ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
                 ),
             )

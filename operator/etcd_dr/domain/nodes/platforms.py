@@ -52,8 +52,8 @@ _KUBEADM_RENEWS: Mapping[str, str] = {
 
 RESTART_KUBELET = hint(
     ShellCommand("talosctl -e {node} -n {node} service kubelet restart"),
-    "The command can hang if the kubelet keeps crashing. If the command has not finished after two minutes, press "
-    "Ctrl-C and run it again. Otherwise, the kubelet may remain stopped.",
+    "This command can hang if the kubelet keeps crashing. If it has not finished after two minutes, press Ctrl-C "
+    "and run it again. Do not skip the second run, because an interrupted restart can leave the kubelet stopped.",
 )
 """The end of a hint: a command, and what to do if it hangs. Talos starts the kubelet only while somebody waits for the answer
 (machined/pkg/system/system.go, APIRestart)."""
@@ -296,9 +296,9 @@ class StaticPod(Platform):
     def run_release(self, release: str, *, program: str = "") -> str:
         return (
             "In /etc/kubernetes/manifests/etcd.yaml, set the image to etcd "
-            f"{release}{f' ({program})' if program else ''}, and use only settings that this version supports. The "
-            "kubelet then restarts etcd. During an upgrade, kubeadm saves the previous pod manifest in "
-            "/etc/kubernetes/tmp/kubeadm-backup-manifests-*."
+            f"{release}{f' ({program})' if program else ''} and remove any settings that this version does not "
+            "support. The kubelet restarts etcd when you save the file. If you need the settings from before a "
+            "kubeadm upgrade, see /etc/kubernetes/tmp/kubeadm-backup-manifests-*."
         )
 
     def renew_raft_snapshots(self) -> str:
@@ -325,8 +325,8 @@ class StaticPod(Platform):
             "control-plane node:",
             ShellCommand("kubeadm token create --print-join-command"),
             ShellCommand("kubeadm init phase upload-certs --upload-certs"),
-            "Next, log in to the joining node. If that node was part of a cluster before, reset it. Do not run this "
-            "command on any other node:",
+            "If the joining node has belonged to a cluster before, reset it. The reset deletes the node's etcd data "
+            "and Kubernetes configuration, so run it only on the joining node:",
             ShellCommand("kubeadm reset"),
             "Then run the join command on the joining node with these additional options:",
             ShellCommand("kubeadm join ... --control-plane --certificate-key KEY"),
@@ -486,8 +486,9 @@ class K3s(Platform):
     def add_member(self) -> str:
         own = self._SERVER.distribution
         return (
-            f"Start another server. In its {own.settings}, set `server: https://THIS-SERVER:{own.join_port}`, and "
-            f"set `token:` to the contents of {self._SERVER.token_file} on this server."
+            f"In {own.settings} on the new server, set `server: https://EXISTING-SERVER:{own.join_port}`. Set "
+            f"`token:` to the contents of {self._SERVER.token_file} from the existing server. Then start the new "
+            "server."
         )
 
     def join_anew(self) -> str:

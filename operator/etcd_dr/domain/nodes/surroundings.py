@@ -144,7 +144,7 @@ def _tokens(then: Sequence[NodeFiles], now: Sequence[NodeFiles], snapshot_id: st
                 hint(
                     "If you keep the new key, restart all workloads and recreate the Secrets of type "
                     "kubernetes.io/service-account-token.",
-                    "Existing tokens can stay valid until then. To allow them, pass the old public key to "
+                    "To keep the old tokens working while you replace them, pass the old public key to "
                     "kube-apiserver in a second --service-account-key-file flag.",
                     "To download the old key, run:",
                 ),
@@ -407,8 +407,8 @@ def compare_login(
                 summary=f"etcd authentication is disabled in the snapshot taken at {then}, but the configuration "
                 f"specifies user {login.user}",
                 after=hint(
-                    "If authentication was enabled after the snapshot was taken, any client can read and write "
-                    "after the recovery. Enable authentication again:",
+                    "Restoring this snapshot leaves authentication disabled, so any client can read and write. If "
+                    "the cluster used authentication before the recovery, enable authentication again:",
                     ShellCommand("etcdctl auth enable"),
                 ),
                 hinders=False,
@@ -432,8 +432,8 @@ def compare_login(
         code="login.changed" if was_changed else "login.of_then",
         summary=told,
         after=hint(
-            f"The recovery automatically gives user {login.user} the configured password in the restored data, "
-            "before it stops any node.",
+            f"User {login.user} can still log in with the password configured in etcd-dr. The recovery writes that "
+            "password into the restored database before stopping any node.",
             reset_passwords(others) if others else None,
         ),
         hinders=False,
@@ -446,8 +446,9 @@ def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
         return "", ""
     names = ", ".join(map(plain, users.names)) if users is not None else ""
     way_out = (
-        f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}). Write a password of your "
-        "choice to the file in etcd.password_file. The recovery assigns that password to the user."
+        f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}). Set etcd.password_file to a "
+        "file that contains a password of your choice. You do not need the user's old password, because the "
+        "recovery overwrites it in the restored database."
     )
     if not login.user:
         return "etcd authentication is enabled in the snapshot, but no user is configured", way_out

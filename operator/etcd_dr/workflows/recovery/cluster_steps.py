@@ -444,14 +444,13 @@ def _ask_all(member_ids: Mapping[str, int], work: Work, *, revision: int | None)
         if revision is None:
             _write_and_read(endpoints, work)
         work.ports.pause(work.limits.look_again_seconds)
-    told = ", ".join(
-        f"{endpoint} is compacted to revision {answer.compact_revision}" for endpoint, answer in asked.items()
-    )
+    told = ", ".join(f"{endpoint} at {answer.compact_revision}" for endpoint, answer in asked.items())
     raise VerificationFailed(
-        f"cannot compare the members' hashes: {told}",
+        f"cannot compare the members' hashes because their compaction revisions did not match ({told})",
         subject=work.plan.cluster,
         next_step=hint(
-            "The members kept compacting during the comparison. Try again:",
+            "The recovery verifies that all members have the same data by comparing their hashes. Compaction of old "
+            "revisions interrupted every attempt. To try again, resume the recovery:",
             ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
         ),
     )
@@ -521,8 +520,8 @@ def _hashes_of_copies(paths: Mapping[str, Path], statuses: Mapping[str, Database
     if predicted is not None and not facts["is_as_predicted"]:
         return facts | {
             "not_compared": (
-                "the data was not compared with the recovery source because the cluster has since been compacted or "
-                f"written to; {_NO_WRITE}"
+                "the members match each other, but new writes or a compaction made it impossible to check them "
+                f"against the original restored data; {_NO_WRITE}"
             )
         }
     return facts | {"not_compared": _NO_WRITE}

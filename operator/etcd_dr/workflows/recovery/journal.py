@@ -190,11 +190,12 @@ class MirroredJournal:
 
 def _parted(recovery_id: str, *, here: str, there: JournalEntry, number: int) -> JournalDamaged:
     return JournalDamaged(
-        f"this recovery was resumed from another machine or state directory, so the journal in {here} conflicts with "
-        f"the store (entry {number}, written by {there.by or 'another run'} at {there.at})",
+        f"another run has continued this recovery, so the local journal in {here} no longer matches the journal in "
+        f"the store (entry {number} was written by {there.by or 'another run'} at {there.at})",
         subject=f"recovery {recovery_id}",
         next_step=hint(
-            "To resume from the journal in the store, use a new, empty state directory:",
+            "The other run used a different machine or state directory. To continue from its journal in the store, "
+            "resume with a new, empty state directory:",
             ShellCommand(f"etcd-dr recover resume {recovery_id} --state-dir NEW_DIRECTORY"),
         ),
         context={"number": number, "by": there.by},
@@ -279,7 +280,8 @@ class StoreJournal:
         what = f"journal entry {doubts[0]}" if doubts[0] else "the plan"
         resume = f"etcd-dr recover resume {recovery_id}"
         raise RecoveryNotVouched(
-            f"{what} exists only in the store and is not trusted: {self._doubts[recovery_id, doubts[0]].summary}",
+            f"cannot verify who wrote {what} in the store, and this machine has no local copy: "
+            f"{self._doubts[recovery_id, doubts[0]].summary}",
             subject=f"recovery {recovery_id}",
             next_step=hint(
                 "The plan and the journal determine what etcd-dr does on your nodes. Anyone with write access to "
@@ -322,7 +324,8 @@ class StoreJournal:
             self._archive.write_once(key, record, limit_bytes=limit_bytes)
         except ObjectExists as error:
             raise Busy(
-                f"{what} already exists because this recovery was resumed from another machine or state directory",
+                "another run of this recovery, on another machine or in another state directory, already saved "
+                f"{what} to the store",
                 subject=self._store.url(key),
                 next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             ) from error

@@ -146,7 +146,10 @@ def restart_kubelet(step: steps.RestartKubelet, work: Work) -> Facts:
     if (work.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
         return {
             "restarted": False,
-            "why": "an earlier step already restarted the kubelet, and the kubelet has started a new pod",
+            "why": (
+                "no restart is needed because the kubelet was already restarted earlier in this recovery and is "
+                "starting pods again"
+            ),
         }
     try:
         return {"restarted": work.node(step.node).restart_kubelet(deadline=work.limits.node_deadline)}

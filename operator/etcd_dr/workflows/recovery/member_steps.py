@@ -119,11 +119,11 @@ class _ByNode:
                 f"etcd failed to join the cluster: {talos.etcd.text}",
                 subject=self.place,
                 next_step=hint(
-                    "Talos stopped retrying after 30 minutes. Reboot the node:",
+                    "Talos gives up joining the etcd cluster after 30 minutes. To make it try again, reboot the node:",
                     ShellCommand(f"talosctl reboot --nodes {self.place}"),
                     "Then resume the recovery.",
-                    "On Talos 1.13 and earlier, a partially added member blocks the join. To check for such a "
-                    "member, run:",
+                    "On Talos 1.13 and earlier, a failed join can leave an entry in the etcd member list that "
+                    "blocks further attempts. To check for such an entry, run:",
                     ShellCommand("etcd-dr doctor"),
                 ),
                 context={"service_text": talos.etcd.text},
@@ -499,9 +499,9 @@ def _check_room(step: steps.DisarmAlarms, work: Work) -> None:
                 "raise the alarm again",
                 subject=name,
                 next_step=hint(
-                    "Either compact the history or increase the quota.",
-                    "To compact the history, configure access to the etcd API (etcd.endpoints, etcd.cacert, "
-                    "etcd.cert and etcd.key) in addition to the talos section. Then create a new plan.",
+                    "Either compact the database to remove old revisions, or increase the quota.",
+                    "To let etcd-dr compact the database, configure access to the etcd API (etcd.endpoints, "
+                    "etcd.cacert, etcd.cert and etcd.key) in addition to the talos section. Then create a new plan.",
                     "To increase the quota, set cluster.etcd.extraArgs.quota-backend-bytes and reboot the nodes one "
                     "at a time:",
                     ShellCommand(f"talosctl -n {name} edit machineconfig"),

@@ -58,8 +58,9 @@ def check_this_machine(step: steps.Preflight | steps.TalosPreflight, work: Work)
             "only "
             f"{free_bytes} bytes are free",
             subject=str(work.place.directory),
-            next_step="Free disk space on this machine, then resume the recovery. If the journal is in the store, "
-            "you can instead resume on a larger disk with --state-dir DIRECTORY.",
+            next_step="Free disk space on this machine, then resume the recovery. Alternatively, resume with "
+            "--state-dir DIRECTORY on a larger disk. This alternative reads the journal from the store, "
+            "so it does not work for a recovery that ran without a store.",
             context={"free_bytes": free_bytes, "needed_bytes": step.local_bytes_needed},
         )
     return facts

@@ -403,8 +403,8 @@ class LogReader:
                     break
                 if span.first > later.revision + LEAST_BUMP:
                     notes.append(
-                        "some of the listed changes are already lost, because an earlier recovery (before "
-                        f"{moment(span.since)}) discarded them"
+                        "some of the listed changes are no longer in the cluster, because a recovery that ran "
+                        f"before {moment(span.since)} already discarded them"
                     )
                 elif span.first > later.revision + 1:
                     notes.append(f"changes between {moment(until)} and {moment(span.since)} were not recorded")
@@ -418,8 +418,8 @@ class LogReader:
                     return later.given_up(since=since, until=until, notes=notes)
             if restored is not None:
                 notes.append(
-                    f"another tool restored a snapshot at {moment(restored)} and rolled back the revision, so later "
-                    "changes are not listed"
+                    f"changes after {moment(restored)} are not listed because the cluster's revision went backward "
+                    "when another tool restored a snapshot"
                 )
             elif endpoints and self.feeds is not None:
                 now = self.archive.context.clock.now()

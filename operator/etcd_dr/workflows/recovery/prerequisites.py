@@ -86,7 +86,12 @@ def check_plan(
     yield _check_local_disk(sum(step.local_bytes_needed for step in preflights), ports)
     if candidate.needs:
         reasons, flags = combine_problems(candidate.because), " ".join(candidate.needs)
-        yield warned("plan", reasons, f"The restore will ask you to confirm these options: {flags}")
+        yield warned(
+            "plan",
+            reasons,
+            "For this reason, the restore needs your explicit approval. Before it starts, etcd-dr will ask whether "
+            f"to continue with {flags}.",
+        )
     else:
         yield passed("plan", f"{count(len(plan.steps), 'step')} on {', '.join(plan.driven_nodes)}")
     for difference in plan.surroundings:

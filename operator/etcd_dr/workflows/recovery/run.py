@@ -82,7 +82,9 @@ _STAYS = {
     ("accept-cluster-id",): "The old and new cluster IDs both remain registered in the store. No action is needed.",
     ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
     ("put-companions",): "Companion files that the recovery restored remain on the nodes.",
-    ("reserve-volume",): "PersistentVolumes that the recovery pre-bound to their original PVCs remain pre-bound.",
+    (
+        "reserve-volume",
+    ): "PersistentVolumes that the recovery reserved for reattachment remain reserved for their original PVCs.",
     ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
     (
         "talos-wipe",
@@ -224,8 +226,8 @@ def end_hold(plane: ControlPlane | None) -> list[str]:
             )
         ]
     told = hint(
-        "Pod scheduling remains blocked for the StatefulSet, because unblocking it would start "
-        f"{', '.join(waiting)}, possibly without data. Check what still needs to be recovered:",
+        f"Pod scheduling remains blocked for the StatefulSet so that {', '.join(waiting)} cannot start with missing "
+        "data. To see which members still need to be recovered, run:",
         ShellCommand("etcd-dr recover assess"),
         "To start the blocked pods with whatever data they have, run:",
         ShellCommand("etcd-dr recover release"),
@@ -300,9 +302,10 @@ def _store_is_needed() -> Iterator[None]:
             error.next_step,
             "Nothing was changed. The recovery needs write access to the store for its lock, its journal and a new "
             "snapshot.",
-            "To continue without the store, add --without-store to the command. In that case, make sure that no "
-            "one else is recovering this cluster, and take a snapshot afterward. Only this machine will be able "
-            "to resume the recovery.",
+            "To continue without the store, first make sure that no one else is recovering this cluster. Then "
+            "add --without-store to the command.",
+            "Without the store, you can resume the recovery only on this machine, and you must take a snapshot "
+            "yourself afterward.",
         )
         raise
 
@@ -421,7 +424,11 @@ class _Run:
                 )
             return
         if not self.held.is_certain:
-            yield "The store does not support conditional writes, so the recovery lock was not acquired atomically."
+            yield (
+                "The recovery lock was acquired, but it may not have been exclusive because the store does not "
+                "support conditional writes. Make sure that no one else started a recovery of this cluster at the "
+                "same time."
+            )
         if self.held.taken_from is not None:
             yield f"The recovery lock was taken over from {self.held.taken_from.by}."
 

@@ -140,8 +140,8 @@ def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work, files: Fi
     facts = _fetched_facts(work, path, examination, status, digest=_digest(work, path))
     if before.get("hash") not in (None, facts["hash"]):
         raise _unusable(
-            f"the restored database has hash (HashKV) {facts['hash']}, but it had hash {before['hash']} when it was "
-            "first built",
+            "rebuilding the database for the restore point produced different data than the earlier run of this "
+            f"recovery (HashKV {facts['hash']} instead of {before['hash']})",
             subject=step.snapshot_id,
         )
     return facts | {"changes": planned.changes} | _fit(step, work, path)
@@ -152,18 +152,25 @@ def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: 
     archive, snapshot = work.archive(), Snapshot(manifest)
     log, known = read_change_log(archive), read_catalogue(archive)
     if _find(planned, snapshot, log) is None:
-        raise _changed(manifest, f"the change log no longer reaches revision {planned.revision}")
+        raise _changed(
+            manifest,
+            f"cannot restore to revision {planned.revision} because some of the required change log segments are no "
+            "longer available",
+        )
     moment = _find(planned, snapshot, log.believing(known.snapshots))
     if moment is None:
         raise _changed(
             manifest,
-            f"cannot restore to revision {planned.revision} because the change log does not match a newer snapshot",
+            f"cannot restore to revision {planned.revision} because the change log is unreliable: replaying it does "
+            "not reproduce the data in a later snapshot",
         )
     decoder = work.ports.tools.decoder
     built = fetch_moment(moment, path, archive=archive, decoder=decoder, files=files, overwrite=True, with_digest=True)
     if built.changes_digest != planned.digest:
         raise _changed(
-            manifest, f"the recorded changes have digest {built.changes_digest}, but the plan expects {planned.digest}"
+            manifest,
+            f"the change log was modified after the plan was created (its digest is {built.changes_digest}, but the "
+            f"plan expects {planned.digest})",
         )
 
 
@@ -211,10 +218,13 @@ def place_from_store(step: PlaceData, node: FetchingNode, work: Work, *, size_by
     if fetch is None:
         return {
             "through": "exec",
-            "why_no_job": "the data comes from a surviving member, not from a snapshot in the store",
+            "why_no_job": "a download Job cannot be used because the data is on a surviving member, not in the store",
         }
     if size_bytes < node.fetches_from_bytes:
-        return {"through": "exec", "why_no_job": "the database is smaller than pods.job_from_bytes"}
+        return {
+            "through": "exec",
+            "why_no_job": "the database is too small to need a download Job (see control_plane.pods.job_from_bytes)",
+        }
     built, deadline = built_directory(work, step.member), work.limits.copy_deadline(size_bytes)
     try:
         download = _download(fetch, work, seconds=int(deadline))
@@ -385,8 +395,9 @@ def old_passwords(work: Work) -> str:
         return ""
     then = moment(SnapshotId.parse(source.name).taken_at)
     return (
-        f"The restore reverted all etcd passwords to their values at {then}. Before you resume the recovery, give "
-        f"etcd-dr the password that {login.in_use.user} had at that time (etcd.password_file or --password-file)."
+        f"The login may have failed because the restore reverted etcd passwords to their values at {then}. Set "
+        f"etcd.password_file or --password-file to a file with the old password of user {login.in_use.user}, then "
+        "resume the recovery."
     )
 
 
@@ -491,7 +502,9 @@ def predicted_hash(work: Work) -> HashKv | None:
     facts = work.facts_of("fetch-snapshot", "fetch-survivor")
     if facts is None:
         raise RecoveryError(
-            "cannot build the data directories because no step has fetched the source data", subject=work.recovery_id
+            "cannot build the data directories because the journal has no record of a downloaded snapshot or a copy "
+            "of a member's data",
+            subject=work.recovery_id,
         )
     own, compacted, bump = facts.get("hash"), facts.get("hash_compacted"), _bump_of(facts, bump)
     if bump and isinstance(compacted, int):
@@ -607,5 +620,8 @@ def _failed(step: BuildData, message: str) -> VerificationFailed:
 def _whole(facts: Facts, name: str) -> int:
     value = facts.get(name)
     if not isinstance(value, int):
-        raise RecoveryError(f"the journal does not record {name} for the source data")
+        raise RecoveryError(
+            f"cannot continue the recovery because the journal entry for the downloaded data is incomplete ({name} "
+            "is missing)"
+        )
     return value

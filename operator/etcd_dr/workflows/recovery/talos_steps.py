@@ -198,9 +198,9 @@ def _check_node(name: str, step: steps.TalosPreflight, work: Work) -> str:
             f"the node has machine type {talos.machine_type.value}, but a recovery requires controlplane",
             subject=name,
             next_step=hint(
-                "Specify only control-plane nodes. On a node of type init, Talos ignores the snapshot and "
-                "bootstraps an empty cluster. For such a node, set machine.type to controlplane, then reboot the "
-                "node:",
+                "If this node is a worker, remove it from the list of nodes to recover.",
+                "If its type is init, Talos would ignore the snapshot and bootstrap an empty cluster. Change "
+                "machine.type from init to controlplane with this command, then reboot the node:",
                 ShellCommand(f"talosctl -n {name} edit machineconfig --mode=staged"),
             ),
         )
@@ -482,7 +482,7 @@ def _upload(step: steps.TalosBootstrap, work: Work) -> int:
             work.ports.pause(work.limits.look_again_seconds)
         else:
             return attempt
-    raise AssertionError("the upload retry loop ended without a result")
+    raise AssertionError("internal error: the snapshot upload was never attempted")
 
 
 def _pieces(database: Path, work: Work) -> Iterator[bytes]:
@@ -536,8 +536,9 @@ def _check_restored(step: steps.TalosBootstrap, work: Work, *, boot: str) -> Non
         raise NodeFault(
             f"Talos failed to restore etcd: {talos.etcd.text}",
             subject=step.node,
-            next_step="Fix the reported problem, such as disk space, the etcd version or the image. Resuming the "
-            "recovery wipes the partial restore and tries again.",
+            next_step="Fix the cause that Talos reports, such as a full disk, an incompatible etcd version or a "
+            "problem with the etcd image. Then resume the recovery. The recovery resets this node to "
+            "wipe the partition that holds the partially restored data, then repeats the restore.",
             context={"service_state": talos.etcd.state, "service_text": talos.etcd.text},
         )
     has_forgotten = talos.has_data is False and boot_id(work, step.node) not in ("", boot)

@@ -79,7 +79,7 @@ def _verdict(step: steps.BindVolume, work: Work) -> str:
     if check.kind in failed and f"{_label(check, step.node)}: " in failed[check.kind].detail:
         return f"the data on this volume failed validation during recovery {work.recovery_id}"
     if check.serving_revision is not None and failed.keys() & {"await-cluster", "verify-cluster"}:
-        return f"etcd failed to serve requests from this volume during recovery {work.recovery_id}"
+        return f"etcd failed its checks after this volume was reattached in recovery {work.recovery_id}"
     return ""
 
 

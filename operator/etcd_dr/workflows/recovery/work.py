@@ -170,7 +170,10 @@ class OnceForAll:
         """
         with self._turn:
             if self._has_failed:
-                raise Cancelled("this step was canceled because the database restore failed in another step")
+                raise Cancelled(
+                    "did not build this member's data directory because restoring the database for another member "
+                    "failed"
+                )
             if self._restored is None:
                 self._has_failed = True
                 self._restored = restore(None)
