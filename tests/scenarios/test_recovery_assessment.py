@@ -235,7 +235,7 @@ LEARNERS = {
         "lost, cp2 wiped, cp3 learner: rebuild cp1",
         {
             "cp3.is_voter": False,
-            "seen.notes": "...cp3 is counted as a learner...metrics...shows it as a voting member...",
+            "seen.notes": "...cp3 as a voting member...metrics...counts it as a learner...",
         },
     ),
     "a survivor's database tells who never voted": Row(

@@ -199,23 +199,28 @@ ADVICE = {
     "a member that went on elsewhere does not go back": Row(
         "lose 1 serving=1000; name pv-1",
         "held: nothing",
-        {"reserve.obstacle": "...discard the writes on the current volume"},
+        {"reserve.obstacle": "...discard the writes on the new volume"},
     ),
     "of two volumes a person names one": Row(
         TWICE, f"{ONE}replace etcd-1", {"reserve.because": "...new-1...pv-1...", "reserve.needs": "--volume new-1"}
     ),
     "the one that was saved is offered": Row(f"save; {TWICE}", more={"reserve.needs": "--volume pv-1"}),
-    "and not both": Row(f"{TWICE}; name pv-1 new-1", more={"refusal": "...both belong to PVC data-etcd-1"}),
+    "and not both": Row(
+        f"{TWICE}; name pv-1 new-1",
+        more={"refusal": "...also belongs to PVC data-etcd-1. Specify only one volume for each PVC"},
+    ),
     "one that is not there": Row(
         "lose 1; name pv-9", more={"refusal": "...pv-9 is not a Released volume...available: pv-1 (released..."}
     ),
     "one from before the others' claims": Row(
-        "lose 1 hours_ago=999", f"{ONE}replace etcd-1", {"reserve.because": "...earlier installation"}
+        "lose 1 hours_ago=999",
+        f"{ONE}replace etcd-1",
+        {"reserve.because": "...earlier installation, because it was released before..."},
     ),
     "one with a lost volume after it": Row(
         "lose 0 1 hours_ago=9; lose 0 1 to=newer; volume new-0; volume new-1",
         "lost, ...: no advice",
-        {"reserve.because": "...another volume in the meantime"},
+        {"reserve.because": "...may have used another volume since..."},
     ),
     "a set that is gone is left to a person": Row(
         "delete_namespace; name pv-0 pv-1 pv-2", more={"steps": "reserve-volume, give-up-volumes"}
@@ -250,7 +255,11 @@ UNFIT = {
         "pv-1",
         "member ee, which has since been removed",
     ),
-    "of an earlier installation": ("lose 1; volume pv-1 revision=7000", "pv-1", "the cluster is only at"),
+    "of an earlier installation": (
+        "lose 1; volume pv-1 revision=7000",
+        "pv-1",
+        r"has writes that the cluster \(revision \d+\) does not have",
+    ),
     "behind the store": ("save revision=5000; lose 0 1 2", "pv-0 pv-1 pv-2", r"backups in the store \(revision 5000\)"),
 }
 

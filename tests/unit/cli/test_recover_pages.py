@@ -227,7 +227,10 @@ def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
         ("save revision=5000", "DATA LOSS: the cluster is running, but data that it previously stored is missing"),
         (
             "save revision=5000; stop all",
-            "DATA LOSS: quorum is lost, and previously stored data will be missing even if you start the members",
+            (
+                "DATA LOSS: quorum is lost. Starting the members would bring the cluster back without some of its "
+                "earlier data"
+            ),
         ),
         ("stop cp2; data cp2 revision=5000", "POSSIBLE DATA LOSS: the running cluster may be missing the data on cp2"),
         ("wipe cp1 cp2", "quorum is permanently lost"),

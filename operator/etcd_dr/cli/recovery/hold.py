@@ -22,8 +22,8 @@ from etcd_dr.workflows.recovery.run import end_hold
 Agreement = TypeVar("Agreement", bound=tuple[Session, Plan] | None)
 _SECONDS = 120.0
 _HELD = (
-    "New pods stay Pending behind a scheduling gate. Pods in which etcd was crashing are recreated and also stay "
-    "Pending. Pods with a running etcd are not affected."
+    "Pods with a running etcd are not affected. New pods stay Pending because of a scheduling gate. Pods in which "
+    "etcd was crashing are replaced with new, Pending pods."
 )
 
 

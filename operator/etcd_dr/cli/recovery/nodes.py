@@ -108,7 +108,10 @@ def _confirm(
     ]
     screen = Screen(run.stderr)
     draw(screen, table(("NODE", "ADDRESS", "SOURCE"), rows))
-    screen.line("Anyone with write access to the store can change the addresses in a snapshot. Check them.")
+    screen.line(
+        "Check that these addresses belong to your control-plane nodes. Anyone with write access to the store could "
+        "have changed the addresses that were read from the store."
+    )
     questions = Questions(run.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
     if questions.choose("Connect to these nodes over SSH?", ("yes", "no")) == "no":
         raise Cancelled(

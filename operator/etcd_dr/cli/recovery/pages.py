@@ -336,7 +336,9 @@ def candidate_block(
             blocks.append(hint_block(candidate.summary, label="summary: "))
         blocks += _effects(candidate)
         if candidate.expected_seconds:  # doing nothing takes no time, and was not measured
-            estimate = f"about {duration_text(candidate.expected_seconds)}, based on measured rates"
+            estimate = (
+                f"about {duration_text(candidate.expected_seconds)}, based on typical measured durations of the steps"
+            )
             blocks.append(hint_block(estimate, label="estimated time: "))
     label = "  " if number is None else f"{number}  "
     title = hint_block(f"{way_title(candidate)}{mark}", label=label, style="strong")
@@ -630,7 +632,7 @@ def _recovery_time(report: RecoveryReport) -> str:
     if report.kubernetes_seconds is None:
         return until_etcd
     until_kubernetes = duration(timedelta(seconds=report.kubernetes_seconds))
-    return f"{until_etcd} to recover and verify etcd, {until_kubernetes} in total to run a test pod"
+    return f"{until_etcd} until etcd was recovered and verified, {until_kubernetes} until a test pod ran"
 
 
 def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:

@@ -270,8 +270,9 @@ def abort(run: Run, options: RecoverAbort) -> int:
         lock = unused_lock(recovery_id, ports)
         if lock is not None:
             told = (
-                f"recovery {recovery_id} was interrupted before its first step. Aborting it releases the recovery "
-                f"lock held by {lock.by} (state directory {lock.place})"
+                f"recovery {recovery_id} was interrupted before its first step, but still holds the recovery lock. "
+                f"If you abort the recovery, the lock is released. The lock was acquired by {lock.by} (state "
+                f"directory {lock.place})"
             )
             confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
             release_unused_lock(recovery_id, ports)
@@ -285,9 +286,9 @@ def abort(run: Run, options: RecoverAbort) -> int:
         made = known_plan(recovery_id, ports.journal)
         session.need_nodes(made)
         told = (
-            f"aborting recovery {recovery_id} moves the old data back into place. The old data does not contain the "
-            "writes made since the recovery started. Those writes remain in the new data directories, which are "
-            "moved aside"
+            f"aborting recovery {recovery_id} discards all writes made since the recovery started, because it moves "
+            "the old data back into place. The new data directories, which contain those writes, are moved aside "
+            "and not deleted"
         )
         if platform_named(made.platform).has_machine_api:
             told = (

@@ -226,8 +226,9 @@ def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice
         if not member.node:
             draw(
                 questions.screen,
-                "If you are restoring into a separate cluster and this member belongs to the source cluster, answer "
-                "'l' (lost). etcd-dr then excludes the member and does not change it.",
+                "If this member belongs to the cluster that the snapshot came from, and you are restoring into a "
+                "different cluster, answer 'l' (lost) even if the member is running. That answer only excludes the "
+                "member from the recovery. etcd-dr does not change the member.",
             )
         question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
         answer = questions.choose(question, ("l", "i", "u"), default="u")

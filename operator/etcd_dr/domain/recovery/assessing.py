@@ -458,8 +458,8 @@ def _urgent(members: Sequence[MemberAssessment]) -> Iterator[str]:
         if member.verdict.answers:
             advice = hint(
                 advice,
-                "Wait until the database has been copied, because older etcd releases may crash if you request a "
-                "snapshot after their files were deleted. Then take a snapshot:",
+                "Do not request a snapshot until the copy has finished, because the request can crash older etcd "
+                "releases whose data files were deleted. After the copy has finished, also take a snapshot:",
                 ShellCommand(f"etcd-dr snapshot save --endpoint {member.endpoint} {member.name}.db"),
             )
         yield advice
@@ -574,12 +574,14 @@ def _disputed(view: ClusterView, table: MemberTable, members: Sequence[MemberAss
         )
         listed, really = ("a voting member", "a learner") if each.never_votes else ("a learner", "a voting member")
         yield (
-            f"{each.member.label} is counted as {really}, based on {witness}. The member list incorrectly shows "
-            f"it as {listed}"
+            f"the member list incorrectly shows {each.member.label} as {listed}. According to {witness}, the "
+            f"member is {really}, so the quorum calculation counts it as {really}"
         )
     version = EtcdVersion.parse(next((member.version for member in members if member.version), None) or "")
     for advice in advise(table.removed, owner="a member", version=version):
-        yield hint(advice.summary, "This assessment does not count removed members.", advice.next_step)
+        yield hint(
+            advice.summary, "This assessment does not count these removed members toward quorum.", advice.next_step
+        )
 
 
 def _log_notes(gathered: Gathered) -> Iterator[str]:

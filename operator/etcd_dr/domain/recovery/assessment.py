@@ -329,7 +329,10 @@ class Assessment:
         if self.setback is not None and self.is_held:
             return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
         if self.setback is not None:
-            return "DATA LOSS: quorum is lost, and previously stored data will be missing even if you start the members"
+            return (
+                "DATA LOSS: quorum is lost. Starting the members would bring the cluster back without some of its "
+                "earlier data"
+            )
         if not self.is_held:
             return ""
         own_revision = self.own_revision or 0
@@ -378,7 +381,11 @@ class Assessment:
     @property
     def identity_label(self) -> str:
         """What `cluster_id` is, for a person: Talos has no call for etcd's, so one is derived from its own."""
-        return "cluster ID (computed from the Talos CA, not reported by etcd)" if self.is_talos else "etcd cluster ID"
+        return (
+            "cluster ID (computed from the Talos CA, not comparable with etcd's cluster ID)"
+            if self.is_talos
+            else "etcd cluster ID"
+        )
 
     @property
     def voters(self) -> tuple[MemberAssessment, ...]:

@@ -143,7 +143,8 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
     if member not in assessment.rivals:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
         text = (
-            f"only the data on {member.name} that differs from the other members. That data is moved aside, not deleted"
+            f"only data that exists on {member.name} and on no other member. The member's data directory is moved "
+            "aside, so you can still inspect it"
         )
         return Loss(seconds=0.0, revisions=0, text=text) if differs else NO_LOSS
     revision = f" (revision {member.revision})" if member.revision is not None else ""
@@ -161,8 +162,7 @@ def loss_of_going_back(assessment: Assessment, rival: MemberAssessment) -> Loss:
     names, revision = ", ".join(m.name for m in own), _highest(own)
     if revision == UNWRITTEN:
         return Loss(
-            text=f"possibly the most recent writes. {unapplied}. No keys were written on {names}, so nothing is lost "
-            "there"
+            text=f"possibly the most recent writes. {unapplied}. The data being replaced on {names} contains no keys"
         )
     at = f" (revision {revision})" if revision is not None else ""
     return Loss(text=f"all data that exists only on {names}{at}. {unapplied}. {_KEPT}")

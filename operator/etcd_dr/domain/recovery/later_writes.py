@@ -74,13 +74,13 @@ def writes_after_restore_point(
         return LaterWrites(unknown_because="the members' data has diverged from the snapshot")
     if may_have_been_bootstrapped_since(assessment, base):
         return LaterWrites(
-            unknown_because="the cluster may have been bootstrapped again since the snapshot. The members' data "
-            "directories were created at about the time of the snapshot or later"
+            unknown_because="the cluster may have been bootstrapped again since the snapshot (the members' data "
+            "directories are not clearly older than the snapshot)"
         )
     highest = _highest_revision(assessment, snapshots, members, [base, *later])
     lower_bound = assessment.revisions_between(revision, highest)
     if lower_bound is None:
-        return LaterWrites(unknown_because="a later recovery bumped the revision")
+        return LaterWrites(unknown_because="a recovery bumped the revision after the restore point")
     is_serving = assessment.is_held and any(member.is_live for member in members)
     return LaterWrites(lower_bound, is_exact=is_serving and not assessment.dispute)
 

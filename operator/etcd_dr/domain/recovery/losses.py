@@ -103,9 +103,8 @@ def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at
     so_far = f" (up to {count(setback.new_revisions, 'revision')} so far)" if setback.new_revisions else ""
     return Loss(
         seconds=seconds,
-        text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). The restore discards "
-        f"everything written since the cluster lost its data{so_far}. The number of writes between the restore "
-        "point and the data loss is unknown",
+        text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). This includes everything "
+        f"written since the cluster lost its data{so_far}, and an unknown number of earlier writes",
     )
 
 
@@ -134,7 +133,8 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
         seconds = max(0.0, (last - written).total_seconds()) if written and last else None
         return Loss(
             seconds=seconds,
-            text=f"at least {count(later.at_least, 'revision')} that {survivor.name} never applied",
+            text=f"at least {count(later.at_least, 'revision')} that the cluster committed but {survivor.name} never "
+            "applied",
         )
     missing = []
     if len(assessment.voters) > 1:
@@ -161,8 +161,8 @@ def loss_behind_log(assessment: Assessment, later: LaterWrites, *, at: datetime,
         )
     usual = (
         (
-            ". If the change log was being recorded until the failure, at most "
-            f"{duration_text(pause.total_seconds())} of writes are lost"
+            f". The loss is at most {duration_text(pause.total_seconds())} of writes, unless change log "
+            "recording stopped before the failure"
         )
         if pause
         else ""

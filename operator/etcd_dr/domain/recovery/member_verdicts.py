@@ -126,8 +126,8 @@ class ClusterEvidence:
             return ""
         return (
             f"This member may have the only copy of the cluster's original data. Other members ({', '.join(young)}) "
-            "were later started on empty PVCs with their old IDs. They may have bootstrapped an empty cluster "
-            "instead of rejoining the existing one"
+            "later restarted on empty PVCs and may have bootstrapped an empty cluster that reuses their old member "
+            "IDs"
         )
 
     def is_accused(self, member_id: int | None) -> bool:
@@ -163,7 +163,7 @@ class ClusterEvidence:
         if self.predates_recovery(cluster_id, revision):
             note = " (this cluster's ID before an earlier recovery)"
         elif cluster_id in self.known_ids:
-            note = " (an ID that this cluster has also used; this member may have the newest data)"
+            note = " (another ID recorded for this cluster, so this member's data may be the newest)"
         return (
             f"{subject} etcd cluster {id_text(cluster_id)}{note}, but the expected cluster ID is "
             f"{id_text(self.cluster_id or 0)}"
@@ -275,8 +275,8 @@ class _Case:
             self._note(noted(Cause.FALSE_CORRUPT))
         elif "CORRUPT" in kinds:
             self._damaged(
-                "the member has a CORRUPT alarm. Its data is treated as corrupt, because its hash could not be "
-                "confirmed against the other members"
+                "the member has a CORRUPT alarm. No hash comparison with the other members shows that the alarm is "
+                "false, so the member's data is treated as corrupt"
             )
         if "NOSPACE" in kinds:
             self._note(noted(Cause.NO_SPACE))
@@ -554,8 +554,8 @@ class _Case:
             return None
         own = ",".join(state.etcd.peer_urls)
         way_out = (
-            "replace the member. Do not update a learner's address on etcd 3.4 or 3.5, because the learner can then "
-            "never become a voting member"
+            "replace the member. Do not use `etcdctl member update` instead. On etcd 3.4 and 3.5, that command "
+            "permanently prevents a learner from becoming a voting member"
         )
         if row.is_voter:
             member = id_text(row.id) if row.id is not None else "ID"

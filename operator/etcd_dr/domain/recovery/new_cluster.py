@@ -307,8 +307,8 @@ def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
     if platform_named(plan.assessment.platform).has_kubelet:
         for node in nodes:
             why = (
-                "members start one at a time, because a simultaneous start delays etcd's initial corruption check "
-                "by 7 s"
+                "members start one at a time. If they started together, each would wait 7 s for the others in "
+                "etcd's initial corruption check"
             )
             plan.add_on_nodes(steps.StartEtcd, [node], why=why)
     else:
@@ -377,8 +377,8 @@ def build_members(plan: StepList, new: NewCluster) -> None:
     texts: dict[str, Any] = {}
     if new.bump_revision and new.source.revision is None:
         texts["why"] = (
-            "the official etcdutl creates the data for a new cluster. The revision is bumped by at least "
-            f"{LEAST_BUMP}, so that it reaches {new.bump_revision} or higher"
+            f"etcdutl creates the data for a new cluster. The revision is bumped by {LEAST_BUMP}, or by more if "
+            f"that is needed to reach revision {new.bump_revision}"
         )
     for member in new.expected.members:
         plan.add(
@@ -431,8 +431,8 @@ def raise_quota(
         f"{megabytes(use.quota_bytes)}, so the new cluster may reject all writes.",
         f"Set --quota-backend-bytes={enough} in {platform.settings}.",
         then,
-        "The recovery also compacts old revisions. Skip this step only if you know that old revisions take up most "
-        "of the database.",
+        "Skip the quota increase only if you know that old revisions take up most of the database. In that case, "
+        "the recovery frees enough space when it compacts them.",
     )
     return (told,)
 

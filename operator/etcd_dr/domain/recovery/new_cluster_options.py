@@ -57,8 +57,8 @@ from etcd_dr.hints import ShellCommand, hint
 
 _WOULD_THROW_AWAY = "this method would discard the current data of a cluster that still has quorum"
 _WOULD_GIVE_UP_THE_REST = (
-    "this method would discard the current data on a majority of the members. Those members are already missing "
-    "older data"
+    "this method would discard the data that a majority of the members have now. That data is incomplete, but it "
+    "may include writes that exist nowhere else"
 )
 _WOULD_NOT_BE_STARTED = (
     "this method would discard all writes after the restore point. A majority of the members still have their data "
@@ -424,14 +424,14 @@ def _against_stored(
         return ()
     if follows_recovery(assessment, survivor, snapshot):
         return (
-            (f"the data on {survivor.name} is newer than {choice.words}, which predates a recovery of this cluster"),
+            (f"the data on {survivor.name} is newer than {choice.words}, because the cluster was recovered in between"),
         )
     ahead = assessment.revisions_between(*sorted((survivor.revision, stored)))
     if ahead is None:
         return (
             (
-                f"cannot compare {choice.words} with the data on {survivor.name}, because that data was not part "
-                "of an earlier recovery that bumped the revision"
+                f"cannot compare {choice.words} with the data on {survivor.name}. An earlier recovery bumped the "
+                "cluster's revision, but that member still has a revision from before the bump"
             ),
         )
     if assessment.setback is not None or not shares_history(assessment, survivor, snapshot):
@@ -456,8 +456,9 @@ def _right_store(assessment: Assessment) -> tuple[str, ...]:
     return tuple(
         hint(
             m.evidence[-1],
-            "Check that the configured store belongs to this cluster. If it does, specify --method restore to "
-            "restore from it.",
+            "The store may be configured for a different cluster, because it does not match the remaining member "
+            "data. Check the store location and the cluster name in the configuration. If both are correct, specify "
+            "--method restore to restore from the store.",
         )
         for m in assessment.rivals
     )

@@ -345,7 +345,10 @@ def make_plan(
 def _saving(*, is_watched: bool, is_by_hand: bool) -> Iterator[str]:
     """Yield how the cluster gets a backup where no step takes one."""
     if is_watched:
-        yield "Take a backup now with your external backup tool. etcd-dr does not take snapshots of this cluster."
+        yield (
+            "Take a backup now with the tool that normally backs up this cluster. The cluster uses external "
+            "backups, so the recovery does not take a snapshot."
+        )
     elif is_by_hand:
         yield hint("Take a snapshot of the new cluster:", ShellCommand("etcd-dr snapshot save"))
 
@@ -366,8 +369,9 @@ def _restarts(steps: StepList, recovery_id: str) -> Iterator[str]:
     if joined and steps.assessment.platform == "systemd":
         yield (
             hint(
-                f"A systemd drop-in on {', '.join(joined)} overrides the command line of the etcd unit. After etcd "
-                "has been stable for a few days, remove the drop-in:",
+                f"The recovery adds a systemd drop-in on {', '.join(joined)} so that etcd can join the cluster. The "
+                "drop-in overrides any later change to the command line in the etcd unit. After etcd has been "
+                "stable for a few days, remove the drop-in:",
                 ShellCommand(f"rm /etc/systemd/system/*.d/zy-etcd-dr-join-{recovery_id}.conf"),
                 ShellCommand("systemctl daemon-reload"),
             )

@@ -36,7 +36,7 @@ from etcd_dr.hints import ShellCommand, hint
 _LEARNER_CAUSES = (Cause.LEARNER_STUCK, Cause.LEARNER_BEHIND)
 _LEAST_DEADLINE_SECONDS = 300.0
 _SLOWEST_CATCH_UP = 10_000_000  # bytes per second that a learner receives on a bad day
-WHY_SNAPSHOT_AFTER = "the snapshot confirms that backups still work after the replacement"
+WHY_SNAPSHOT_AFTER = "to check that backups still work after the replacement"
 
 
 def replacements(assessment: Assessment, rates: Rates, options: PlanOptions) -> Iterator[Candidate]:
@@ -313,8 +313,8 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
         node, name, joins = member.node, member.launched_name, joined_members(assessment, member, without=along)
         if node in nodes:
             why = (
-                "kube-apiserver hangs while its local etcd is down, which would keep the kubelet from starting "
-                "etcd. API servers on other nodes keep running"
+                "kube-apiserver on this node must be stopped first. Otherwise, it hangs while the local etcd is "
+                "down and blocks the kubelet from starting etcd. API servers on other nodes keep running"
             )
             plan.add_on_nodes(steps.FenceWriters, [node], why=why)
         _remove(plan, member, through=others)

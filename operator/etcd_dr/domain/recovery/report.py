@@ -40,7 +40,7 @@ _TAKES_PART = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict.SAID_
 """What answered before goes on; what a person started by hand is not looked for."""
 _FACT_LABELS = {
     "voters": "voting members",
-    "is_as_predicted": "hash is as expected",
+    "is_as_predicted": "data hash matches the recovery source",
     "written_at_revision": "revision of the test write",
     "snapshot_id": "snapshot ID",
     "proven": "verification level",
@@ -128,8 +128,8 @@ _MAY_SERVE = hint(
 )
 """Nobody has seen that machine, so no advice may cost it its data."""
 _OWN_RELEASE = hint(
-    "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. That includes the "
-    "store, schedule and retention settings.",
+    "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. etcd-dr then uses "
+    "its old settings for the store, the schedule and retention.",
     "If you upgraded the Helm release after the restore point, repeat the upgrade now. Otherwise, the old retention "
     "settings may delete snapshots. To see the restored release, run:",
     ShellCommand("helm list --all-namespaces"),
@@ -468,8 +468,9 @@ def afterwards(
     if new is not None and not is_talos and not knows_store:
         found.append(
             hint(
-                "The store was unavailable when this plan was created, so the new cluster ID may not be registered "
-                "there. If the ID is missing after the recovery, register it with this command:",
+                "The store was unavailable when this plan was created, so the recovery may not record the new "
+                "cluster ID in the store. If later snapshots are rejected because the cluster ID has changed, "
+                "accept the new ID:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
             )
         )
@@ -540,12 +541,14 @@ def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
                 hint(
                     f"If a member that was declared lost ({lost}) comes back, it could join the new cluster with "
                     "outdated data and make the cluster inconsistent.",
-                    "Unless the node belongs to another running cluster, wipe it before it can reach the other nodes:",
+                    "If that node belongs to another running cluster, do not wipe it. In all other cases, wipe the "
+                    "node when it comes back, before it can reach the other nodes:",
                     ShellCommand(wipe_etcd("NODE", labels_anywhere(assessment))),
                 )
             )
         found.append(
-            "A copy of the etcd data from before the wipe is on this machine, in a `copies` directory under the "
-            "recovery's directory. Delete the copy when you no longer need it."
+            "A copy of the etcd data from before the wipe is on this machine, in a `copies` directory under "
+            f"`{assessment.cluster}/recoveries` in the etcd-dr state directory. Delete the copy when you no longer "
+            "need it."
         )
     return found

@@ -338,8 +338,8 @@ def awaiting_approval(request: Request, answer: RecoveryAnswer, *, is_new: bool)
         reason, message = (
             "ApprovedBeforePlan",
             (
-                "spec.approved is ignored because it was set before this plan was created. To approve the plan, "
-                "set spec.approved to the current value of status.plan.digest"
+                "the existing approval is ignored because it was set before this plan was created. To approve "
+                "this plan, set spec.approved to the current value of status.plan.digest"
             ),
         )
     elif said:
@@ -386,8 +386,8 @@ def stopped(request: Request, answer: RecoveryAnswer, failure: Failure) -> Reque
 def not_in_pods(cluster: str, *, at: datetime) -> RequestStatus:
     """Return the refusal of a cluster whose etcd may be the one that this very API needs."""
     message = (
-        f"the operator cannot recover cluster {cluster}, because the Kubernetes API that the operator uses may "
-        "depend on that cluster. The operator recovers only clusters with control_plane.platform set to pods"
+        f"the etcd-dr operator cannot recover cluster {cluster}, because control_plane.platform is not set to pods. "
+        "On other platforms, the recovery could stop the Kubernetes API that etcd-dr itself needs"
     )
     failure = Failure(
         "request.refused",

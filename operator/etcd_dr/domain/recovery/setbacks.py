@@ -104,8 +104,9 @@ def _behind_the_store(
 ) -> Setback:
     """Return the setback of a cluster that lacks the data in `stored`. `flags` select the newest restore point."""
     advice = (
-        "Check whether any member still has the missing data. If one does, stop etcd on all other members and move "
-        "their data directories aside. Then create a new plan."
+        "Check whether any member still has the missing data, starting with the revision of each member. Only if "
+        "you find such a member, stop etcd on all other members, move their data directories aside, and create a "
+        "new plan."
     )
     if platform_named(found.platform).makes_members_anew:
         advice = (
@@ -114,8 +115,8 @@ def _behind_the_store(
         )
     return Setback(
         f"the cluster is at revision {leading.revision} and is missing the data in {stored} (revision {revision})",
-        lost=f"the data that the cluster has already lost. This method does not restore the data in {stored} "
-        f"(revision {revision})",
+        lost=f"the data in {stored} (revision {revision}) that the cluster is already missing. This method does not "
+        "restore that data",
         new_revisions=_written_since_start(leading),
         advice=hint("The cluster was bootstrapped again with empty data, or restored outside etcd-dr.", advice),
         command=f"etcd-dr recover plan --roll-back {flags}",
@@ -157,8 +158,8 @@ def find_other_history(gathered: Gathered, found: Assessment) -> str:
     if begun is not None and sources:
         return hint(
             begun.words,
-            f"It is unknown whether the data on {sources[0].name} (revision {sources[0].revision}) was written "
-            "before or after the cluster lost its data.",
+            f"The data on {sources[0].name} (revision {sources[0].revision}) may have been written before or after "
+            "the cluster lost its data, so etcd-dr cannot determine which source is the newest.",
         )
     for member in sources:
         is_raised = found.revisions_between(member.revision, stored) is None
@@ -171,10 +172,10 @@ def find_other_history(gathered: Gathered, found: Assessment) -> str:
     if (most.revision or 0) <= left:
         return ""
     return hint(
-        "the change log contains two conflicting versions of the data, because a snapshot was restored outside etcd-dr",
+        "a snapshot was restored outside etcd-dr, so the change log has writes that the cluster no longer has",
         f"Before that restore, the cluster had reached revision {most.revision} (at {time_document(most.at)}). The "
         f"restore rolled the cluster back, and it is now at revision {left}.",
-        "To return to the state before that restore, run:",
+        "To undo the restore that was done outside etcd-dr, run:",
         ShellCommand(f"etcd-dr recover plan --at {time_document(most.at)}"),
     )
 
@@ -214,7 +215,7 @@ def find_cluster_beside_its_data(found: Assessment) -> Setback | None:
         return None
     back = [_put_back(member.node, data) for member, data in moved]
     return Setback(
-        "the cluster is empty, and member data was moved out of the data directory",
+        "the cluster has no keys, and member data was moved out of the data directory outside etcd-dr",
         advice=hint(
             "The cluster may have been bootstrapped again without that data.",
             "To recover the data, stop etcd on all nodes and move the data back.",
@@ -238,8 +239,9 @@ def _ways_to_look_again(found: Assessment) -> Iterator[str]:
         yield (
             hint(
                 "member data was moved out of the data directory",
-                "Find out when the data was moved. If it was moved after the cluster went down, nothing newer "
-                "exists. In that case, stop etcd on the affected nodes and move the data back.",
+                "Find out whether the data was moved before or after the cluster went down. If it was moved "
+                "afterward, it is the member's latest data. In that case, stop etcd on the affected nodes and move "
+                "the data back.",
                 *back,
                 "Then run the assessment again.",
                 "If the moved data is an old copy, continue without it by running one of these commands:",
@@ -253,7 +255,8 @@ def _ways_to_look_again(found: Assessment) -> Iterator[str]:
         if found.last_alive_at is None or found.last_alive_at <= moved_at:
             yield (
                 hint(
-                    f"recovery {last[1]} moved member data aside and does not appear to have finished",
+                    f"recovery {last[1]} moved member data aside and was probably interrupted, because there is no "
+                    "sign that the cluster has run since",
                     "To continue that recovery, run:",
                     ShellCommand(f"etcd-dr recover resume {last[1]}"),
                     "To move the old data back instead, run:",

@@ -360,7 +360,8 @@ def _choose_snapshot(
                 hint(
                     problem,
                     next_step,
-                    "To use a snapshot that you know is genuine, specify --snapshot ID --trust-unsigned ID.",
+                    "To use a snapshot that you know is genuine, specify its ID in both flags: --snapshot ID "
+                    "--trust-unsigned ID.",
                 )
             ),
         )
@@ -422,7 +423,10 @@ def _vanished(catalogue: Catalogue, chosen: Snapshot) -> tuple[str, ...]:
     fall, good = max(held, key=lambda entry: entry[0].at)
     if not is_of_what_is_left(chosen, fall):
         return ()
-    lost = f"this snapshot was taken after {fall.percent:.0f}% of all keys were deleted at {fall.at:%Y-%m-%d %H:%M} UTC"
+    lost = (
+        f"{fall.percent:.0f}% of all keys were deleted at {fall.at:%Y-%m-%d %H:%M} UTC. This snapshot was taken "
+        "later and does not contain them"
+    )
     return (f"{lost}. To restore the deleted keys, specify --snapshot {good}",)
 
 
@@ -464,7 +468,8 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
     reasons = [f"{best.name} ({_place(best)}) was chosen over {m.name} ({_place(m)})" for m in found if m is not best]
     if reasons and knows_index and asked_for is None:
         reasons.append(
-            "the member with the highest applied index has the most committed data, regardless of its Raft term"
+            "members apply only committed entries, so the member with the highest applied index has the newest "
+            "data, regardless of its Raft term"
         )
     is_open = bool(assessment.dispute) and asked_for is None
     terms = Terms.flag(f"--method rebuild --member {best.name}", assessment.dispute) if is_open else NO_TERMS
@@ -479,8 +484,8 @@ def unread_reasons(choice: SurvivorChoice) -> tuple[str, ...]:
 def _how_to_read(member: MemberAssessment) -> str:
     if member.data is not None and member.data.lives_in_process:
         return (
-            f"Do not stop etcd on {member.node}, because its deleted data files would be lost. To retry reading "
-            "them, create the plan again."
+            f"Do not stop etcd on {member.node}. Its data files were deleted and exist only while etcd keeps them "
+            "open. To retry reading them, create the plan again."
         )
     return f"Stop etcd on {member.node}, then create the plan again."
 

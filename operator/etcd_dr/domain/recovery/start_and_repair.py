@@ -41,16 +41,16 @@ WHY_FALSE_ALARM = (
 )
 WHY_SAVED_FIRST = "the recovered data should be backed up immediately"
 _WHY_NO_VOTE = (
-    "this member has lost its data, so etcd-dr keeps it from voting. It can rejoin after the other members regain "
-    "quorum"
+    "this member has lost its data, so etcd-dr stops it to keep it from voting. The member can rejoin after the "
+    "other members regain quorum"
 )
 _START_DEADLINE_SECONDS = 180.0
 _ONLY_HISTORY = Loss(
     seconds=0.0,
     revisions=0,
     keys=0,
-    text="only old revisions. Current values are kept, but clients that watch from an old revision must restart "
-    "their watches",
+    text="only old revisions, which compaction removes. Current values are kept. Clients that watch from a removed "
+    "revision must restart their watches",
 )
 
 
@@ -153,11 +153,11 @@ def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_on
         left = [m for m in voters if m is not member and not m.verdict.is_lost_for_good]
         outcome = (
             (
-                "The cluster cannot reach quorum without this member, so the new plan rebuilds the cluster from a "
-                "surviving member"
+                "The cluster cannot reach quorum without this member, so the following command plans a rebuild "
+                "from a surviving member"
             )
             if len(left) < quorum_size(len(voters))
-            else "The new plan does not wait for this member"
+            else "The following command plans a recovery that does not wait for this member"
         )
         if_mistyped = hint(
             f"If the peer URL was mistyped and no such machine exists, declare the member lost. {outcome}:",
@@ -258,7 +258,7 @@ def _start_terms(
         if members or by_hand:
             return NO_TERMS
         down = [m for m in held_back if m.verdict is MemberVerdict.DOWN]
-        reason = f"{_names(down)} must be repaired before etcd is started (see the repair method)" if down else ""
+        reason = f"{_names(down)} must be repaired before etcd is started (use --method repair)" if down else ""
         return once_seen if unseen else Terms(not_as_it_is or reason or "there is no stopped member with usable data")
     answering = [m for m in assessment.answering if m not in held_back]
     could_vote = sum(m.is_voter for m in (*answering, *members, *by_hand))
@@ -336,9 +336,9 @@ def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
         needed_seconds = cautious_defragmentation_seconds(member.database_bytes or 0)
         if allowed_seconds is not None and needed_seconds > allowed_seconds:
             warning = (
-                f"the kubelet may restart {member.name} during defragmentation. Defragmentation can take up to "
-                f"{needed_seconds} s, but the liveness probe allows only {allowed_seconds} s. If the member is "
-                "restarted, increase the probe's failureThreshold and resume the recovery"
+                f"the kubelet may restart {member.name} during defragmentation, which can take up to "
+                f"{needed_seconds} s (the liveness probe allows only {allowed_seconds} s). If that restart happens, "
+                "increase the probe's failureThreshold and resume the recovery"
             )
             return (warning,)
     return ()
@@ -428,7 +428,7 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
         if member not in added:
             why = (
                 "the member's data is intact, and "
-                f"{'the cause of the failure has been fixed' if cause else 'etcd only needs to be started'}"
+                f"{'the earlier steps fix the cause of the failure' if cause else 'etcd only needs to be started'}"
             )
             waited_for = "etcd is already running but not responding, so the recovery waits for it"
             plan.add(steps.StartEtcd, node=member.node, why=waited_for if member.is_silent else why)

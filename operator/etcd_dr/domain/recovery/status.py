@@ -142,7 +142,7 @@ class WatchedRecovery:
     def summary(self) -> str:
         """Its state in one line, lowercase without a full stop."""
         by = f" (started by {self.by})" if self.by else ""
-        named = f"recovery {self.recovery_id}{by}" if self.recovery_id else "an unidentified recovery"
+        named = f"recovery {self.recovery_id}{by}" if self.recovery_id else "a recovery with an unknown ID"
         under_way = (
             " "
             f"{'is being aborted' if self.goes_back else 'is in progress'}{f' at step {self.step}' if self.step else ''}"

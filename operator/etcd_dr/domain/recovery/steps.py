@@ -175,7 +175,7 @@ class StopEtcd(NodeStep):
     kind: Literal["stop-etcd"] = "stop-etcd"
     title: str = "stop etcd on {node}"
     check: str = "the etcd process has exited and does not restart automatically"
-    undo: str = "if etcd was running before, restart it with its previous settings"
+    undo: str = "if this step stopped a running etcd, restart etcd with its previous settings"
 
 
 class CopyData(NodeStep):
@@ -200,7 +200,7 @@ class PlaceData(NodeStep):
     title: str = "upload the new data directory to {node}"
     why: str = "member {member} starts with this data"
     check: str = "the data directory is complete and has the same owner and mode as the old one"
-    undo: str = "add the suffix -abandoned to the name of the new data directory. Nothing is deleted"
+    undo: str = 'move the new data directory aside, to a name that ends in "-abandoned". Nothing is deleted'
     member: str
 
 
@@ -223,8 +223,8 @@ class ReplaceFiles(NodeStep):
     kind: Literal["replace-files"] = "replace-files"
     title: str = "replace {names} on {node} with the snapshot's version"
     why: str = (
-        "the restored data was signed or encrypted with the snapshot's version of these files, and you requested "
-        "them with --put-back"
+        "you specified --put-back to restore these files from the snapshot. The restored data was signed or "
+        "encrypted with the keys in the snapshot's version"
     )
     check: str = "every file matches the snapshot, and the original files are kept in the same directory"
     undo: str = "move the node's original files back"
@@ -242,9 +242,11 @@ class ReserveVolume(PlanStep):
     shares_phase: ClassVar[bool] = True
     named_after = "volume"
     kind: Literal["reserve-volume"] = "reserve-volume"
-    title: str = "reserve volume {volume} for PVC {claim}"
-    why: str = "the reservation makes the recreated PVC bind to this volume instead of a new, empty volume"
-    check: str = "the volume references the PVC by name, without the UID of the deleted PVC"
+    title: str = "prepare to reattach volume {volume} to PVC {claim}"
+    why: str = "when the PVC is recreated, it must get this volume instead of a new, empty volume"
+    check: str = (
+        "the volume's claimRef has the PVC name and no UID, so a recreated PVC with that name can use the volume"
+    )
     volume: str
     claim: str
 
@@ -254,13 +256,13 @@ class BindVolume(NodeStep):
 
     named_after = "volume"
     kind: Literal["bind-volume"] = "bind-volume"
-    title: str = "bind volume {volume} to PVC {claim}"
+    title: str = "reattach volume {volume} to PVC {claim}"
     why: str = (
-        "the PVC must be recreated to bind it to {volume}. Any volume that is currently bound to the PVC is kept "
-        "(reclaim policy Retain)"
+        "a PVC cannot switch volumes, so the PVC is recreated with volume {volume}. If the PVC has another volume "
+        "now, that volume is kept (reclaim policy Retain)"
     )
     check: str = "the PVC is bound to the volume"
-    undo: str = "release volume {volume}, and bind the PVC to the volume that it had before this step"
+    undo: str = "release volume {volume}. If PVC {claim} had another volume before this step, reattach that volume"
     volume: str
     claim: str
     instead_of: str = ""
@@ -276,14 +278,17 @@ class CheckVolumes(PlanStep):
     title: str = "inspect the data on the volumes"
     why: str = "a volume may be from an earlier installation, or from a member that has since been replaced"
     check: str = (
-        "the data is intact and belongs to a current member of this cluster. The step fails if the data is ahead of "
-        "the running cluster or behind the backups in the store"
+        "the data is intact and belongs to a current member of this cluster. The data must not be older than the "
+        "backups in the store. A revision higher than the running cluster's also fails, because it means that the "
+        "data has diverged"
     )
     volumes: dict[str, tuple[str, ...]]
     cluster_id: str | None = None
     member_ids: tuple[str, ...] = ()
     lowest_revision: int = Field(
-        default=0, description="the minimum revision, which at least one volume must have reached"
+        default=0,
+        description="the highest backed-up revision from before the PVCs were lost. At least one volume must have "
+        "reached it",
     )
     serving_revision: int | None = Field(
         default=None, description="the revision of the running cluster, if it has quorum"
@@ -297,7 +302,7 @@ class GiveUpVolumes(PlanStep):
         "the cluster no longer uses these Released volumes. Marking them prevents etcd-dr from suggesting their "
         "outdated data in a later recovery"
     )
-    check: str = "every volume has the etcd-dr.io/given-up annotation. No data is deleted"
+    check: str = "every volume is marked as abandoned (annotation etcd-dr.io/given-up). No data is deleted"
     undo: str = "remove the annotation"
     volumes: tuple[str, ...]
 
@@ -321,7 +326,7 @@ class AwaitJoined(PlanStep):
     kind: Literal["await-joined"] = "await-joined"
     title: str = "wait for {node} to join the cluster"
     why: str = "new members must join one at a time. If they start together, they wait for each other indefinitely"
-    check: str = "the member has a WAL with its member ID"
+    check: str = "the member has written a WAL with its member ID, which shows that it has joined"
 
 
 class MemberStep(PlanStep):
@@ -424,7 +429,7 @@ class AwaitCluster(MembersWait):
     kind: Literal["await-cluster"] = "await-cluster"
     title: str = "wait for the members to become ready"
     why: str = "the members must connect to each other and elect a leader"
-    check: str = "the members have the expected IDs, are voting members, and have one leader{others}"
+    check: str = "all expected members are ready as voting members and agree on one leader{others}"
     endpoints: tuple[str, ...]
     cluster_id: str | None = None
     member_ids: dict[str, str] = Field(default_factory=dict)
@@ -464,11 +469,11 @@ class CompactHistory(MemberStep):
     check: str = "old revisions are compacted up to the revision at which this step started"
     undo: str = "compaction cannot be undone, because it deletes old revisions. Current values are not affected"
     talos_texts: ClassVar = {
-        "title": "compact the keyspace if the etcd API is configured",
+        "title": "compact old revisions if etcd client certificates are configured",
         "why": (
-            "old revisions must be compacted before their space can be freed. Compaction requires etcd client "
-            "certificates, because the Talos API does not support it. Without them, only previously compacted "
-            "space is freed"
+            "compaction removes old revisions so that their space can be freed. The Talos API cannot compact, "
+            "so this step needs etcd client certificates. If none are configured, only space that is already "
+            "unused is freed"
         ),
         "check": (
             "old revisions are compacted up to the current revision. If the etcd API is unavailable, the "
@@ -515,8 +520,8 @@ class DisarmAlarms(MemberStep):
     check: str = "the alarm is cleared, and no member raises it again"
     talos_texts: ClassVar = {
         "check": (
-            "before disarming, every database is below its quota and no other type of alarm is active. "
-            "Afterward, no alarm is active"
+            "no alarm remains active. The alarm is disarmed only if every database is below its quota and no "
+            "other type of alarm is active"
         )
     }
     alarms: tuple[str, ...] | None = _OF_ONE_KIND
@@ -611,7 +616,7 @@ class TalosAwaitReady(PlanStep):
     )
     check: str = (
         "every node has finished booting and has a synchronized clock and an empty data directory. Its etcd service "
-        "is waiting for the bootstrap (state Preparing, or timed out while waiting)"
+        "is waiting for the bootstrap (state Preparing). A service that timed out while waiting also counts as ready"
     )
     nodes: tuple[str, ...]
     deadline_seconds: float
@@ -682,11 +687,13 @@ class StartAhead(PlanStep):
     """
 
     kind: Literal["start-ahead"] = "start-ahead"
-    title: str = "start kube-apiserver on {node} first, and test Kubernetes"
-    why: str = "one API server is enough for a working cluster, and it becomes ready sooner if it starts alone"
+    title: str = "start kube-apiserver on {node} before the other API servers, and test Kubernetes"
+    why: str = (
+        "Kubernetes needs only one API server to work, and a single API server starts faster than several at once"
+    )
     check: str = (
-        "a test pod runs within {deadline_seconds:.0f} s. After that time, the other API servers start regardless "
-        "of the result"
+        "a test pod runs. If no test pod has run after {deadline_seconds:.0f} s, the recovery still continues and "
+        "starts the other API servers"
     )
     undo: str = "stop the components that this step started"
     deadline_seconds: float
@@ -763,7 +770,7 @@ class ByHand(PlanStep):
     kind: Literal["by-hand"] = "by-hand"
     title: str = "manual step{place}: {task}"
     why: str = "etcd-dr cannot perform this step from this machine"
-    check: str = "you confirm that the step is complete. Later steps check the result where possible"
+    check: str = "etcd-dr asks you to confirm that the step is complete. Later steps check the result where possible"
     instruction: str
 
     def text_values(self) -> dict[str, Any]:

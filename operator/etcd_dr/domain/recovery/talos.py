@@ -60,8 +60,8 @@ _RESTORE_SECONDS = 1200.0  # pulling the image after a wipe, restoring, and etcd
 _RESTORE_SECONDS_PER_GIB = 600.0
 _GIB = 1 << 30
 _NO_COMPACTION = (
-    "the Talos API does not support compaction. Old revisions are compacted only if etcd client certificates are "
-    "also configured. Otherwise, only previously compacted space is reclaimed"
+    "the Talos API does not support compaction. To remove old revisions, etcd-dr needs etcd client certificates in "
+    "its configuration. Without certificates, only space that is already unused is freed"
 )
 IN_CONTAINER = "Talos is running in a container and cannot wipe or reboot the node"
 REPLACE_CONTAINER = "recreate the node's container with the same address and machine configuration"
@@ -69,7 +69,7 @@ SAVE_AND_REPLACE_CONTAINERS = hint(
     "Save a copy of the existing data:",
     ShellCommand("etcd-dr snapshot save --disaster-copy"),
     f"Then, for each affected node, {REPLACE_CONTAINER}.",
-    "Finally, create a new plan. Empty nodes do not need to be wiped.",
+    "Finally, create a new plan. The recreated nodes have no etcd data, so that plan does not need to wipe them.",
 )
 TOKEN = ""
 """Talos restores without a token (internal/app/machined/pkg/system/services/etcd.go)."""
@@ -450,7 +450,7 @@ def _why_not_target(member: MemberAssessment, *, source_bytes: int) -> str:
         return hint(
             f"Talos {talos.release.tag} on {member.node} cannot restore a snapshot with multiple advertised "
             "addresses (siderolabs/talos#11257)",
-            "Restrict cluster.etcd.advertisedSubnets to one address, or upgrade Talos.",
+            "Narrow cluster.etcd.advertisedSubnets so that it matches only one address of the node, or upgrade Talos.",
         )
     when = " after the wipe" if member.has_data else ""
     return "; ".join(

@@ -176,8 +176,8 @@ class Reservation:
             return f"{member.name} has since been removed from the cluster" if self.is_served and not is_listed else ""
         if member.verdict.may_vote_again or member.verdict.answers:
             return (
-                f"{member.name} now uses a different volume. Reattaching the old volume would discard the writes on "
-                "the current volume"
+                f"{member.name} already has data on a new volume. Reattaching the old volume would discard the "
+                "writes on the new volume"
             )
         return ""
 
@@ -226,14 +226,14 @@ class Reservation:
         if begun is not None and at < begun:
             what = f"the PVCs of {_names(self.kept)} were" if oldest else f"{report} was"
             yield (
-                f"{old.name} was released at {moment(at)}, before {what} created. The volume may contain data from "
-                "an earlier installation"
+                f"{old.name} may contain data from an earlier installation, because it was released before "
+                f"{what} created (released at {moment(at)})"
             )
         elif later - at > _MADE_ANEW_WITHIN and not old.was_bound_again:
             what = f"the current PVC of {old.pod} was created" if claimed_at else "the other volumes were released"
             yield (
-                f"the data on {old.name} may be outdated. The volume was released at {moment(at)}, long before "
-                f"{what}. The member may have used another volume in the meantime"
+                f"the data on {old.name} may be outdated, because the member may have used another volume since. "
+                f"{old.name} was released at {moment(at)}, long before {what}"
             )
 
     @property
@@ -289,7 +289,10 @@ class Reservation:
             )
         left_out = [old for old in self._usable if old not in self.taken]
         if left_out and (self._named or not self.taken):
-            twice = "{0} and another specified volume both belong to PVC {0.claim}"
+            twice = (
+                "cannot reattach {0}, because another specified volume also belongs to PVC {0.claim}. Specify only "
+                "one volume for each PVC"
+            )
             return "; ".join(self._why_not_for(self._members[old.pod]) or twice.format(old) for old in left_out)
         if self.taken:
             return ""
@@ -307,7 +310,8 @@ class Reservation:
         if not self._has_set and any(old.claim in self._report.claims for old in self.taken):
             return Terms(
                 hint(
-                    f"new PVCs exist for StatefulSet {self._report}, but the StatefulSet itself is missing",
+                    f"StatefulSet {self._report} is missing, but its PVCs have already been recreated. etcd-dr needs "
+                    "the StatefulSet to reattach volumes to existing PVCs",
                     "Recreate the StatefulSet, then run the assessment again.",
                 )
             )
@@ -315,12 +319,12 @@ class Reservation:
             terms = Terms(needs=tuple(f"--volume {old.name}" for old in self.taken), because=tuple(doubts))
         if self._given_up and not self._case.options.roll_back:
             names = _names(self._given_up)
-            reason = f"the cluster would continue without the data that is now on {names}"
+            reason = f"this method discards the current data of {names}"
             if self.anew:
                 began = "was" if assessment.setback else "may have been"
                 reason = (
-                    f"the cluster {began} bootstrapped again on empty PVCs. This method discards everything that "
-                    f"{names} wrote to the new PVCs"
+                    f"this method discards all data on the new PVCs of {names}. The cluster {began} bootstrapped "
+                    "again while those PVCs were empty"
                 )
             terms += Terms.flag("--roll-back", reason)
         return terms
@@ -339,11 +343,14 @@ class Reservation:
 
     def _reasons(self) -> Iterator[str]:
         if self._has_set:
-            yield "each volume is inspected after it is bound, and etcd starts only if the data belongs to this cluster"
+            yield (
+                "each volume is inspected after it is reattached, and etcd starts only if the data belongs to this "
+                "cluster"
+            )
         else:
             yield (
-                f"StatefulSet {self._report} does not exist. Do not apply its manifests until this recovery has "
-                "finished. Otherwise, its pods will bootstrap an empty cluster"
+                f"StatefulSet {self._report} does not exist. Recreate it only after this recovery has finished. "
+                "If its pods start earlier, they get new, empty volumes and bootstrap an empty cluster"
             )
         if self._has_set and not self._can_serve:
             yield (
@@ -364,8 +371,12 @@ class Reservation:
     def _effects(self) -> Iterator[NodeEffect]:
         for old in self.taken:
             present = _bound_to(self._report, old.claim)
-            effect = f"bind {old} to PVC {old.claim}" + (f". The current volume {present} is kept" if present else "")
-            yield NodeEffect(node=old.pod, effect=effect if self._has_set else f"reserve {old} for PVC {old.claim}")
+            effect = f"reattach {old} to PVC {old.claim}" + (
+                f". The current volume {present} is kept" if present else ""
+            )
+            yield NodeEffect(
+                node=old.pod, effect=effect if self._has_set else f"prepare to reattach {old} to PVC {old.claim}"
+            )
         for member in self._left_out:
             aside = " and move its data aside" if member in self.anew else ""
             yield NodeEffect(
@@ -486,14 +497,15 @@ class Reservation:
             )
         if self.anew:
             yield (
-                "Restart all etcd clients. Any data that they read or watched after the PVCs were lost came from a "
-                "different cluster."
+                "Restart all etcd clients to clear their caches and watches. After the PVCs were lost, the "
+                "clients were connected to a newly bootstrapped cluster, whose data this recovery discards."
             )
         if left := [name for old in self.taken if (name := _bound_to(self._report, old.claim))]:
             yield (
                 hint(
-                    "The volumes of the replaced PVCs are kept in the Released state. After the cluster has been "
-                    "stable for a few days, delete these volumes and their disks:",
+                    f"The reattached volumes replace {', '.join(left)}, which {for_count(len(left), 'is', 'are')} "
+                    "kept in the Released state. After the cluster has been stable for a few days, delete only the "
+                    "replaced volumes and their disks:",
                     ShellCommand(f"kubectl delete persistentvolume {' '.join(left)}"),
                 )
             )
@@ -570,8 +582,9 @@ def why_unfit(step: steps.CheckVolumes, found: Mapping[str, DataState]) -> dict[
             )
         if step.serving_revision is not None and data.peek.revision > step.serving_revision:
             return (
-                "the data has diverged from the running cluster and cannot rejoin it. The volume is at revision "
-                f"{data.peek.revision}, but the cluster is only at revision {step.serving_revision}"
+                f"the data has diverged from the running cluster. The volume (revision {data.peek.revision}) has "
+                f"writes that the cluster (revision {step.serving_revision}) does not have, so the member cannot "
+                "rejoin with this data"
             )
         if (most := peeks[best or ""].revision) < step.lowest_revision:
             return (

@@ -58,14 +58,14 @@ def planned(
     ("revision", "told"),
     [
         (51, "The revision is bumped by 2000000"),
-        (None, "bumped by at least 1000000, so that it reaches 2000000 or higher"),
+        (None, "bumped by 1000000, or by more if that is needed to reach revision 2000000"),
     ],
 )
 def test_plan_says_how_far_revisions_move_up(revision: int | None, told: str) -> None:
     """Talos tells no revision of a survivor: then the plan has the one to reach, which is no distance."""
     steps = planned(build_members, SourceChoice(kind="survivor", name="m", revision=revision))
 
-    assert steps[0].why.startswith("the official etcdutl creates the data for a new cluster")
+    assert steps[0].why.startswith("etcdutl creates the data for a new cluster")
     assert steps[0].why.endswith(told)
 
 
