@@ -119,7 +119,7 @@ def test_systemd_unit_and_client_certificate_are_detected_over_ssh(systemd_contr
     saved = cli("snapshot", "save", tmp_path / "etcd.db", *ssh_flags(plane.hosts["m1"]))
 
     assert [member["label"] for member in members.document["members"]] == ["m1"], members.err
-    assert members.err.count("detected etcd as systemd unit etcd.service; 1 node: m1; client certificate ") == 1
+    assert members.err.count("detected etcd as systemd unit etcd.service on 1 node: m1; client certificate ") == 1
     assert saved.status == 0, saved.err
 
 
