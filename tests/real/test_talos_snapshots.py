@@ -88,7 +88,7 @@ def test_release_that_answers_nothing_else_to_the_role(station: Station, talos_d
     assert saved["snapshot"]["level"] == "intact"
     assert (manifest["source"]["member_id"], manifest["source"]["etcd_version"]) == (None, None)
     assert [member["name"] for member in manifest["topology"]] == ["talos-1"]
-    assert any("is up to date was denied" in warning for warning in saved["warnings"])
+    assert any("is up to date (permission denied)" in warning for warning in saved["warnings"])
     assert foreign.error["code"] == "etcd.foreign_cluster"
 
 
