@@ -67,7 +67,7 @@ def test_commands_work_as_written(kube_etcd, stock_program):
         (files,) = map(printed, blocks(""))
         watched = node.run(watch)
         assert (watched.returncode, set(files) - set(printed(watched.stdout))) == (2, set()), watched.stdout
-        assert "intact: every page read" in node.done(status)
+        assert "intact: all pages read" in node.done(status)
 
         node.done(PROTECT_WITH_SYSTEMD)
         node.wait_for("an operator that has started", "grep -q '\"operator.started\"' /var/log/etcd-dr")

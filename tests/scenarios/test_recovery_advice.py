@@ -203,7 +203,9 @@ EMPTY_DISKS = {
         for cluster_id in (CLUSTER_ID, 0xABC)
     },
     "a snapshot of seconds ago says so too": Row(
-        "save revision=5000 hours_ago=0.001", DISPUTE, {"seen.setback.lost": "...S1 (revision 5000)"}
+        "save revision=5000 hours_ago=0.001",
+        DISPUTE,
+        {"seen.setback.lost": "...S1 (revision 5000) that the cluster is already missing..."},
     ),
     "a snapshot of meanwhile, or of another id, is no sign of loss": Row(
         f"save revision=5000 hours_ago=0; {OF_ANOTHER_ID}; write_meanwhile up_to=5001", "held: nothing"
@@ -389,7 +391,12 @@ LOG_OF_CHANGES = {
         },
     ),
     "a cluster that serves with less than the log is in question": Row(
-        "record", DISPUTE, {"seen.setback.lost": "...(revision 1500)", "seen.dispute": "...--roll-back --at..."}
+        "record",
+        DISPUTE,
+        {
+            "seen.setback.lost": "...(revision 1500) that the cluster is already missing...",
+            "seen.dispute": "...--roll-back --at...",
+        },
     ),
     "what was logged while members were asked raises no question": Row(
         "record last=1001 minutes_ago=0; write_meanwhile up_to=1001", "held: nothing"

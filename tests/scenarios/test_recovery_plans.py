@@ -376,7 +376,7 @@ REBUILD = {
     ),
     "a survivor from before a recovery does not lack what was raised": Row(
         "save revision=5000300 entries=40; wipe cp1 cp2; stop cp3; ask rebuild",
-        more={"rebuild.loss.revisions": None, "rebuild.reasons": "...still has a revision from before the bump..."},
+        more={"rebuild.loss.revisions": None, "rebuild.reasons": "...does not include the bump..."},
     ),
 }
 

@@ -431,7 +431,7 @@ def _against_stored(
         return (
             (
                 f"cannot compare {choice.words} with the data on {survivor.name}. An earlier recovery bumped the "
-                "cluster's revision, but that member still has a revision from before the bump"
+                "cluster's revision, but that member's data does not include the bump"
             ),
         )
     if assessment.setback is not None or not shares_history(assessment, survivor, snapshot):

@@ -134,7 +134,7 @@ class BuildData(NodeStep):
     named_after = "member"
     kind: Literal["build-data"] = "build-data"
     title: str = "build the data directory for {member} on this machine"
-    why: str = "the official etcdutl creates the data for a new cluster{with_token}. {change}"
+    why: str = "etcdutl creates the data for a new cluster{with_token}. {change}"
     check: str = "etcdutl succeeds, and the data directory has the expected member ID and cluster ID"
     member: str
     peer_urls: tuple[str, ...]

@@ -212,7 +212,7 @@ def _as_date_prints(text: str) -> AtTime | None:
     has_zone = re.search(r":\d\d\s*[+\u2212-][\d:]+$", text) is not None
     if found is None or (found.is_day and ":" in text) or (found.assumption and has_zone):
         return None
-    return AtTime(found.moment, "00:00 UTC" if found.is_day else "UTC" if found.assumption else "")
+    return AtTime(found.moment, "the start of the day and UTC" if found.is_day else "UTC" if found.assumption else "")
 
 
 def select(
