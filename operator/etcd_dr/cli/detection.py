@@ -128,7 +128,7 @@ def _raise_if_unusable(nodes: Sequence[DiscoveredNode]) -> None:
     if nodes:
         raise combine_errors(nodes)
     raise ConfigError(
-        "cannot find the etcd nodes in the configuration, on this machine or in a snapshot",
+        "no etcd nodes were found in the configuration, on this machine or in a snapshot",
         next_step="Run the command as root on a control-plane node. Alternatively, specify the cluster with "
         "--ssh-node ADDRESS (once per node), --statefulset NAMESPACE/NAME, --talosconfig FILE or --config "
         "FILE.",

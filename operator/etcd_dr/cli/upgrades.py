@@ -142,7 +142,7 @@ def check(run: Run, options: UpgradeCheck) -> int:
     coming = coming_etcd(options.to, platform=platform)
     if options.from_ is not None and options.keep:
         raise UsageError(
-            "a rollback snapshot can be taken only from a running cluster",
+            "taking a rollback snapshot requires a running cluster",
             subject="--keep",
             next_step="Remove --from or --keep.",
         )
@@ -410,7 +410,9 @@ def _of_snapshot(
             "machine and specify it with --from."
         )
         if nodes:
-            message = "cannot rehearse the upgrade: no member could be copied, and no verified snapshot is available"
+            message = (
+                "cannot rehearse the upgrade: failed to copy any member's data, and no verified snapshot is available"
+            )
             next_step = hint(
                 "Find out why the members' files cannot be read:",
                 ShellCommand(f"etcd-dr upgrade check --to {coming}"),
@@ -459,7 +461,7 @@ def back(run: Run, options: UpgradeBack) -> int:
             raise _release_before_unknown(look, report)
         if newest is not None and report.target > newest:
             raise UsageError(
-                f"cannot roll back to a newer version: the members run etcd {minor_text(newest)}",
+                f"the rollback target is newer than the running version (etcd {minor_text(newest)})",
                 subject=f"--to {minor_text(report.target)}",
                 next_step=hint(
                     "To check an upgrade to that version, run:",
@@ -516,8 +518,8 @@ def _standing(look: ClusterLook, *, target: Minor | None) -> StandingReport:
             f"cannot determine the etcd versions because access was denied by {count(len(refusing), 'running member')}",
             subject=look.name,
             next_step=hint(
-                "Do not stop any member. Find out why access is denied, then retry with valid credentials and "
-                "certificates:",
+                "Do not stop any member. Retry with valid credentials and certificates. To find out why access is "
+                "denied, run:",
                 ShellCommand("etcd-dr health"),
             ),
         )

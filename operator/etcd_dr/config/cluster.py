@@ -269,8 +269,8 @@ class TripwireSection(Section):
         """One count alone is compared with nothing, so the wire would never trip."""
         if self.within < 2 * self.interval:
             raise ValueError(
-                f"`within` ({duration_text(self.within)}) must be at least twice the interval "
-                f"({duration_text(self.interval)}), so that two key counts can be compared"
+                f"`within` ({duration_text(self.within)}) must be at least twice `interval` "
+                f"({duration_text(self.interval)}) because mass-deletion detection needs two samples"
             )
         return self
 
@@ -457,8 +457,8 @@ class ChangesSection(Section):
         if not _SHORTEST_INTERVAL <= interval <= _LONGEST_INTERVAL:
             raise ValueError(
                 f"the interval must be between {duration_text(_SHORTEST_INTERVAL)} and "
-                f"{duration_text(_LONGEST_INTERVAL)}, not {duration_text(interval)}, because Kubernetes compacts "
-                "etcd's history after five minutes"
+                f"{duration_text(_LONGEST_INTERVAL)}, not {duration_text(interval)} (Kubernetes compacts etcd's "
+                "history after five minutes)"
             )
         return interval
 
@@ -469,8 +469,8 @@ class ChangesSection(Section):
         if keep < _SHORTEST_KEPT:
             raise CorrectableValue(
                 f"{long_duration_text(keep)} is shorter than the minimum retention of "
-                f"{long_duration_text(_SHORTEST_KEPT)}; changes are deleted after this period, so use a large value "
-                "such as 3650d for long-term retention"
+                f"{long_duration_text(_SHORTEST_KEPT)}; older changes are deleted, so use a large value such as "
+                "3650d for long-term retention"
             )
         return keep
 

@@ -266,8 +266,8 @@ def parse_long_duration(text: str) -> timedelta:
         tail = "".join(number + word for number, word in rest)
         months = _in_days([(count, "M"), *rest])
         raise CorrectableValue(
-            f"ambiguous duration {text[:40]!r}: m means months in restic and minutes in etcd-dr; use {months} or "
-            f"{count}min{tail}"
+            f"ambiguous duration {text[:40]!r}: the unit 'm' means months in restic but minutes in etcd-dr; use "
+            f"{months} or {count}min{tail}"
         )
     return duration
 

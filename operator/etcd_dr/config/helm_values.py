@@ -56,7 +56,7 @@ class ChartSecrets:
 
     def missing_client_certificate(self) -> ConfigError:
         return ConfigError(
-            f"etcd's client certificate is in {self.etcd_source}, not in this file",
+            f"this file does not contain the etcd client certificate, which is stored in {self.etcd_source}",
             subject=self.file,
             next_step=hint(
                 "Run the command as root on a control-plane node, which has a client certificate.",

@@ -143,8 +143,8 @@ def _from_file_by_set(config: Config, name: str | None, statefulset: str) -> Tar
     names = ", ".join(cluster.name for cluster in config.clusters)
     notes = [
         (
-            f"no configured cluster uses the StatefulSet {statefulset}, so the configured clusters ({names}) are "
-            "ignored. To select a configured cluster, add --cluster NAME."
+            f"ignoring the configured clusters ({names}) because none of them uses the StatefulSet "
+            f"{statefulset}. To select a configured cluster, add --cluster NAME."
         )
     ]
     target = _settings(config, name=None, store=config.stores[0] if len(config.stores) == 1 else None)
@@ -198,12 +198,12 @@ def _with_pods(target: Target, pods: Layer, said: Said) -> Target:
     if target.talos is not None or (
         plane is not None and (before is None or before.statefulset != keys["statefulset"])
     ):
-        runs = f"in the StatefulSet {before.statefulset}" if before is not None else f"on the platform {target.runs_on}"
+        runs = f"the StatefulSet {before.statefulset}" if before is not None else f"the platform {target.runs_on}"
         raise kind(
-            f"cannot use the StatefulSet {keys['statefulset']} because cluster {target.name} is configured to run "
+            f"cannot use the StatefulSet {keys['statefulset']}: cluster {target.name} is already configured with "
             f"{runs}",
             subject=blame.subject,
-            next_step=f"Omit either {blame.subject} or the cluster name.",
+            next_step=f"Specify either {blame.subject} or the cluster name, not both.",
         )
     return _in_pods(
         target.but(control_plane=ControlPlaneSection(platform="pods", pods=_section(PodsSection, keys, blame)))
@@ -334,7 +334,7 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
         where = "through Talos"
         if etcd is not None:
             where = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through the StatefulSet"
-        notes.append(f"ignoring {_names(ignored)} because {by} takes precedence. Connecting to the cluster {where}.")
+        notes.append(f"connecting to the cluster {where}; ignoring {_names(ignored)} because {by} takes precedence")
     if before is not None and before.endpoints and etcd is not None and not set(before.endpoints) & set(etcd.endpoints):
         kept = [name for name in ("cacert", "cert", "key", "username") if getattr(before, name) is not None]
         if kept := [name for name in kept if name not in flags]:

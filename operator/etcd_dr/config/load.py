@@ -295,7 +295,7 @@ def _spelled(item_name: object) -> str:
 
 def _nowhere(name: str) -> ConfigError:
     return ConfigError(
-        "the environment variable does not match any entry in the configuration",
+        "the environment variable refers to a configuration entry that does not exist",
         subject=name,
         next_step="Refer to a list entry by its name or its index in the configuration file.",
     )

@@ -73,8 +73,8 @@ class LeaseSection(Section):
             )
         if 2 * self.retry_period > self.renew_deadline:
             raise ValueError(
-                f"renew_deadline ({duration_text(self.renew_deadline)}) must be at least twice retry_period, or a "
-                "single failed renewal would lose the lease"
+                f"renew_deadline ({duration_text(self.renew_deadline)}) must be at least twice retry_period; "
+                "otherwise, the leader loses its lease after one failed renewal"
             )
         return self
 
@@ -217,7 +217,7 @@ class PageSection(Section):
     def _not_open_to_all(self) -> Self:
         if self.enabled and not self.is_on_loopback and self.token_file is None and self.proxy is None:
             raise ValueError(
-                f"the listen address {self.listen} would expose the page to other hosts without authentication; "
+                f"the listen address {self.listen} would expose the status page to other hosts without authentication; "
                 "specify token_file or proxy, or listen on 127.0.0.1"
             )
         return self
@@ -398,8 +398,8 @@ class Config(Section):
                     )
             if cluster.watch is not None and cluster.watch.store == cluster.store:
                 raise ValueError(
-                    f"cluster {cluster.name!r}: `store` must differ from `watch.store`, because the store of "
-                    "external backups is read-only and cannot hold verification results"
+                    f"cluster {cluster.name!r}: `store` must differ from `watch.store` because verification results "
+                    "cannot be written to the read-only external backup store"
                 )
             self.store_of(cluster)
             kept = cluster.companions
@@ -431,8 +431,8 @@ class Config(Section):
             f"Set the cluster's `store` to one of: {', '.join(each.name for each in others)}"
             if others
             else (
-                "Define another store, such as {name: proofs, directory: {path: /var/lib/etcd-dr}}, and set the "
-                "cluster's `store` to its name"
+                "Define another store, such as {name: proofs, directory: {path: /var/lib/etcd-dr}}, and set "
+                "`store: proofs` for the cluster"
             )
         )
         raise ValueError(

@@ -201,8 +201,8 @@ class Target:
         """Raise UsageError where another tool takes the snapshots of this cluster: then etcd-dr takes none."""
         if self.watch is not None:
             raise UsageError(
-                "cannot take snapshots of this cluster because it is configured for external backups, which etcd-dr "
-                "only monitors and verifies",
+                "cannot take snapshots of this cluster: etcd-dr is configured only to monitor and verify its "
+                "external backups",
                 subject=f"cluster {self.name}",
                 next_step=hint(
                     "To list the external backups, run:",
@@ -273,7 +273,7 @@ class Target:
                 next_step=hint(
                     "Create an age identity (private key):",
                     ShellCommand("etcd-dr keygen --to etcd-dr.key"),
-                    "Keep that file separate from the store, in a place that you can reach during a recovery. "
+                    "Keep the key file outside the store, and make sure that it is available during a recovery. "
                     "Specify its public key with --recipient age1...",
                     "To store snapshots unencrypted instead, add --no-encryption. Anyone with read access to the "
                     "store can then read every Secret in the cluster.",

@@ -181,7 +181,7 @@ REFUSED = {
         PODS,
         "cluster=prod STATEFULSET=b/e",
         ConfigError,
-        "is configured to run in the StatefulSet a/e",
+        "is already configured with the StatefulSet a/e",
     ),
     "no name of a set": ("", "statefulset=a/b/c", UsageError, "NAMESPACE/NAME"),
     "kubectl's word for a context": ("", "statefulset=a/e context=c", UsageError, "only to Talos"),

@@ -43,7 +43,7 @@ NO_DURATIONS = {
 }
 LONG_MINUTES = {"6min": 6, "1h30m": 90, "1d30m": 1470, "5m30s": 5.5, "180m": 180, "7d": 10080, "0m": 0}
 TWO_READINGS = {
-    "6m": "months in restic and minutes in etcd-dr; use 180d or 6min$",
+    "6m": "months in restic but minutes in etcd-dr; use 180d or 6min$",
     "12m": "restic.*use 360d or 12min$",
     "5m7d3h": "restic.*use 157d3h or 5min7d3h$",
 }

@@ -86,9 +86,8 @@ class StoreSection(Section):
         if self.name == SAID or self.prefix == (bare := self.prefix.strip(STRAY)):
             return ""
         return (
-            f"the prefix of store {self.name} starts or ends with a space, a quotation mark or a line break. That "
-            "character becomes part of the snapshot paths. If the store has no snapshots yet, change the prefix to "
-            f"{bare!r}."
+            f"the prefix of store {self.name} starts or ends with a space, a quotation mark or a line break, which "
+            f"is included in the snapshot paths. If the store has no snapshots yet, change the prefix to {bare!r}."
         )
 
     def pasteable(self, url: str) -> str:
@@ -199,7 +198,7 @@ def _read_path(text: str, word: str, *, known: Sequence[StoreSection]) -> SaidSt
             _directory(named_directory(text)),
             doubt=f"the store is ambiguous: both directories {text!r} and {word!r} exist" if is_twice else "",
             next_step=f"To use {word!r}, remove the surrounding spaces or quotation marks. To use {text!r}, rename "
-            "that directory.",
+            "it first.",
         )
     section = _directory(named_directory(word))
     if word.startswith(("/", "~", "./", "../")) or word in (".", ".."):
@@ -227,12 +226,14 @@ def _read_name(word: str, directory: StoreSection, named: StoreSection) -> SaidS
     if not is_directory(word) or named.directory == directory.directory:
         return SaidStore(named)
     if is_directory(Path(word) / FORMAT_VERSION):  # it is in use, and stays so
-        return SaidStore(directory, note=f"using {here}, which contains snapshots, instead of {configured}")
+        return SaidStore(
+            directory, note=f"using {here} instead of {configured} because the directory contains snapshots"
+        )
     return SaidStore(
         directory,
         doubt=f"the store is ambiguous: it could be {here} or {configured}",
-        next_step=f"To use the directory, specify ./{word}. To use the configured store, rename the directory. If "
-        "the cluster already uses the configured store, you can omit the store name instead.",
+        next_step=f"To use the directory, specify ./{word}. To use the configured store, rename the directory, or "
+        "omit the store name if the cluster already uses that store.",
     )
 
 
@@ -273,8 +274,8 @@ def _left_out(text: str, url: str) -> str:
     if not ending or "?" in url:
         return ""
     return (
-        f"ignoring the trailing {ending!r} in the store URL. If the prefix of your existing snapshots ends with "
-        f"{ending!r}, write {quote(ending)} instead"
+        f"ignoring the trailing {ending!r} in the store URL. If your snapshots are stored under a prefix that ends "
+        f"with {ending!r}, URL-encode it as {quote(ending)}"
     )
 
 
