@@ -59,12 +59,12 @@ STATUSES: Mapping[int, tuple[str, str]] = {
     66: ("A specified file or snapshot does not exist.", ""),
     69: ("A member, store or program is unavailable.", "Retry. If the error persists, run `etcd-dr health`."),
     70: ("An unexpected error occurred.", "Run the command again with `--log-level debug`, and report a bug."),
-    73: ("A file or object that the command must create already exists.", ""),
+    73: ("The destination file or object already exists.", ""),
     74: ("An I/O error occurred, such as a full or failing disk.", ""),
-    75: ("The operation is already in progress, or it timed out.", "Try again later."),
-    77: ("Access was denied because of a problem with credentials, certificates, keys or locks.", ""),
+    75: ("The operation timed out or is already in progress.", "Try again later."),
+    77: ("Access was denied. The cause is a credential, certificate, key or lock.", ""),
     78: ("The configuration is invalid.", "Run `etcd-dr config check`."),
-    130: ("The command was stopped by a signal or canceled at a prompt. No partial results are visible.", ""),
+    130: ("The command was interrupted by a signal or canceled at a prompt. Incomplete results are not published.", ""),
     141: ("Standard output was closed, for example by `| head`.", ""),
 }
 """The meaning of each exit status and the recommended action. The numbers follow sysexits.h where possible."""
@@ -169,8 +169,7 @@ class RevisionAmbiguous(SnapshotAmbiguous):
     def repeat(self, command: str) -> None:
         """Set the hint to one variant of `command` for each candidate. `command` must not specify a restore point."""
         self.next_step = (
-            "The cluster's history contains this revision number more than once. Select one of the following "
-            "restore points."
+            "This revision occurs more than once in the cluster's history. Select one of the following restore points."
         )
         for description, option in self._ways:
             self.next_step = hint(self.next_step, f"{description}:", ShellCommand(f"{command} {option}"))

@@ -70,7 +70,7 @@ def test_operator_introduces_itself_to_a_person(spawn: Spawn, refusing: str) -> 
     """What it protects, when it runs next, where to look and how to stop it; then log lines as text."""
     child = spawn("operator", TERM="dumb")
 
-    child.expect("etcd-dr is protecting 1 cluster")
+    child.expect("etcd-dr is managing 1 cluster")
     child.expect(r"CLUSTER +STORE +SNAPSHOTS +NEXT RUN")
     child.expect(r"prod +main +0 \* \* \* \* \(UTC\) +\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
     child.expect(r"metrics +(http://127\.0\.0\.1:\d+/metrics)")
@@ -108,7 +108,7 @@ def test_question_that_is_left_unanswered_ends_its_line(spawn: Spawn, refusing: 
     status, said = ended(child)
 
     assert status == 130
-    assert said.startswith("\r\nerror: no answer was received (end of input)")
+    assert said.startswith("\r\nerror: reached end of input while waiting for an answer")
 
 
 PAGERS = {

@@ -59,8 +59,8 @@ def defragment(run: Run, options: MembersDefragment) -> int:
             draw(run.screen, _plan_table(plan), "")
         if obstacle is None and plan.due and plan.free_bytes is None:
             run.note(
-                "note: cannot check the free disk space. Make sure that each member has enough free space for its "
-                "IN USE size plus 256 MiB."
+                "note: cannot check the free disk space. Each member needs free space of at least the size shown in "
+                "the IN USE column, plus 256 MiB."
             )
         if obstacle is None and plan.due and not options.dry_run:
             what = (

@@ -99,7 +99,7 @@ def once(function: Function) -> Function:
 
 NOTHING: Mapping[str, Any] = MappingProxyType({})
 """The default of a field that is a mapping."""
-UNLESS_DEFAULT = "written unless it has its default"
+UNLESS_DEFAULT = "omitted if set to the default"
 """Annotates a field that is left out of the JSON while it has its default."""
 NOT_WRITTEN = "not written"
 """Annotates a field that is not stored."""

@@ -289,7 +289,7 @@ def refused(*, reason: str, message: str, at: datetime) -> RequestStatus:
     failure = Failure(
         "request.refused",
         message,
-        "A request cannot be modified. Delete it, then create it again with a corrected spec.",
+        "Requests are immutable. Delete this request and recreate it with a corrected spec.",
     )
     conditions = (
         Condition("Accepted", holds=False, reason=reason, message=message),

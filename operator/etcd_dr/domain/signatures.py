@@ -121,8 +121,8 @@ def sign_it_elsewhere(cluster: str, snapshot_id: str) -> str:
     """Return what is to be done about a snapshot that was saved here, where signers are trusted and
     our key is none of theirs."""
     return hint(
-        f"Snapshot {snapshot_id} has no trusted signature, because no trusted signing key is available on this "
-        "machine. A recovery will not select it automatically. Sign it on a machine that has the key:",
+        f"Snapshot {snapshot_id} has no trusted signature and will not be selected automatically for recovery. This "
+        "machine has no trusted signing key. Sign the snapshot on a machine that has the key:",
         ShellCommand(f"etcd-dr snapshot sign --cluster {cluster} {snapshot_id}"),
     )
 

@@ -195,7 +195,7 @@ def likely_wrong(recorded: datetime, *, others: datetime | None, now: datetime) 
         return "this machine's clock is probably slow"
     if recorded - now > _A_LEAP:
         return "the clock was probably wrong on the machine that took the snapshot"
-    return "either this machine's clock is slow, or the snapshot was taken on a machine whose clock was fast"
+    return "either this machine's clock is slow, or the clock was fast on the machine that took the snapshot"
 
 
 def ago(recorded: datetime, *, now: datetime) -> str:

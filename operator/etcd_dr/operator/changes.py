@@ -349,7 +349,7 @@ class RecordingTurn:
         if (wrong := self._refuted_by()) is not None:
             return Start.behind(wrong)
         if self._was_set_back:
-            self._status.begin_gap(self._clock.now(), "the system clock was set back")
+            self._status.begin_gap(self._clock.now(), "the system clock moved backward")
             return Start()
         return None
 

@@ -204,7 +204,7 @@ class LeaseHolder:
         """Return why to let go, empty for no reason."""
         if candidacy.cluster in self._given_up:
             self._reluctant.add(candidacy.cluster)
-            return "releasing the lease after repeated failures so that another replica can try"
+            return "releasing the lease after repeated failures so that another replica can take over"
         if should_give(candidacy, self.spread, now=self.now()):
             return (
                 f"handing over leadership to {candidacy.record.wanted_by if candidacy.record else ''} to balance the "
@@ -477,10 +477,10 @@ def leadership_lines(leadership: Leadership) -> tuple[str, ...]:
     lines = [f"{status.cluster}: this replica is the leader (term {status.fencing})" for status in led]
     if leadership.mode is LeadershipMode.SURVIVAL:
         return (
-            f"survival mode: leases are unavailable, so replicas coordinate through the store ({leadership.silence})",
+            f"survival mode: leases are unavailable ({leadership.silence}); using the store to coordinate replicas",
             *lines,
         )
     return (
-        f"lease mode: this replica is the leader for {len(led)} of {count(len(leadership.statuses()), 'cluster')}",
+        f"lease mode: leader for {len(led)} of {count(len(leadership.statuses()), 'cluster')}",
         *lines,
     )

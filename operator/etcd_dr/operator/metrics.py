@@ -61,11 +61,10 @@ SECTIONS: Mapping[str, str] = {
     ),
     _TRIPWIRE: "These metrics exist for clusters that have [mass-deletion detection](objectives.md#the-tripwire) enabled.",
     _RECOVERIES: (
-        "These metrics describe the recovery that holds the cluster's lock. If there is no lock, they describe "
-        "the latest recovery. They are read from the recovery journal in the store (see "
-        "[recovery.md](recovery.md#resume-and-abort)), so they also cover recoveries run from the CLI. At most "
-        "one recovery is reported per cluster. The metrics are absent if the recovery finished more than a day "
-        "ago, or if the last read of the store failed."
+        "These metrics describe at most one recovery per cluster: the recovery that holds the lock, or "
+        "otherwise the latest recovery. The values come from the journal in the store (see "
+        "[recovery.md](recovery.md#resume-and-abort)), so recoveries run from the CLI are included. The metrics "
+        "are absent if the recovery finished more than a day ago, or if the last read of the store failed."
     ),
     _UPKEEP: (
         "These metrics describe [defragmentation](upkeep.md). The last result for each member is read from the "
@@ -371,7 +370,7 @@ GAUGES = (
         Row(
             "schedule_interval_seconds",
             "schedule_gap",
-            "Longest interval between two scheduled snapshots. Use it to decide whether the latest snapshot is stale.",
+            "Longest interval between scheduled snapshots. Useful for alerting on stale snapshots.",
         ),
         Row("next_run_timestamp_seconds", "next_start_at", "Unix time of the next snapshot run or retry."),
         Row("snapshot_failures_in_a_row", "failures", "Number of consecutive failed snapshot runs."),
@@ -383,8 +382,8 @@ GAUGES = (
         Row(
             "leader",
             "leads",
-            "Whether this process is the [leader](high-availability.md) for the cluster (1) or not (0). A single "
-            "replica leads all clusters.",
+            "Whether this process is the [leader](high-availability.md) for the cluster (1) or not (0). With only "
+            "one replica, that replica is the leader for all clusters.",
         ),
         Row("lease_transitions", "fencing", "Latest term number of the cluster's lease, as observed by this replica."),
     ),
@@ -424,8 +423,8 @@ GAUGES = (
         Row(
             "drill_max_age_seconds",
             "terms.drill_max_age",
-            "Maximum allowed age of the last successful drill. This is `drill.max_age`, or two intervals of "
-            "`drill.cron`. Absent if neither is set.",
+            "Maximum allowed age of the last successful drill. Set by `drill.max_age`, and defaults to twice the "
+            "`drill.cron` interval. Absent if neither is set.",
         ),
     ),
     GaugeTable(
@@ -466,14 +465,13 @@ GAUGES = (
         Row(
             "snapshots_vanished",
             lambda s: len(s.catalogue.vanished),
-            "Number of snapshots that are listed in a signed record but are missing from the store, excluding "
-            "recorded deletions.",
+            "Number of snapshots that are missing from the store although a signed record lists them. Recorded "
+            "deletions are not counted.",
         ),
         Row(
             "catalog_uncommitted",
             lambda s: len(s.catalogue.uncommitted),
-            "Number of snapshot folders without a manifest. These belong to uploads that are in progress or were "
-            "interrupted.",
+            "Number of snapshot folders without a manifest (uploads that are in progress or were interrupted).",
         ),
         Row(
             "hashkv_match",
@@ -483,14 +481,14 @@ GAUGES = (
         Row(
             "proof_timestamp_seconds",
             lambda s: {level.value: proof.at for level, proof in s.proofs.items() if proof.passed},
-            "Unix time when the latest snapshot was last verified at this level.",
+            "Unix time of the last successful verification of the latest snapshot, by level.",
             "level",
         ),
         Row(
             "drill_last_success_timestamp_seconds",
             lambda s: s.drilled_at or 0,
-            "Unix time of the last successful [drill](drills.md) or recovery from a snapshot, including those run "
-            "from the CLI. The value is 0 if there has been none.",
+            "Unix time of the last successful [drill](drills.md) or snapshot restore, or 0 if there is none. "
+            "Includes drills and recoveries run from the CLI.",
         ),
         Row(
             "drill_last_result",
@@ -501,7 +499,7 @@ GAUGES = (
         Row(
             "drill_rto_seconds",
             "measured.rto_seconds",
-            "Time until etcd served requests in the latest complete drill.",
+            "Time that etcd took to start serving requests in the latest complete drill, including the restore.",
         ),
         Row(
             "drill_rto_objective_seconds",
@@ -591,8 +589,8 @@ GAUGES = (
         Row(
             "recoverable_reason",
             lambda r: {(reason.code, reason.weight.value): 1 for reason in r.reasons},
-            "Reasons for the readiness result, labeled by code and weight (`obstacle`, `doubt`, `reservation` or "
-            "`note`). The value is always 1.",
+            "Reasons for the readiness result, by code and weight. The weight is `obstacle`, `doubt`, `reservation` "
+            "or `note`. The value is always 1.",
             "code weight",
         ),
         Row(
@@ -628,12 +626,12 @@ GAUGES = (
         Row(
             "rpo_projected_seconds",
             "rpo.projected",
-            "Data loss window that is expected by the time the next snapshot is verified.",
+            "Projected data loss window when the next snapshot is verified.",
         ),
         Row(
             "rpo_schedule_seconds",
             "rpo.schedule_takes",
-            "Maximum data loss window that the schedule allows if every run succeeds.",
+            "Worst-case data loss window of the schedule, assuming that every run succeeds.",
         ),
         Row(
             "rpo_kept_ratio",
@@ -644,7 +642,7 @@ GAUGES = (
         Row(
             "rpo_known_ratio",
             "history.known_share",
-            "Fraction of `objectives.window` for which the store has enough history to evaluate the RPO.",
+            "Fraction of `objectives.window` covered by RPO history in the store.",
         ),
         Row(
             "rpo_budget_left_ratio",
@@ -668,8 +666,8 @@ GAUGES = (
         Row(
             "tripwire_watching",
             lambda s: s.keys is not None and s.keys_failure is None,
-            "Whether mass-deletion detection also counts live keys between snapshots (1) or only compares "
-            "consecutive snapshots (0).",
+            "Whether live keys are counted between snapshots to detect mass deletions (1) or not (0). If 0, "
+            "detection only compares consecutive snapshots.",
         ),
         Row("keys", "keys.keys", "Number of live keys at the last count."),
         Row(
@@ -787,8 +785,7 @@ GAUGES = (
         Row(
             "cert_lifetime_seconds",
             lambda c: c.not_after - c.not_before,
-            "Total validity period of the certificate. Alert rules use this value to avoid firing constantly for "
-            "short-lived certificates.",
+            "Total validity period of the certificate. Used to prevent constant alerts for short-lived certificates.",
         ),
     ),
     GaugeTable(
@@ -798,8 +795,8 @@ GAUGES = (
         Row(
             "defragmentation_put_off",
             "upkeep_waits_for",
-            "Reason why a required defragmentation is postponed. The value is 1. Absent if no defragmentation is "
-            "pending.",
+            "Set to 1 while a required defragmentation is postponed, labeled by reason. Absent if no "
+            "defragmentation is pending.",
             "reason",
         ),
     ),
@@ -816,7 +813,7 @@ GAUGES = (
         Row(
             "last_defragmentation_duration_seconds",
             "seconds",
-            "Length of time that the member was blocked by the last defragmentation.",
+            "Duration of the last defragmentation, during which the member was blocked.",
         ),
         Row("last_defragmentation_freed_bytes", "freed_bytes", "Bytes freed by the last defragmentation."),
     ),

@@ -482,7 +482,7 @@ def _has_local_fault(state: ClusterState) -> bool:
 def _describe_check(state: ClusterState) -> str:
     if not state.was_looked_at:
         return "not checked yet"
-    return "cannot connect to etcd because of a problem on this machine" if _has_local_fault(state) else "checked"
+    return "cannot connect to etcd because of a local error" if _has_local_fault(state) else "checked"
 
 
 def _make_scheduler(config: Config, context: Context) -> JobScheduler:

@@ -299,8 +299,8 @@ class _Turn(_Answering):
             plan = session.plan(look, choice.options)
         except NothingPossible as error:
             error.next_step = (
-                "See status.options for the recovery methods. Each entry shows the command that selects the method, "
-                "or the reason why the method is unavailable."
+                "See status.options for the list of recovery methods. Each entry shows how to select the method or "
+                "why it is unavailable."
             )
             raise
         _need_key(plan, look)

@@ -189,9 +189,9 @@ class SnapshotRuns:
                 raise IdentityMissing(
                     f"cannot run a drill of snapshot {chosen.id}: the snapshot is encrypted, and the operator has no "
                     "private key",
-                    next_step="Create the EtcdDrill again without spec.snapshot, or run the request without "
-                    "--snapshot. The operator then takes a new snapshot and tests it before encryption. "
-                    "To test a stored snapshot, run the drill on a machine that has the private key.",
+                    next_step="To test a new snapshot before it is encrypted, recreate the EtcdDrill without "
+                    "spec.snapshot, or repeat the command without --snapshot. To test a stored snapshot, "
+                    "run the drill on a machine that has the private key.",
                 )
         with self._alone(term), self._drills.keeping_copy(ports) as (keep, copies):
             snapshot = self._take_on_demand(term, occasion, SnapshotHooks(keep_copy=keep))

@@ -284,7 +284,7 @@ class Site:
         """Return what answers the request: the routes, or a refusal."""
         request = Request(scope)
         if not self._access.is_addressed_to_us(request.headers.get("host", "")):
-            text = "No token is configured, so the status page accepts only local host names, such as localhost."
+            text = "Without a token, the status page accepts only local host names, such as localhost."
             return self._message(request, 421, "Host name not allowed", text)  # see above on DNS rebinding
         visitor = self._access.visitor(request)
         if visitor is None and not scope["path"].startswith(_FREE):

@@ -181,7 +181,7 @@ class ReadRecord(Generic[Record]):
     def signed(self) -> SignedRecord:
         """The record with its signature; there until it was judged."""
         if self._unjudged is None:
-            raise AssertionError("the raw record is no longer available after its signature was verified")
+            raise AssertionError("cannot access the raw record after signature verification")
         return self._unjudged[0]
 
     @property

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.domain.layout import FORMAT_VERSION, ClusterLayout, is_cluster_name
 from etcd_dr.domain.snapshots.catalogue import ClusterMarker
+from etcd_dr.domain.text import count
 from etcd_dr.errors import (
     EtcdError,
     Failure,
@@ -246,8 +247,8 @@ def find_marker(archive: Archive) -> ReadRecord[ClusterMarker] | None:
         ) from error
     if marker.cluster != cluster or not marker.etcd_cluster_ids:
         raise ManifestInvalid(
-            f"invalid ownership record for cluster {cluster!r} (recorded name: {marker.cluster[:80]!r}; number of "
-            f"etcd cluster IDs: {len(marker.etcd_cluster_ids)})",
+            f"invalid ownership record for cluster {cluster!r}: found name {marker.cluster[:80]!r} and "
+            f"{count(len(marker.etcd_cluster_ids), 'etcd cluster ID')}",
             subject=url,
             next_step=hint("The record was copied from another location or edited.", repair),
         )

@@ -182,10 +182,10 @@ def _ended(
         return Cancelled(f"the operation was canceled ({cancellation.reason})")
     if has_lost_a_port:
         return ToolFailed(
-            f"cannot start etcd after {_PORT_ATTEMPTS} attempts: each port chosen on 127.0.0.1 was already in use",
+            f"cannot start etcd after {_PORT_ATTEMPTS} attempts: the selected ports on 127.0.0.1 were already in use",
             subject=str(process.etcd),
             next_step=hint(
-                "This error does not indicate a problem with the snapshot. Find the processes that use the ports:",
+                "This is a port conflict, not a snapshot error. To see which processes use the ports, run:",
                 ShellCommand("ss -ltnp"),
                 "Then run the drill again.",
             ),
@@ -276,7 +276,7 @@ class _IsolatedEtcd:
         status = self._process.poll()
         if status and any(_NO_ROOM.search(line) for line in self.log()):
             raise LocalStorageFull(
-                "not enough disk space to run etcd on the test copy of the member",
+                "not enough disk space to run etcd on a copy of the member's data",
                 subject=str(self._directory.parent.parent),
                 next_step=OTHER_SCRATCH_DIR,
             )

@@ -45,8 +45,9 @@ def _next_step(seen: ClusterRound, due_ids: Container[int]) -> str:
     disarm = ShellCommand(seen.commands.etcdctl(endpoint, "alarm", "disarm"))
     if full_members := ", ".join(_full_members(seen, due_ids)):
         return hint(
-            f"The database on {full_members} is still at its quota, so etcd would raise the alarm again. Compact the "
-            f"history or delete keys, and defragment again. See `{_RUNBOOK}`. Then disarm the alarm:",
+            f"The database on {full_members} is still at its quota, so etcd would raise the alarm again. To free "
+            f"space, compact the history or delete keys (see `{_RUNBOOK}`). Then defragment again and disarm the "
+            "alarm:",
             disarm,
         )
     if any(status.member_id in due_ids for _, status in statuses):

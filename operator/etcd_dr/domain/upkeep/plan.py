@@ -162,8 +162,8 @@ def short_liveness_probe(member: PlannedMember, *, liveness_seconds: int | None)
         return None
     return Obstacle(
         Reason.LIVENESS_PROBE,
-        f"the kubelet might restart {member.member} during defragmentation: processing {size(copied_bytes)} can take "
-        f"{expected_seconds} s, but the liveness probe allows only {liveness_seconds} s",
+        f"the kubelet might restart {member.member}: defragmenting {size(copied_bytes)} can take {expected_seconds} "
+        f"s, but the liveness probe allows only {liveness_seconds} s",
         "Increase failureThreshold in etcd's livenessProbe so that failureThreshold times periodSeconds is at least "
         f"{expected_seconds}. See `etcd-dr docs upkeep`.",
     )
@@ -217,7 +217,7 @@ def _recent_failure(record: UpkeepRecord, now: datetime) -> Obstacle | None:
         Reason.FAILED,
         f"defragmenting {failed.member} failed {ago(failed.begun_at, now=now)}: {failed.failure}",
         hint(
-            "Automatic defragmentation resumes one day after the failure. To retry now, fix the cause and run:",
+            "Automatic defragmentation is paused for one day after a failure. To retry now, fix the cause and run:",
             ShellCommand("etcd-dr members defragment"),
         ),
     )
@@ -258,8 +258,7 @@ def _of_quorum(seen: ClusterRound, plan: UpkeepPlan) -> Iterator[Obstacle]:
         manual_commands = [ShellCommand(seen.commands.defragment(each.endpoint)) for each in plan.due]
         yield Obstacle(
             Reason.TOO_FEW_MEMBERS,
-            f"the cluster has only {count(len(voters), 'voting member')}, so it would be unavailable during "
-            "defragmentation",
+            f"defragmentation would cause downtime because the cluster has only {count(len(voters), 'voting member')}",
             hint(
                 "Expand the cluster to three members, or schedule a maintenance window. During that window, take a "
                 "snapshot and then defragment each member manually:",

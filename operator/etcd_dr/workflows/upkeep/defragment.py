@@ -156,7 +156,7 @@ class Defragmenter:
             if plan.obstacle is not None or not plan.due or plan.due[0].member_id != member.member_id:
                 self._withdraw(begun)
                 return plan.obstacle or Obstacle(
-                    Reason.QUORUM, "the state of the members changed just before defragmentation", "Try again."
+                    Reason.QUORUM, "the cluster state changed before defragmentation could start", "Try again."
                 )
         except BaseException:
             self._withdraw(begun)
@@ -217,7 +217,7 @@ class Defragmenter:
         if archive is None:
             return
         if (lock := read_lock(archive)) is not None:
-            summary = f"a recovery has not finished (started by {lock.by} {ago(lock.since, now=now)})"
+            summary = f"a recovery started by {lock.by} {ago(lock.since, now=now)} has not finished"
             yield Obstacle(
                 Reason.RECOVERY,
                 summary,
