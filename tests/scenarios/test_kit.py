@@ -287,7 +287,7 @@ def test_page_begins_with_the_archive_and_leads_to_older_keys_and_to_a_moment(wo
     assert page.index("tar -xf etcd-dr-0.1.0-linux-amd64.tar.gz -C /opt") < page.index("etcd-dr kit check . --identity")
     assert "github.com/etcd-io/etcd/releases" not in page
     for said in (
-        "The private key for `age1alice`, which is required for 1 of 1 snapshot. ",
+        "The private key for `age1alice` (required for 1 of 1 snapshot, the newest taken at ",
         "recover run --at",
         "python3 moment.py",
     ):

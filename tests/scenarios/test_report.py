@@ -119,7 +119,7 @@ def test_time_before_removals_left_a_record_is_no_gap() -> None:
     report = report_of(world, Month(2026, 9))
 
     assert ([gap.length / HOUR for gap in report.unknown], report.answer) == ([21, 22, 22], Answer.YES_BUT)
-    assert "left no record" in " ".join(report.remarks)
+    assert "no record of backups deleted" in " ".join(report.remarks)
 
 
 def test_what_a_bucket_says_is_text_on_the_page_and_in_the_document() -> None:

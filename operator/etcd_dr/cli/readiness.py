@@ -59,8 +59,8 @@ from etcd_dr.workflows.snapshots.catalogue import read_catalogue
 
 _VERDICTS = {
     KitResult.PASSED: (0, "This kit is ready for a recovery."),
-    KitResult.WARNING: (1, "This kit can be used for a recovery, but review the warnings."),
-    KitResult.FAILED: (2, "A recovery cannot start with this kit until you fix the failed checks."),
+    KitResult.WARNING: (1, "This kit is usable for a recovery, but has warnings. Review them first."),
+    KitResult.FAILED: (2, "This kit cannot be used until you fix the failed checks."),
 }
 """The exit status of a check, and what it means."""
 
@@ -113,12 +113,12 @@ def _figures(report: ObjectivesReport) -> Facts:
     if rpo.covered_until is not None:
         yield "change log", f"recorded up to {moment(rpo.covered_until)}"
     elif rpo.projected is not None:
-        yield "projected data loss", f"{long_duration(rpo.projected)} just before the next snapshot"
+        yield "projected data loss", f"{long_duration(rpo.projected)} by the next snapshot"
     if rpo.schedule_takes is not None and rpo.covered_until is None:
         slow = " (exceeds the RPO)" if rpo.schedule_is_too_slow else ""
         yield (
             "scheduled worst case",
-            f"up to {long_duration(rpo.schedule_takes)} of data loss if every scheduled snapshot succeeds{slow}",
+            f"up to {long_duration(rpo.schedule_takes)} of data loss even if every snapshot succeeds{slow}",
         )
     if rto.measured is not None and rto.drilled_at is not None:
         yield (
@@ -138,7 +138,7 @@ def _history(history: RpoHistory) -> Facts:
     if history.unknown:
         yield (
             "no data",
-            f"for {long_duration(history.unknown)}, because retention deleted the snapshots from that period",
+            f"for {long_duration(history.unknown)} (snapshots deleted by retention)",
         )
 
 
@@ -199,9 +199,7 @@ def _readiness_figures(readiness: Readiness) -> Facts:
     source, rpo, estimate = readiness.source, readiness.rpo, readiness.estimate
     yield "as of", moment(readiness.as_of) if readiness.as_of else "never"
     if rpo is not None and rpo.age is not None:
-        worst = (
-            f" now, rising to {duration(rpo.projected)} before the next snapshot is verified" if rpo.projected else ""
-        )
+        worst = f" now, up to {duration(rpo.projected)} before the next snapshot is verified" if rpo.projected else ""
         if rpo.covered_until is not None:
             worst = f" (changes are recorded up to {moment(rpo.covered_until)})"
         yield "data loss", f"at most {duration(rpo.age)}{worst}"
@@ -453,7 +451,7 @@ def check(run: Run, options: commands.KitCheck) -> int:
     result = worst(checks)
     status, verdict = _VERDICTS[result]
     if result is KitResult.WARNING and any(each.name == NODES_CHECK and each.result is result for each in checks):
-        verdict = "It is unknown whether this kit can recover the cluster, because node access was not checked."
+        verdict = "Node access was not checked, so this kit may not be able to recover the cluster."
 
     def page() -> Page:
         rows = (

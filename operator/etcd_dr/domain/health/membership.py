@@ -259,7 +259,7 @@ def _clear_removed(minor: tuple[int, int], commands: Platform) -> str:
             ShellCommand("etcd-dr snapshot save"),
             "Next, make every member write a new raft snapshot, which will include the stale members.",
             commands.renew_raft_snapshots(),
-            "Only after all members have done so, remove each stale member by ID:",
+            "Wait until every member has written a new raft snapshot. Then remove each stale member by ID:",
             ShellCommand(remove),
         )
     return hint(
@@ -282,8 +282,8 @@ def _restart_twice(commands: Platform) -> str:
     return hint(
         f"Before you upgrade to etcd 3.6, restart each member with {_repairing(commands)}, one member at a time.",
         _WAIT_FOR_EACH,
-        "After all members run that release, restart the affected members once more. The membership record in a "
-        "member's database is corrected only at startup, and only by these releases.",
+        "After all members are upgraded, restart the affected members again. Only these releases correct the "
+        "membership record in the database, and only at startup.",
         _CHECK_AGAIN,
     )
 
@@ -294,11 +294,11 @@ _MEANINGS = {
         "etcd 3.7 counts them as voting members, which can cause quorum loss"
     ),
     Misrecorded.LEARNER: (
-        "the member list shows learners as voting members: {names}. Their addresses were changed while they were "
-        "learners, and raft still treats them as learners"
+        "the member list incorrectly shows these learners as voting members: {names}. Their addresses were "
+        "changed before promotion, and raft still treats them as learners"
     ),
     Misrecorded.VOTER: (
-        "the database of {owner} lists promoted voting members as learners: {names}. etcd 3.5 and earlier ignore "
-        "this record, but etcd 3.6 uses it and may fail to start if there are two such members"
+        "the database of {owner} lists promoted voting members as learners: {names}. etcd 3.5 and earlier "
+        "ignore this record, but etcd 3.6 uses it and may fail to start if two members are affected"
     ),
 }

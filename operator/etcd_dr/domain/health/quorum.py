@@ -202,10 +202,10 @@ def decide(ballot: Ballot, *, inspect_nodes: str = _ASK_THE_NODES) -> Quorum:
         (voters is None, "the member list is unavailable, and no responding member has a leader", ""),
         (
             ballot.behind_leader >= needed,
-            "a majority follows one leader, but every linearizable read timed out",
+            "a majority of members agree on a leader, but every linearizable read timed out",
             _ASK_LONGER,
         ),
-        (ballot.answering >= needed, f"{answer}, but too few of them follow a reachable leader", ""),
+        (ballot.answering >= needed, f"{answer}, but too few agree on a reachable leader", ""),
         (
             ballot.answering + ballot.refusing >= needed,
             f"{answer}, and {ballot.refusing} {ballot.refuse}",
@@ -229,8 +229,8 @@ def _held(ballot: Ballot) -> Quorum:
     needed = quorum_size(ballot.voters)
     if ballot.answering < needed:
         reason = (
-            f"a linearizable read succeeded, but only {_out_of(ballot.answering, ballot.voters)} responded to this "
-            "machine"
+            "a linearizable read succeeded, but this machine got a response from only "
+            f"{_out_of(ballot.answering, ballot.voters)}"
         )
         return _counted(ballot, QuorumVerdict.HELD, reason, view_is_partial=True)
     healthy = min(ballot.voters, ballot.agreeing + ballot.refusing)

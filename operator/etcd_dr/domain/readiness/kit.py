@@ -151,9 +151,9 @@ def signer_check(catalogue: Catalogue) -> KitCheck:
     if catalogue.is_signed_unasked:
         return warned(
             "signers",
-            "the snapshots are signed, but the kit lists no trusted signer, so it would accept a snapshot from anyone",
+            "the snapshots are signed, but the kit has no trusted signer configured and would accept any snapshot",
             hint(
-                "Add the public key to trust.signers, then create the kit again:",
+                "Add the signer's public key to trust.signers, then create the kit again:",
                 ShellCommand("etcd-dr kit create DIRECTORY"),
             ),
         )
@@ -171,7 +171,7 @@ def signer_check(catalogue: Catalogue) -> KitCheck:
         )
     if later := [each for each in others if each.taken_at > newest.taken_at]:
         what = (
-            f"the newest usable snapshot is {newest.id}, because the kit cannot verify a trusted signature on "
+            f"the newest usable snapshot is {newest.id}; the kit found no trusted signature on "
             f"{count(len(later), 'newer snapshot')}"
         )
         return warned("signers", what, anew)
@@ -193,7 +193,7 @@ def log_check(known: KnownChanges, problem: EtcdDrError | None, *, proven_at: da
         f"point-in-time recovery is possible from {moment(known.times[0].since)} until {long_duration(known.age)} "
         f"ago{gaps}"
     )
-    return passed("log of changes", f"{times}; the newest changes are readable with the available keys")
+    return passed("log of changes", f"{times}; the available keys can read the newest changes")
 
 
 def other_keys_check(
@@ -276,8 +276,8 @@ def _needed(facts: KitFacts) -> Iterator[str]:
         newest = f"{each.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
         keys = " or ".join(f"`{_code(recipient)}`" for recipient in each.recipients)
         yield (
-            f"- The private key for {keys}, which is required for {each.snapshot_count} of "
-            f"{count(each.total, 'snapshot')}. The newest snapshot that requires this key was taken at {newest}."
+            f"- The private key for {keys} (required for {each.snapshot_count} of "
+            f"{count(each.total, 'snapshot')}, the newest taken at {newest})."
         )
     if facts.next_recipients:
         keys = " or ".join(f"`{recipient}`" for recipient in facts.next_recipients)
@@ -353,8 +353,8 @@ def _steps(facts: KitFacts) -> Iterator[str]:
         yield "To undo an accidental deletion, specify a time one second before the deletion."
     yield "\nDo not start, wipe or reinstall a node manually until you have read the output of `recover assess`."
     yield (
-        "A stopped member still has its data. If a member has lost its data, you can replace it while the other "
-        "members are running."
+        "Stopping a member does not delete its data. If a member has lost its data, you can replace the member "
+        "while the others are running."
     )
 
 
@@ -430,8 +430,9 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
             "first apply the change log to the snapshot."
         )
         yield (
-            "In `changes/`, sort the folders by name and find the last one whose name sorts at or before the "
-            "snapshot's name. Download that folder to a local directory named `STRETCH`, and run:"
+            "Sort the folder names in `changes/` alphabetically. Find the folder named after the snapshot or, "
+            "if there is none, the last folder that sorts before the snapshot's name. Download the folder to a "
+            "local directory named `STRETCH`, and run:"
         )
         yield "\n```sh\nmkdir plain"
         decrypt = " | age -d -i /PATH/TO/KEY" if facts.is_encrypted else ""
@@ -465,8 +466,8 @@ _OWN_RESTORES = {
         "talosctl -e NODE -n NODE bootstrap --recover-from=./raised.db",
         "```",
         (
-            "\nRun the `etcdutl` and `openssl` commands first. Only after both have succeeded, wipe etcd on all "
-            "control-plane nodes. Then run `talosctl bootstrap` against one node. The other nodes join "
+            "\nRun the `etcdutl` and `openssl` commands first. Do not continue unless both succeed. Wipe etcd "
+            "on all control-plane nodes, then run `talosctl bootstrap` against one node. The other nodes join "
             "automatically."
         ),
         "See `etcd-dr docs talos` for the full procedure. Print that page now and keep it with this kit.",

@@ -344,7 +344,7 @@ class MonthlyReport:
         if not self.proven:
             told = "Backups were taken, but none was verified"
         elif not self.passed:
-            drilled = "no drill restored one successfully" if self.drills else "none was restored in a drill"
+            drilled = "no restore drill passed" if self.drills else "none was restored in a drill"
             told = f"Backups were taken and verified, but {drilled}"
         drills = [f"{self.passed} of {count(len(self.drills), 'drill')} passed"] if self.drills else []
         numbers = ", ".join([f"{self.taken} taken", f"{self.proven} verified", *drills])
@@ -355,7 +355,7 @@ class MonthlyReport:
         if self.answer is not Answer.UNKNOWN:
             return f"No backup was taken. {self._gap_words}"
         if self.history is None:
-            return "There is no evidence of backups, because the store has no records that go back to this month."
+            return "There is no evidence of backups, because the store has no records for the reporting period."
         if self.unsigned:
             return for_count(
                 len(self.unsigned),
@@ -391,22 +391,22 @@ class MonthlyReport:
             yield f"The month is not over. This report covers the period up to {when(self.until)}."
         if since is None and self.taken:
             yield (
-                "This month's backups were added to the store at a later date, so it is unknown which backups "
-                "were available during the month."
+                "The backups for the reporting period were added to the store afterward, so their availability "
+                "during the period is unknown."
             )
         elif since is None:
-            yield "The store has no records that go back to this month, so the month cannot be assessed."
+            yield "The reporting period cannot be assessed, because the store has no records for it."
         elif since > self.month.begin:
             yield (
                 f"Backup records for this cluster start on {when(since)}. This report does not cover the time before "
                 "that."
             )
         if since is not None and lines_since > since + _SLACK and not self.terms.policy.is_empty:
-            before = f"before {when(lines_since)} " if self.lines_since is not None else ""
+            before = f" before {when(lines_since)}" if self.lines_since is not None else ""
             yield (
-                f"Backups deleted from the store {before}left no record, so this report may undercount the "
-                "backups. If a deleted backup may have covered a period, the report shows that period as “no "
-                "evidence” instead of as a gap."
+                f"There is no record of backups deleted from the store{before}, "
+                "so this report may undercount backups. Periods that a deleted backup may have covered are "
+                "shown as “no evidence”, not as gaps."
             )
         if self.unsigned:
             yield for_count(

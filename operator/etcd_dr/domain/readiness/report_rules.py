@@ -70,7 +70,7 @@ class _Taken:
             RestorePoint.of(removed.taken_at, removed.finished_at),
             max(passed, key=lambda level: level.rank, default=None),
             was_proven(line),
-            f"the snapshot failed its last verification at level {failed[0]} and was later deleted" if failed else "",
+            f"the snapshot was deleted after failing its last verification (level {failed[0]})" if failed else "",
             line.vouching.signer if line.vouching.standing is Standing.SIGNED else "",
             line,
         )

@@ -370,7 +370,7 @@ def _node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readiness
     has_no_access = all(node.failure is not None for node in facts.node_access)
     weighed = _obstacle if has_no_access else _reservation
     for cause, names in nodes_by_cause.items():
-        summary = f"a restore from this machine cannot access {', '.join(names) or 'the nodes'}: {cause}"
+        summary = f"cannot access {', '.join(names) or 'the nodes'} from this machine for a restore: {cause}"
         yield weighed("nodes.no_access", summary, hints[cause])
 
 
@@ -410,11 +410,10 @@ def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readin
     if source.manifest.is_encrypted and not was_opened and not has_key:
         yield _reservation(
             "key.never_tried",
-            "there is no record of a successful snapshot decryption, so it is unknown whether the private key is "
-            "available",
+            "the private key may be unavailable: no successful snapshot decryption has been recorded",
             hint(
-                "A kit check or a dry run tests the key but does not record the result. To record a test, run this "
-                "command on a machine that has the private key:",
+                "Kit checks and dry runs test the key but do not record the result. To record a successful "
+                "decryption, run this command on a machine that has the private key:",
                 ShellCommand("etcd-dr snapshot verify --identity KEYFILE"),
             ),
         )
@@ -487,7 +486,7 @@ def _server_token(server: Server, kept: CompanionsFacts | None, *, is_watched: b
         server.token_file,
         "See `etcd-dr docs watching` for the restore procedure.",
     )
-    told = f"a restore uses the {server.distribution.name} restore command and requires the server token"
+    told = f"restoring requires the {server.distribution.name} restore command and the server token"
     if is_watched or any(entry.name.endswith(file) for entry in (kept.files if kept else ())):
         return _note(code, told, steps)
     return _reservation(
@@ -537,9 +536,7 @@ def _level(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
             ),
         )
     if sum(s.is_proven and facts.stored.counts(s) for s in facts.stored.snapshots) == 1:
-        yield _note(
-            "snapshot.only_one", "there is only one verified snapshot, so there is no fallback if it is lost or damaged"
-        )
+        yield _note("snapshot.only_one", "only one verified snapshot exists, so there is no fallback copy")
 
 
 @_rule

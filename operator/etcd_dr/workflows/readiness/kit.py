@@ -278,11 +278,11 @@ def _snapshot_checks(
         yield signer_check(catalogue)
     if newest is None and catalogue.unsigned:
         yield passed("store", holds)
-        yield left_out("key", "there is no trusted snapshot to test the key with")
+        yield left_out("key", "cannot test the key without a trusted snapshot")
         return
     if newest is None:
         yield failed("store", holds, hint("Take and verify a snapshot:", ShellCommand("etcd-dr snapshot save")))
-        yield left_out("key", "there is no verified snapshot to test the key with")
+        yield left_out("key", "cannot test the key without a verified snapshot")
         return
     yield passed("store", holds)
     yield judged_check("newest snapshot", judge_newest(catalogue.snapshots[-1], newest))
@@ -383,9 +383,8 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
     yield warned(
         "lock",
         f"cannot write to the store: {problem}",
-        "With these credentials, a recovery requires --without-store, which disables the protection against "
-        "concurrent recoveries. Keep credentials with write access together with the kit. See `etcd-dr docs "
-        "security`.",
+        "With these credentials, a recovery requires --without-store, which disables protection against concurrent "
+        "recoveries. Keep read-write credentials with the kit. See `etcd-dr docs security`.",
     )
 
 

@@ -81,7 +81,15 @@ def test_database_alone_tells_the_members_as_raft_counts_them() -> None:
     ("version", "in_order"),
     [
         ("3.5.16", ("3.5.26", "while all members run 3.5", "member remove")),
-        ("3.6.8", ("Do not remove these members yet", "--snapshot-count=1", "Only after all", "etcdctl member remove")),
+        (
+            "3.6.8",
+            (
+                "Do not remove these members yet",
+                "--snapshot-count=1",
+                "Wait until every member has written",
+                "etcdctl member remove",
+            ),
+        ),
         ("3.7.4", ("If the cluster has quorum", "member remove", "upgrade back --to 3.6")),
     ],
 )

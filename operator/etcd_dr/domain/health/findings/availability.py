@@ -32,7 +32,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 _HOUR = 3600.0
 _ASSESS = hint(
-    "To see what data each member still has and the least destructive recovery method, run:",
+    "To check each member's data and find the least destructive recovery method, run:",
     ShellCommand("etcd-dr recover assess"),
 )
 
@@ -40,7 +40,7 @@ _ASSESS = hint(
 _LOST = Code(
     "quorum.lost",
     "critical",
-    "Linearizable reads fail. Too few voting members respond, or too few agree on a leader.",
+    "Linearizable reads fail because too few voting members respond or agree on a leader.",
     "Restart the unreachable voting members with their existing data. See `etcd-dr docs runbooks/quorum`.",
 )
 
@@ -56,15 +56,15 @@ def lost(seen: ClusterRound) -> Iterator[Found]:
         )
         look = seen.commands.see_the_process()
         next_step = hint(
-            f"{bring_back} No acknowledged write is lost as long as the data directories are intact. Check etcd "
-            "on each unreachable node:",
+            f"{bring_back} Acknowledged writes are safe as long as the data directories are intact. Check etcd on "
+            "each unreachable node:",
             ShellCommand(look),
             _ASSESS,
         )
         if may_be_electing(seen.view):
             next_step = hint(
-                "Do not restore. Enough voting members are running, so the cause is a leader election, a slow disk, "
-                "or a network failure between the members. Check again in a moment:",
+                "Do not restore. Enough voting members are running. The cause is a leader election, a slow disk, or "
+                "a network failure between the members. Check again in a moment:",
                 ShellCommand("etcd-dr health"),
                 "If the problem persists, search the members' logs for 'lost leader' and 'took too long':",
                 ShellCommand(look),
@@ -95,7 +95,7 @@ def lost_by_the_nodes(seen: TalosObservation) -> Iterator[Found]:
         "quorum.unknown",
         "unknown",
         "The quorum status cannot be determined from this machine.",
-        "Follow the next step shown with the finding. In most cases, you need to inspect the nodes.",
+        "Follow the next step in the health report. In most cases, you need to inspect the nodes.",
     )
 )
 def unknown(seen: ClusterRound) -> Iterator[Found]:
@@ -124,7 +124,7 @@ def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
     next_step = hint(
         "Take a snapshot now:",
         ShellCommand("etcd-dr snapshot save"),
-        "Then bring the missing voting members back online before you do anything else.",
+        "Then bring the missing voting members back online before making any other changes.",
     )
     if quorum.voters == 1:
         summary = "the cluster has only one voting member, so it cannot tolerate a failure"
@@ -154,7 +154,7 @@ def view_partial(seen: ClusterRound) -> Iterator[Found]:
         return  # endpoint.proxy reports the cause
     if quorum.view_is_partial and (quorum.needed is None or quorum.answering + out_of_reach < quorum.needed):
         yield Found(
-            f"the cluster has quorum, but this machine has only a partial view of the members: {seen.quorum.reason}",
+            f"the cluster has quorum, but not all members are visible from this machine: {seen.quorum.reason}",
             hint(
                 "Check the network between this machine and the members, or run this command from a host that can "
                 "reach them:",
@@ -168,8 +168,7 @@ def view_partial(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "quorum.even_voters",
         "warning",
-        "The cluster has an even number of voting members. It tolerates "
-        "no more failures than a cluster with one member fewer.",
+        "The cluster has an even number of voting members. The extra member adds no fault tolerance.",
         "Add or remove one member.",
     )
 )
@@ -372,8 +371,8 @@ def foreign(seen: ClusterRound) -> Iterator[Found]:
         cluster_id = status_of(endpoint).cluster_id
         yield Found(
             (
-                "the member runs as a separate cluster with the same cluster ID, because it lost its data or was "
-                "started with --force-new-cluster"
+                "the member has formed a separate cluster with the same cluster ID after losing its data or "
+                "starting with --force-new-cluster"
             )
             if cluster_id == seen.view.cluster_id
             else "the endpoint belongs to a different cluster",
@@ -440,8 +439,8 @@ def balanced(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "endpoint.proxy",
         "warning, info",
-        "The endpoint is etcd's gRPC proxy, which hides the members. The severity is `info` if every member is also "
-        "reached directly.",
+        "The endpoint is an etcd gRPC proxy, so individual members cannot be checked through it. The severity is "
+        "`info` if every member is also checked directly.",
         "Configure the client URL of each member.",
     )
 )
@@ -481,7 +480,7 @@ def alarms(seen: ClusterRound) -> Iterator[Found]:
         code = {"NOSPACE": "alarm.nospace", "CORRUPT": "alarm.corrupt"}.get(alarm.kind, "alarm.other")
         if alarm.kind == "NOSPACE":
             cure = (
-                f"Follow the steps for the NOSPACE alarm on {full}. Those steps also clear this alarm."
+                f"Resolve the NOSPACE alarm on {full}. The same steps also clear this alarm."
                 if full
                 else make_room(seen)
             )
@@ -530,7 +529,7 @@ def diverged_by_revision(seen: ClusterRound) -> Iterator[Found]:
     involved = {seen.view.label_of(endpoint): status for pair in pairs for endpoint, status in pair}
     yield Found(
         "members that applied the same raft entries have different revisions"
-        + ("" if is_certain else " (observed once, not yet confirmed by a second check)"),
+        + ("" if is_certain else " (not yet confirmed by a second check)"),
         _compare_hashes(seen, pairs[0][0][0].endpoint),
         evidence={label: f"revision {st.revision} at index {st.raft_applied_index}" for label, st in involved.items()},
         about="revision",
@@ -583,7 +582,7 @@ def _compare_hashes(seen: ClusterRound, endpoint: str) -> str:
         "Compare the hashes while the cluster is idle:",
         ShellCommand(seen.commands.etcdctl(endpoint, "endpoint", "hashkv", "--cluster", "-w", "table")),
         "Keep a snapshot of each diverged copy, then replace the member that differs from the majority. If there is "
-        "no majority, or if the leader is the member that differs, get help before you change anything.",
+        "no majority, or if the leader has diverged, get help before you change anything.",
     )
 
 
@@ -607,8 +606,8 @@ def data_of_several_clusters(seen: HostsObservation) -> Iterator[Found]:
             "the nodes have data from different clusters: "
             + "; ".join(f"{cluster} on {listing(names)}" for cluster, names in nodes.items()),
             hint(
-                "Do not wipe any node. Either a restore reached only some nodes, or a node came from another "
-                "cluster. Find out which cluster is the correct one:",
+                "Do not wipe any node. Either only some nodes were restored, or a node came from another cluster. "
+                "Identify the correct cluster:",
                 ShellCommand("etcd-dr members"),
                 ShellCommand("etcd-dr snapshot list"),
                 "Then plan a recovery:",

@@ -107,7 +107,7 @@ def validity(seen: ClusterRound) -> Iterator[Found]:
             look = f"{printed} | openssl x509 -noout -subject -dates"
         yield Found(
             f"the {'CA' if certificate.role == 'ca' else certificate.role} certificate {said}"
-            + ("" if is_in_use else ", but it did not sign any of the checked certificates"),
+            + ("" if is_in_use else ", but none of the checked certificates was issued by this CA"),
             hint(seen.commands.renew(certificate.role), "To inspect the certificate, run:", ShellCommand(look)),
             member=member or source,
             evidence=chosen_document(certificate, "role subject issuer not_before not_after source")
@@ -275,7 +275,7 @@ def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         lacking = sorted(host for host in hosts if not held & {host.lower(), f"*.{host.lower().partition('.')[2]}"})
         if lacking:
             yield Found(
-                f"{certificate.path} does not cover every host that this member advertises (missing: "
+                f"{certificate.path} is not valid for all of the member's advertised hosts (missing: "
                 f"{listing(lacking)})",
                 hint(
                     "Reissue the certificate. Either the node's address or name changed after it was issued, or it "
@@ -329,9 +329,8 @@ def authorities_differ(seen: HostsObservation) -> Iterator[Found]:
             yield Found(
                 f"the nodes trust different CAs (--{flag})",
                 hint(
-                    "The nodes cannot connect to each other. The correct CA is the one that signed most of the "
-                    "certificates. A reinstalled or cloned node can have a different CA. Compare the fingerprint on "
-                    "each node:",
+                    "The nodes cannot connect to each other. A reinstalled or cloned node may have a different CA. "
+                    "Use the CA that signed most of the certificates. Compare the CA fingerprint on each node:",
                     ShellCommand("openssl x509 -noout -fingerprint -sha256 -in /etc/kubernetes/pki/etcd/ca.crt"),
                 ),
                 evidence={name: listing(sorted(found))[:120] for name, found in keys.items()},

@@ -119,9 +119,8 @@ def make_room(seen: ClusterRound) -> str:
         (
             alive,
             (
-                f"The history is already compacted, and live data still uses most of the quota on {alive}. To keep "
-                "the "
-                f"alarm from returning, delete data that you do not need, or {raise_quota}."
+                f"The history is already compacted, but live data still uses most of the quota on {alive}. To "
+                f"prevent another alarm, delete unneeded data, or {raise_quota}."
             ),
         ),
         (
@@ -134,9 +133,9 @@ def make_room(seen: ClusterRound) -> str:
         (
             not commands.compacts,
             (
-                "kube-apiserver compacts the history within five minutes after the alarm is disarmed. "
-                "Defragment again after that compaction. To include all of these steps in `etcd-dr recover "
-                "plan`, add etcd's certificates to the configuration."
+                "After you disarm the alarm, kube-apiserver compacts the history within five minutes. Wait for "
+                "the compaction, then defragment again. To include these steps in `etcd-dr recover plan`, add "
+                "the etcd certificates to the configuration."
             ),
         ),
         (silent, f"Defragment each unreachable member ({silent}) as soon as it responds."),
@@ -370,7 +369,7 @@ def data_not_mounted(seen: HostsObservation, node: NodeReport) -> Iterator[Found
     elif seen.has_kubelet and node.is_running:
         mount += " && timeout 60 crictl stop $(crictl ps -q --name '^etcd$')"
     yield Found(
-        f"{missing}; etcd's data is on that disk",
+        f"{missing}; etcd's data is on the unmounted disk",
         hint(
             "Do not restore a snapshot or remove a member until the disk is mounted. Mount the disk so that etcd "
             "can start with its data:",
@@ -403,7 +402,7 @@ def data_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if moved:
         said += f"; member data was found in {moved}"
         first = hint(
-            f"Before you do anything else, inspect the data in {moved} and find out how to move it back:",
+            f"First inspect the data in {moved}. To see how to move the data back, run:",
             ShellCommand("etcd-dr recover assess"),
         )
     if aside:
@@ -600,8 +599,8 @@ def talos_room(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
         yield Found(
             f"{short.mounted_on} is too small for a restore: {short.needed_bytes >> 20} MiB required, "
             f"{short.free_bytes >> 20} MiB available",
-            "A recovery uses another node if one has enough disk space. Otherwise, enlarge the partition or reduce "
-            "the database size. See `etcd-dr docs runbooks/space`.",
+            "If another node has enough disk space, the recovery uses that node. Otherwise, enlarge the partition "
+            "or reduce the database size. See `etcd-dr docs runbooks/space`.",
             evidence={"free_bytes": short.free_bytes, "database_bytes": largest},
             about=f"restore on {short.mounted_on}",
         )

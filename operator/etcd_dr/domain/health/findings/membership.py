@@ -120,8 +120,8 @@ def _start_or_remove(seen: ClusterRound, member: Member) -> str:
     start = f"Start the member at {listing(member.peer_urls)} with --initial-cluster-state=existing."
     if sum(not row.has_started for row in seen.view.listed) > 1:
         start += (
-            " Wait until this member serves requests before you start the next member. Two members that join at the "
-            "same time block each other."
+            " Wait until this member serves requests before you start the next member. Members that join "
+            "simultaneously block each other."
         )
     if seen.quorum.verdict.is_held:
         return hint(
@@ -134,9 +134,9 @@ def _start_or_remove(seen: ClusterRound, member: Member) -> str:
             ShellCommand("etcd-dr recover assess"),
         )
     return hint(
-        f"{start} This restores quorum.",
-        "If no machine has that peer address, you can rebuild the cluster from the existing data. Run the following "
-        "command to find the member's name, then run it again with --lost NAME:",
+        f"{start} Starting the member restores quorum.",
+        "If no machine has that peer address, you can rebuild the cluster from the existing data. Find the member's "
+        "name with the following command, then rerun the command with --lost NAME:",
         ShellCommand("etcd-dr recover assess"),
     )
 
@@ -210,7 +210,7 @@ def learner(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "member.never_votes",
         "warning",
-        "A learner is listed as a voting member, because its address was changed before it was promoted.",
+        "A learner is incorrectly listed as a voting member because its address was changed before promotion.",
         "The member can no longer be promoted. Remove it, move its data directory aside, and add it again.",
         "The member list, compared with the member's metrics and with the raft configuration in the databases.",
         may_pass=True,
@@ -241,7 +241,7 @@ def never_votes(seen: ClusterRound) -> Iterator[Found]:
 
 _WITNESSES = {
     VoteWitness.METRICS: "its etcd_server_is_learner metric shows that it is a learner",
-    VoteWitness.DATABASE: "the raft configuration in a database lists it as a learner",
+    VoteWitness.DATABASE: "the stored raft configuration lists it as a learner",
 }
 
 
@@ -272,7 +272,7 @@ def unwatched(seen: ClusterRound) -> Iterator[Found]:
     if out_of_reach:
         yield Found(
             f"{listing(sorted(row.label for row in out_of_reach))}: {OUT_OF_REACH}",
-            hint("Also run the check on the host of each of these members:", ShellCommand("etcd-dr health")),
+            hint("To check these members, run this command on each member's host:", ShellCommand("etcd-dr health")),
             evidence={"client_urls": listing({url: None for row in out_of_reach for url in row.member.client_urls})},
             severity=Severity.INFO,
         )
@@ -280,7 +280,7 @@ def unwatched(seen: ClusterRound) -> Iterator[Found]:
         if row.seen is None and not row.tried and row.has_started and row not in out_of_reach:
             urls = listing(row.member.client_urls)
             yield Found(
-                "the member is not monitored, because none of the queried endpoints belongs to it",
+                "the member is not monitored because its endpoint was not queried",
                 f"Add the member's client URL to etcd.endpoints ({urls or 'the member does not advertise one'}).",
                 member=row.label,
                 evidence={"client_urls": urls, "is_learner": row.member.is_learner},
@@ -471,9 +471,9 @@ def talos_learner(seen: TalosObservation) -> Iterator[Found]:
         minutes = (seen.taken_at - started[-1]).total_seconds() / 60 if started else None
         is_stuck = minutes is not None and minutes > 11
         next_step = hint(
-            "Wait for Talos to promote the learner. Talos promotes learners one at a time, within ten minutes after "
-            "they join. In released versions of Talos, each promotion takes at least two minutes "
-            "(siderolabs/talos#14097). Then check again:",
+            "Talos promotes learners one at a time, within ten minutes of joining. In released Talos versions, each "
+            "promotion takes at least two minutes (siderolabs/talos#14097). Wait for Talos to promote the learner, "
+            "then check again:",
             ShellCommand("etcd-dr doctor"),
         )
         if is_stuck:

@@ -31,8 +31,8 @@ _PEER_MIN_SAMPLES = 20
     Code(
         "access.local_fault",
         "unknown",
-        "A problem on this machine prevents etcd-dr from querying the members. For example, a file is unusable, or "
-        "the client certificate is expired or not yet valid. The problem is reported once for the whole cluster.",
+        "A local problem, such as an unusable file or a client certificate that is expired or not yet valid, "
+        "prevents etcd-dr from querying the members. The problem is reported once per cluster.",
         "Fix the file that is listed in the finding.",
     )
 )
@@ -59,8 +59,8 @@ def local_fault(seen: ClusterRound) -> Iterator[Found]:
         "member.unreachable",
         "warning",
         "A listed member does not respond or rejects the connection.",
-        "Check `error_code` for the cause. Start a stopped member, check the host of a hung member, or compare the "
-        "certificates if the connection is rejected. A member that is only waiting for quorum needs no action.",
+        "Check `error_code` for the cause. If the member is stopped, start it. If it hangs, check its host. If it "
+        "rejects the connection, compare the certificates. If it is only waiting for quorum, no action is needed.",
     ),
     Code(
         "endpoint.unreachable",
@@ -99,8 +99,8 @@ def _silent(
         return Found(
             "the member is running, but cannot authenticate clients until the cluster has quorum",
             hint(
-                "This member needs no repair. Bring the other members back online. To see what data each member "
-                "still has, run:",
+                "You do not need to repair this member. Bring the other members back online. To check each member's "
+                "data, run:",
                 ShellCommand("etcd-dr recover assess"),
             ),
             member=label,
@@ -117,8 +117,8 @@ def _silent(
         )
     if member_id is None and seen.view.listed and all(row.seen for row in seen.view.listed):
         next_step = hint(
-            "All cluster members respond at other URLs. Remove this endpoint from etcd.endpoints. If the endpoint "
-            "belongs to a removed member that you want to add again, run:",
+            "All cluster members respond at other URLs. Remove this endpoint from etcd.endpoints. To re-add a "
+            "removed member at this endpoint, start with:",
             ShellCommand("etcd-dr recover assess"),
         )
     return Found(
@@ -190,9 +190,12 @@ def slow(seen: ClusterRound) -> Iterator[Found]:
         needed = max(own, waits[label])
         others = listing(other for other, seconds in waits.items() if seconds >= limit and other != label)
         yield Found(
-            f"the member took {needed:.1f} s to respond to a small request"
+            f"the member took {needed:.1f} s to respond to a status or read request"
             if needed >= limit
-            else f"the member is the leader, and linearizable reads on {others} took up to {max(waits.values()):.1f} s",
+            else (
+                f"linearizable reads on {others} took up to {max(waits.values()):.1f} s while this member was the "
+                "leader"
+            ),
             hint(
                 "Check the member's disk and CPU, and search its log for 'apply request took too long':",
                 ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
@@ -330,7 +333,7 @@ def peer_disconnected(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         listed = seen.view.members.by_id(peer) if seen.view.members else None
         urls = listing(listed.peer_urls) if listed else "its peer URL"
         yield Found(
-            f"the member has no peer connection to {label}, although both respond to this machine",
+            f"the member has no peer connection to {label}, although both members are reachable from this machine",
             hint(
                 f"The other members connect to {label} at {urls}. If that address has changed, a recovery can update "
                 "it:",
@@ -419,8 +422,8 @@ def applied_lag(seen: ClusterRound, endpoint: EndpointObservation, status: Membe
     lag = status.raft_index - status.raft_applied_index
     if lag >= seen.thresholds.applied_lag_warning:
         yield Found(
-            f"the member has not applied {count(lag, 'committed entry', 'committed entries')}; at 5000, etcd rejects "
-            "requests",
+            f"the member has {count(lag, 'committed entry', 'committed entries')} waiting to be applied; etcd "
+            "rejects requests at 5000",
             hint(
                 "The member is busy with a long-running request, or its disk is slow. Check its log:",
                 ShellCommand(seen.commands.see_the_process(endpoint.endpoint)),
@@ -449,8 +452,7 @@ def revision_lag(seen: ClusterRound) -> Iterator[Found]:
     if ahead.is_leader and 1 < len(behind) > len(lags) // 2:
         names = listing(seen.view.label_of(endpoint) for _, endpoint, _ in behind)
         yield Found(
-            f"the followers {names} lag behind this leader by up to "
-            f"{count(max(lag for lag, *_ in behind), 'revision')}",
+            f"followers {names} are up to {count(max(lag for lag, *_ in behind), 'revision')} behind the leader",
             hint(
                 "Either the leader replicates too slowly, or the followers joined recently and are catching up. "
                 "Wait for them to catch up, and check the leader's log:",
@@ -505,8 +507,7 @@ def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         "warning",
         "The login succeeds, but a command hangs.",
         "Check for a stalled disk or an unresponsive container runtime. Treat a node in this state as down.",
-        "The output of several commands on the node. If a command hangs, the results of the earlier commands are "
-        "still used.",
+        "The output of several commands on the node. If a command hangs, etcd-dr uses the output collected so far.",
     ),
     Code(
         "host.denied",
@@ -514,7 +515,7 @@ def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         "ssh or sudo denies access.",
         "Authorize your SSH key on the node, or log in as root. etcd-dr never accepts a changed host key "
         "automatically.",
-        "The login, the host key, and passwordless sudo.",
+        "SSH authentication, the host key, and passwordless sudo.",
     ),
     Code(
         "host.unreachable",
@@ -522,7 +523,7 @@ def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: Memb
         'ssh hangs or reports "connection refused".',
         "Bring the node back online. A node that responds to ping but not to ssh is usually out of memory or "
         "blocked on disk I/O.",
-        "An SSH login with your ssh client, which must succeed within --timeout.",
+        "Whether your ssh client can log in within --timeout.",
     ),
 )
 def host_unreachable(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:

@@ -46,7 +46,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 _SETTLED = timedelta(minutes=1)
 """By then every member that follows has applied what a snapshot has."""
-_CHECKED = "The change log in the store, and the operator that records it."
+_CHECKED = "The change log in the store and the operator's recording status."
 _RUNBOOK = "Find out why changes are not being recorded. See `etcd-dr docs runbooks/changes`."
 _MOST_NAMED = 5
 _RTO_CODES = {
@@ -86,14 +86,14 @@ def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         lifecycle.EXPIRES,
         "warning",
-        "A bucket lifecycle rule deletes snapshots or change log segments before their configured retention ends.",
+        "A bucket lifecycle rule deletes snapshots or change log segments before their retention period ends.",
         "Exclude the cluster's prefix from the rule, or increase the rule's expiration period.",
     ),
     Code(
         lifecycle.ARCHIVES,
         "warning",
-        "A bucket lifecycle rule moves snapshots or change log segments to an archive storage class before their "
-        "configured retention ends. A recovery cannot read archived objects.",
+        "A bucket lifecycle rule archives snapshots or change log segments before their retention period ends. "
+        "Objects in an archive storage class cannot be read during a recovery.",
         "Exclude the cluster's prefix from the rule, or use a storage class with instant access.",
     ),
     Code(
@@ -189,8 +189,8 @@ def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | N
     Code(
         "snapshot.clock",
         "warning, info",
-        "The newest verified snapshot has a timestamp in the future. If the store shows that the snapshot was taken "
-        "on a machine with a wrong clock, the severity is `info`. Otherwise, this machine's clock may be wrong, and "
+        "The newest verified snapshot has a timestamp in the future. The severity is `info` if the store shows that "
+        "the machine that took the snapshot had an incorrect clock. Otherwise, the local clock may be wrong, and "
         "snapshot ages are unknown.",
         "Compare the clocks of both machines with `timedatectl`. The next snapshot clears the finding.",
     )
@@ -261,9 +261,9 @@ def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "secrets.closed",
         "critical, warning",
-        "The EncryptionConfiguration on disk differs from the one that kube-apiserver has in memory. After its next "
-        "restart, kube-apiserver will be unable to read Secrets. The check uses the newest verified snapshot. The "
-        "severity is `warning` if another node's file decrypts the Secrets.",
+        "The EncryptionConfiguration on disk differs from the one that kube-apiserver has loaded. If kube-apiserver "
+        "restarts, it will be unable to read Secrets. This check uses the newest verified snapshot. The severity is "
+        "`warning` if the file on another node can decrypt the Secrets.",
         "Do not restart any kube-apiserver. Add the missing key to the file, ahead of other keys with "
         "the same name. Do not remove any key until every Secret has been rewritten.",
     )
@@ -285,7 +285,7 @@ def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "drill.stale",
         "warning, info",
-        "No drill has passed within `drill.max_age` (default: two intervals of `drill.cron`). A recovery from a "
+        "No drill has passed within `drill.max_age` (default: twice the `drill.cron` interval). A recovery from a "
         "snapshot counts as a drill. The severity is `info` until the first drill is due. This check is skipped if "
         "neither setting is configured or there is no snapshot to test.",
         "Run `etcd-dr drill list` to see earlier results, and `etcd-dr drill run` to run a drill.",
@@ -328,8 +328,8 @@ def store_unreachable(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "data.older_than_snapshot",
         "critical",
-        "The running cluster is missing data that one of its snapshots contains. It was bootstrapped "
-        "again with empty data, lost its data, or was restored without a revision bump.",
+        "The running cluster is missing data that exists in a snapshot. The cluster was bootstrapped again with "
+        "empty data, lost its data, or was restored without a revision bump.",
         "Do not delete anything until you know the cause. Run `etcd-dr recover assess` to see which data is available.",
     )
 )
@@ -417,7 +417,7 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "data.keys_uncounted",
         "info",
-        "The etcd role has no permission to read all keys, so key counts are compared only between snapshots.",
+        "The etcd role lacks permission to read all keys, so key counts are compared only when a snapshot is taken.",
         "Grant the role read permission on all keys, or set `tripwire.enabled: false`.",
     )
 )
@@ -425,8 +425,8 @@ def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
     failure = seen.snapshots.keys_failure if seen.snapshots is not None else None
     if failure is not None:
         yield Found(
-            "mass deletions are not detected until the next snapshot, because etcd-dr lacks permission to count "
-            f"keys: {failure.message}",
+            "cannot detect mass deletions between snapshots because etcd-dr lacks permission to count keys: "
+            f"{failure.message}",
             hint(
                 "Grant the role read permission on all keys:",
                 ShellCommand("etcdctl role grant-permission ROLE read '' --prefix"),
@@ -440,7 +440,7 @@ def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
     Code(
         "backup.store",
         "warning",
-        "The store cannot be read, so it is unknown which snapshots exist.",
+        "The store cannot be read, so snapshots cannot be listed.",
         "Fix access to the store before you need it for a recovery.",
         "The store.",
     ),
@@ -495,8 +495,8 @@ def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
     Code(
         "objective.rpo_at_risk",
         "warning",
-        "The potential data loss will exceed `objectives.rpo` before the next snapshot is verified. If snapshots "
-        "are failing or are not scheduled, this finding is also reported at 80% of the RPO.",
+        "The potential data loss will exceed `objectives.rpo` before the next snapshot is verified. This finding is "
+        "also reported at 80% of the RPO if snapshots are failing or no schedule is configured.",
         "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`.",
     ),
 )
@@ -610,8 +610,8 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "changes.behind",
         "warning",
-        "The change log has not been updated for three minutes or six times `changes.interval`, whichever is "
-        "longer. Changes made after the last update are not backed up in any store.",
+        "The change log has not been updated for three minutes or six recording intervals (`changes.interval`), "
+        "whichever is longer. Changes since the last update are not backed up in any store.",
         _RUNBOOK,
         _CHECKED,
     ),
@@ -620,7 +620,7 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "warning, info",
         "The change log has a gap, so point-in-time recovery is not possible for that period. The severity is "
         "`warning` until the next snapshot closes the gap, and then `info` for one day.",
-        "Only snapshots can restore data from the period of the gap. Run `etcd-dr snapshot list` to find one.",
+        "To restore data from within the gap, you need a snapshot. Run `etcd-dr snapshot list` to find one.",
         _CHECKED,
     ),
     Code(
@@ -652,9 +652,9 @@ def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     Code(
         "changes.lossy_member",
         "info",
-        "Continuous recording is enabled, and the member's etcd version (before 3.4.36 or 3.5.18) can "
-        "drop watch events after a compaction. The next snapshot detects this and marks a gap in the "
-        "change log.",
+        "Continuous recording is enabled, but etcd versions before 3.4.36 or 3.5.18 can drop watch events after a "
+        "compaction. The member runs an affected version. If events are dropped, the next snapshot marks a gap in "
+        "the change log.",
         "Upgrade the members to a newer patch release.",
     )
 )
@@ -725,13 +725,13 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "warning, info",
         "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or "
         "after the snapshot. The severity is `info` if the newest valid backup is not affected.",
-        "Run the command in the finding to write a clean copy, and fix the job that adds the bytes.",
+        "Run the suggested command to create a clean copy, and fix the backup job that adds the extra bytes.",
     ),
     Code(
         "watch.several_clusters",
         "warning",
-        "The backup files come from clusters that have no member in common. Either several clusters write to the "
-        "same folder, or all nodes were replaced.",
+        "The backup files have no cluster members in common. Either several clusters write to the same folder, or "
+        "all nodes were replaced.",
         "Give each cluster its own folder, and set the store's `prefix` to that folder.",
     ),
     Code(

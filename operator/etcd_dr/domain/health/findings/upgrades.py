@@ -74,7 +74,7 @@ def under_way(seen: UpgradeSurvey) -> Iterator[Found]:
     Code(
         "upgrade.cluster_unwell",
         "critical, warning",
-        "The cluster cannot tolerate taking a member offline for the upgrade.",
+        "A member cannot be safely taken offline for the upgrade.",
         "Bring all members back online and clear all alarms first. A single-member cluster is "
         "unavailable during the upgrade.",
         "A health check of all members.",
@@ -196,11 +196,11 @@ def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: Etc
     evidence = {"running": str(seen.running), "least": str(asked_for)}
     if seen.running >= repaired:
         return Found(
-            f"{what}; this matters only for v2 API data, because the members already have the database fixes from "
-            f"etcd {repaired}",
+            f"{what}; only v2 API data is affected, because the members already have the database fixes from etcd "
+            f"{repaired}",
             hint(
-                "If this check read the WAL and the raft snapshot of every member, no action is needed. Otherwise, "
-                f"run this command on each node with etcdutl {asked_for} or later:",
+                "No action is needed if etcd-dr checked the WAL and raft snapshot of every member. Otherwise, run "
+                f"this command on each node with etcdutl {asked_for} or later:",
                 ShellCommand("etcdutl check v2store --data-dir DIR"),
             ),
             evidence=evidence,
@@ -209,7 +209,7 @@ def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: Etc
         )
     return Found(
         f"{what}{f'; {seen.coming.brought_by} skips that release' if seen.coming.brought_by else ''}"
-        + (f"; {repaired} includes the fixes that this upgrade needs" if wanted != asked_for else ""),
+        + (f"; the required fixes are in {repaired}" if wanted != asked_for else ""),
         hint(
             "Restart every member with the newer patch release, one member at a time.",
             commands.run_release(f"{wanted} or a later {line} release"),
@@ -263,7 +263,7 @@ def _instead_of(gone: GoneSetting, *, running: EtcdVersion) -> str:
     Code(
         "upgrade.no_way_back",
         "warning",
-        "There is no pinned, verified snapshot of the current release to roll back to.",
+        "No verified snapshot of the current release is pinned for a rollback.",
         "After you fix all other findings, take and pin a snapshot with `etcd-dr upgrade check --to VERSION --keep`.",
         "The verified, pinned snapshots in the store that match the current minor version and members.",
     )
@@ -277,7 +277,7 @@ def no_way_back(seen: UpgradeSurvey) -> Iterator[Found]:
             (
                 f"no snapshot of etcd {line} is pinned for a rollback"
                 if kept_for is None
-                else f"the etcd {line} snapshot that is pinned for a rollback is {duration(kept_for)} old"
+                else f"the pinned rollback snapshot for etcd {line} is {duration(kept_for)} old"
             )
             + "; if the new release fails to start, a snapshot is the only rollback path",
             hint(
