@@ -111,7 +111,7 @@ FAILURES = {
     "the store refuses": ("bucket.objects.clear", "returned HTTP 404 NoSuchKey"),
     "the store is not reached": ("bucket.stop", "cannot download from the store at 127.0.0.1:.*refused"),
     "the object is cut": ("holds b\\'x\\' 1", "the age data is damaged"),
-    "another release": ("format=2", "the image contains etcd-dr .*, which cannot download snapshots for"),
+    "another release": ("format=2", "etcd-dr .* in the image does not support download requests from"),
 }
 
 
@@ -149,7 +149,7 @@ def test_pod_is_waited_for_only_while_it_may_come_to_work() -> None:
     pods = [None, making, pod(running={}), pulling]
     assert [bool(why_failed(each, seconds=1)) for each in pods] == [False, False, False, True]
     assert [bool(why_failed(each, seconds=500)) for each in pods] == [True, True, False, True]
-    assert "pods.image does not contain etcd-dr" in str(why_failed(old, seconds=1))
+    assert "pods.image) does not contain etcd-dr" in str(why_failed(old, seconds=1))
 
 
 def test_journal_says_which_way_the_data_went_and_why(tmp_path: Path) -> None:
@@ -165,7 +165,7 @@ def test_journal_says_which_way_the_data_went_and_why(tmp_path: Path) -> None:
     assert ways == {
         ("job", 7),
         ("exec", "no such URLs"),
-        ("exec", "the database is too small to need a download Job (see control_plane.pods.job_from_bytes)"),
+        ("exec", "the database is below the minimum size for a download Job (see control_plane.pods.job_from_bytes)"),
     }
     assert [(bool(each.file_key), [stage.name for stage in each.stages]) for each in downloads] == [(True, ["zstd"])]
     assert world.is_recovered()

@@ -64,8 +64,7 @@ def fetch(order: dict[str, Any], directory: Path) -> None:
 
     if order.get("format") != FORMAT:
         raise UnsupportedFormat(
-            f"the image contains etcd-dr {__version__}, which cannot download snapshots for etcd-dr "
-            f"{order.get('release')}"
+            f"etcd-dr {__version__} in the image does not support download requests from etcd-dr {order.get('release')}"
         )
     stages = tuple(StageFacts(**stage) for stage in order["stages"])
     chunks = _downloaded(order["url"], ca_bundle=order["ca_bundle"])

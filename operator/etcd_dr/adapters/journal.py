@@ -153,7 +153,7 @@ class DirectoryWorkPlace:
     def path(self, *names: str) -> Path:
         path = self.directory.joinpath(*names)
         if not path.resolve().is_relative_to(self.directory.resolve()):
-            raise UsageError("the path is outside the recovery's working directory", subject=str(path))
+            raise UsageError("the path is outside the working directory of the recovery", subject=str(path))
         with _translated(self.directory):
             make_directory(path.parent)
         return path

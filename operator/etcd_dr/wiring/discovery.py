@@ -216,7 +216,7 @@ class ClusterDetector:
             differences = "; ".join(f"{name} runs etcd as {setup.description}" for name, setup in setups.items())
             raise ConfigError(
                 f"the nodes do not all run etcd in the same way: {differences}",
-                next_step="Use --ssh-node ADDRESS to specify only nodes that run etcd in the same way.",
+                next_step="Use --ssh-node ADDRESS to select nodes with the same etcd deployment type.",
             )
         setup = next(iter(setups.values()))
         section = ControlPlaneSection(platform=setup.platform, nodes=tuple(map(_section_of, nodes)), ssh=self._ssh)

@@ -328,11 +328,10 @@ class Session:
         )
         if options.put_back and not any(step.kind == "replace-files" for step in made.steps):
             raise UsageError(
-                "--put-back has no effect because the plan does not replace any file on the nodes with its copy "
-                "from the snapshot",
+                "--put-back has no effect because the plan does not overwrite any companion files",
                 subject=f"--put-back {' --put-back '.join(options.put_back)}",
-                next_step="Remove --put-back. This option is only for overwriting files that differ from the "
-                "snapshot. Missing files are restored without it.",
+                next_step="Remove --put-back. This option only overwrites files that differ from the snapshot. "
+                "Missing files are restored automatically.",
             )
         self.check_encryption(made)
         return self._with_surroundings(made, look.survey)
@@ -371,9 +370,8 @@ class Session:
         if from_store := [recipient for recipient in encryption.recipients if recipient not in own]:
             self.note(
                 "note: no recipient (public key) is configured, so new snapshots will be encrypted to the same "
-                f"public key as an earlier snapshot ({plain(', '.join(from_store))}). If that key is not yours, "
-                "specify your own with --recipient KEY. Alternatively, specify --identity FILE, and etcd-dr derives "
-                "the public key from your private key."
+                f"public key as an earlier snapshot ({plain(', '.join(from_store))}). If this key is not yours, "
+                "specify your public key with --recipient KEY or your private key with --identity FILE."
             )
 
     def with_recipients_for(self, plan: Plan) -> Session:

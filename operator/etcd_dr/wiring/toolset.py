@@ -215,7 +215,7 @@ def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
     if said.node_files or said.kubeadm:
         if target.control_plane is None:
             raise ConfigError(
-                "companion files from the nodes are enabled, but no nodes are configured",
+                "cannot collect companion files from the nodes because no nodes are configured",
                 subject="companions",
                 next_step="Describe the nodes in the control_plane section, or remove companions.node_files and "
                 "companions.kubeadm.",

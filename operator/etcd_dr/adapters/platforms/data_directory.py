@@ -503,8 +503,8 @@ class DataDirectory:
             raise self._visit.fault(
                 f"not enough disk space on the node: the data for {self._data_dir} requires {needed} bytes, but only "
                 f"{free} bytes are free",
-                next_step="Free disk space on that file system, then run the same command again. You can delete "
-                "data that earlier recoveries set aside if you no longer need it.",
+                next_step="Free disk space on the data directory's file system, then run the same command again. "
+                "Old data from earlier recoveries can be deleted if you no longer need it.",
                 context={"needed_bytes": needed, "free_bytes": free, "reason": "disk-full"},
             )
 

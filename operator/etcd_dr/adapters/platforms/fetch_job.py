@@ -65,7 +65,7 @@ class FetchingPod(ShellNode):
     def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
         if not self._image:
             raise ConfigError(
-                "cannot run a download Job because pods.image does not specify the etcd-dr image", subject=self.name
+                "cannot run a download Job because pods.image is not set to the etcd-dr image", subject=self.name
             )
         service = self._at(deadline, recovery_id)
         job = self._job(service.visit)
@@ -178,8 +178,8 @@ def why_failed(pod: Document | None, *, seconds: float) -> str | None:
         said = ended.get("message", "").strip().rpartition("\n")[2]
         if ("etcd_dr" in said and "No module named" in said) or ended.get("reason") == "StartError":
             return (
-                "cannot download the snapshot because the image specified by control_plane.pods.image does not "
-                f"contain etcd-dr {__version__} or later ({one_line(said)})"
+                "cannot download the snapshot because the image (control_plane.pods.image) does not contain etcd-dr "
+                f"{__version__} or later ({one_line(said)})"
             )
         return f"the pod failed: {one_line(said) or ended.get('reason')}" if ended["exitCode"] else ""
     if status.get("phase") == "Failed":

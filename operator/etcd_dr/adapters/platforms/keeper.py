@@ -74,8 +74,8 @@ def as_node_errors(node: str) -> Iterator[None]:
         yield
     except ApiDenied as error:
         next_step = (
-            "Grant the Role that a recovery requires, and check whether an admission policy rejects the utility "
-            "pods. See `etcd-dr docs pods`."
+            "Grant the Role required for recovery. Check that no admission policy rejects the utility pods. See "
+            "`etcd-dr docs pods`."
         )
         if error.context.get("status") != 403:  # the login failed, so a Role would not help
             next_step = error.next_step
@@ -313,10 +313,10 @@ class KeeperShell:
         result = self.run(_CHECK_TRANSPORT, deadline=min(deadline, _CHECK_SECONDS), feed=lambda write: write(data))
         if not result.output.startswith(hashlib.sha256(data).hexdigest().encode()):
             raise NodeFault(
-                "test data that was streamed to the utility pod did not arrive intact",
+                "the test transfer to the utility pod was incomplete or corrupted",
                 subject=self.node,
-                next_step="Check that proxies in front of the Kubernetes API forward WebSockets, or use a kubeconfig that "
-                "connects directly. Then run the same command again.",
+                next_step="Check that any proxy in front of the Kubernetes API supports WebSockets, or use a "
+                "kubeconfig that connects directly. Then run the same command again.",
             )
 
     def _open_exec(self, pod: str, until: float) -> Stream:
@@ -415,10 +415,9 @@ class KeeperShell:
             raise NodeFault(
                 "cannot determine the SELinux level of the volume",
                 subject=self.node,
-                next_step="The utility pod reads the SELinux level with `stat -c %C`, which GNU coreutils provides. "
-                "Writing with the wrong level could lock a running etcd out of its data. Set the utility "
-                "pod's image (control_plane.pods.keeper_image) to an image with GNU coreutils, then run "
-                "the same etcd-dr command again.",
+                next_step="Set control_plane.pods.keeper_image to an image with GNU coreutils, then run the same "
+                "etcd-dr command again. The utility pod needs `stat -c %C` to read the SELinux level. "
+                "Writing with the wrong level could block a running etcd from accessing its data.",
             )
         if writes:
             create(writes=True, level=levels.required, preferred_level=stable_level(self.place))

@@ -222,7 +222,7 @@ class LocalProcessService(EtcdService):
         settings, _ = node.settings()
         if joins is not None:
             if settings.problem:
-                raise self.visit.fault(f"cannot start etcd as a joining member: {settings.problem}")
+                raise self.visit.fault(f"cannot configure etcd to join the cluster: {settings.problem}")
             members = {name: list(urls) for name, urls in joins.items()}
             _write_json(self._joining, {"recovery_id": self.visit.recovery_id, "members": members})
         command, environment = list(node.etcd), dict(node.environment)

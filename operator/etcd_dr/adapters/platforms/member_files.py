@@ -94,7 +94,7 @@ def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log:
     snapshot = _tried(lambda: _newest_snapshot(files), RAFT_SNAPSHOT, unread)
     requests: tuple[V2Request, ...] | None = None
     if not reads_log:
-        unread[LOG] = "the WAL was skipped because this check does not need it"
+        unread[LOG] = "the WAL was not read (not required for this check)"
     elif not files.logs:
         unread[LOG] = "no WAL files were found in the expected location"
     elif RAFT_SNAPSHOT in unread:

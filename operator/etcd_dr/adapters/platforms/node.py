@@ -170,7 +170,7 @@ class ShellNode:
                 f"{found.fixed} is a mount point, so the old data cannot be moved aside",
                 subject=self.name,
                 next_step=hint(
-                    "Nothing has been changed yet. The recovery must rename this directory, and a mount point "
+                    "Nothing has been changed yet. The recovery needs to rename this directory, but mount points "
                     "cannot be renamed.",
                     f"With etcd stopped on this node, mount the disk at {PurePosixPath(found.fixed).parent} instead, "
                     f"and move the disk's files into {found.fixed}. Then resume the recovery.",

@@ -250,7 +250,7 @@ class PodService(EtcdService):
                 return (
                     ""
                     if self.is_empty
-                    else f"PVC {name} is not bound to a volume, although another PVC of the same pod is bound"
+                    else f"only some of the pod's PVCs are bound: PVC {name} is not bound to a volume"
                 )
             if "deletionTimestamp" in claim["metadata"]:
                 return (
@@ -378,9 +378,9 @@ class PodService(EtcdService):
                 raise self.visit.fault(
                     f"PVC {name} is Terminating, so deleting the pod can destroy the data",
                     next_step=hint(
-                        "Kubernetes removes the PVC as soon as the pod is gone, and the recovery must delete the "
-                        "pod to stop etcd. To keep the data, set the PersistentVolume's reclaim policy to Retain "
-                        "first. This command sets the policy, then deletes the pod:",
+                        "The recovery must delete the pod to stop etcd. Deleting the pod also removes the PVC. To "
+                        "keep the data, set the PersistentVolume's reclaim policy to Retain first. To set the "
+                        "policy and delete the pod, run:",
                         ShellCommand(self._keep_volume(claim)),
                     ),
                 )
@@ -458,7 +458,7 @@ class PodService(EtcdService):
             return
         if joins is not None and launch is not None and launch.problem:
             raise self.visit.fault(
-                f"cannot start etcd as a joining member: {launch.problem}",
+                f"cannot configure etcd to join the cluster: {launch.problem}",
                 next_step=hint("Abort this recovery:", ShellCommand("etcd-dr recover abort")),
             )
         self.refuse_loss()
@@ -658,7 +658,7 @@ class Gate:
                 raise NodeFault(
                     "the etcd-dr scheduling gate was removed from the pod template",
                     subject=str(self.pods),
-                    next_step="Pause the controller or tool that modifies the StatefulSet, then run the same "
+                    next_step="Pause any controller or tool that modifies the StatefulSet, then run the same "
                     "command again. See `etcd-dr docs pods`.",
                 )
             with suppress(ResourceConflict, ResourceMissing):  # the set's controller was quicker

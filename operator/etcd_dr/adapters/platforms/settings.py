@@ -333,8 +333,8 @@ class EtcdSettings:
         # Given anew, and empty, it counts as set all the same (3.6, 3.7).
         if self.flags.get("discovery-endpoints") and not self.config_file:
             return (
-                "--discovery-endpoints must be removed from etcd's flags, because it applies only to the initial "
-                "bootstrap and cannot be overridden"
+                "--discovery-endpoints cannot be overridden and must be removed from etcd's flags (it is only used "
+                "for the initial bootstrap)"
             )
         return self.hidden
 

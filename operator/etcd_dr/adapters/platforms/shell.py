@@ -338,7 +338,7 @@ class SshShell:
         elif done.status in (_SSH_FAILED, -9, -15):
             kind, message = NodeUnreachable, "cannot connect over ssh"
         else:
-            kind, message = NodeFault, "the login shell cannot run sh"
+            kind, message = NodeFault, "cannot run sh from the login shell"
         context: dict[str, str | int | float | bool | None] = {"said": errors[-2000:], "status": done.status}
         return kind(f"{message}: {last}", subject=self.node, next_step=next_step, context=context)
 

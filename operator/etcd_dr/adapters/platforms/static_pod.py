@@ -218,9 +218,8 @@ class StaticPodService(EtcdService):
                 f"the pod manifest {self._file} was not found in {self._manifests_dir} or in the recovery "
                 f"directories {self._beside}/etcd-dr-*",
                 next_step=hint(
-                    "Restore the pod manifest from a backup of the node, then run the same command again. You can "
-                    "also take the manifest from a snapshot's companion files (the node's manifests, certificates "
-                    "and keys). To download these files, run:",
+                    "Restore the pod manifest from a node backup or from a snapshot's companion files (manifests, "
+                    "certificates and keys). Then run the same command again. To download the companion files, run:",
                     ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
                 ),
             )
@@ -253,7 +252,7 @@ class StaticPodService(EtcdService):
         try:
             copy = joining(text, joins)
         except ManifestUnreadable as error:
-            raise self.visit.fault(f"cannot start etcd as a joining member: {error}") from error
+            raise self.visit.fault(f"cannot configure etcd to join the cluster: {error}") from error
         part = f"{self._file}.joining"
         self.visit.write_file(f"{self.recovery_dir}/{part}", copy, mode="600")
         self.visit.output(pod_scripts.TAKE_PLACE, *self._places(self._file), part)

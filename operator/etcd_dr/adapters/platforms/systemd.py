@@ -422,7 +422,7 @@ class SystemdService(EtcdService):
 
     def _write_joining(self, settings: EtcdSettings, joins: Mapping[str, Sequence[str]]) -> None:
         if settings.problem:
-            raise self.visit.fault(f"cannot start etcd as a joining member: {settings.problem}")
+            raise self.visit.fault(f"cannot configure etcd to join the cluster: {settings.problem}")
         how = settings.joining(joins)
         cat = self.visit.output(_CAT, self._unit).decode(errors="replace")
         variables = None

@@ -167,7 +167,7 @@ class Server:
         return hint(
             f"Join {subject} to {first} as a new member.",
             f"Join one server at a time. The `server:` setting must point to {first} "
-            f"(https://ADDRESS:{own.join_port}). Otherwise, the server bootstraps an empty cluster.",
+            f"(https://ADDRESS:{own.join_port}). Without this setting, the server bootstraps an empty cluster.",
             f"Run this command on {subject} (it does nothing if `server:` is not set):",
             ShellCommand(f"grep -rqsE -e '{_NAMES_ANOTHER}' {own.told_in} && {away}{self.start}"),
         )

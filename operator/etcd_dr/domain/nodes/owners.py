@@ -48,13 +48,16 @@ class Owner:
     def advice(self) -> str:
         """A hint that explains what the owner does and how to pause it."""
         harm = f"{self.title[:1].upper()}{self.title[1:]} {self.harm}."
-        advice = hint(f"{harm} Pause it first:" if self.pause else harm, *map(ShellCommand, self.pause))
+        advice = hint(
+            f"{harm} To pause {self.title} before you continue, run:" if self.pause else harm,
+            *map(ShellCommand, self.pause),
+        )
         if not self.say:
             return advice
         return hint(
             advice,
-            f"etcd-dr cannot determine whether {self.title} is paused ({self.why_unknown}). After you pause it, mark "
-            "it as paused:",
+            f"etcd-dr cannot determine whether {self.title} is paused ({self.why_unknown}). To confirm that you have "
+            "paused it, run:",
             ShellCommand(self.say),
         )
 

@@ -32,7 +32,7 @@ ETCD_UNITS = ("etcd.service", "etcd-member.service")
 
 _RENEW: Mapping[str, str] = {
     "server": "Renew the certificate. Do not restart anything else until it is renewed.",
-    "peer": "Renew the certificate before the members have to reconnect to each other.",
+    "peer": "Renew the certificate before the next peer reconnection.",
     "client": (
         "Issue a new client certificate and save it in the same location. etcd-dr rereads the certificate each time "
         "it is used."
@@ -52,8 +52,8 @@ _KUBEADM_RENEWS: Mapping[str, str] = {
 
 RESTART_KUBELET = hint(
     ShellCommand("talosctl -e {node} -n {node} service kubelet restart"),
-    "This command can hang if the kubelet keeps crashing. If it has not finished after two minutes, press Ctrl-C "
-    "and run it again. Do not skip the second run, because an interrupted restart can leave the kubelet stopped.",
+    "This command can hang if the kubelet keeps crashing. If the command has not finished after two minutes, press "
+    "Ctrl-C. You must then run the command again, because an interrupted restart can leave the kubelet stopped.",
 )
 """The end of a hint: a command, and what to do if it hangs. Talos starts the kubelet only while somebody waits for the answer
 (machined/pkg/system/system.go, APIRestart)."""
@@ -157,7 +157,8 @@ class Platform:
     def join_anew(self) -> str:
         """Return a hint for rejoining a node that is empty or no longer a member."""
         return hint(
-            "Keep etcd stopped on the node and move its data directory aside. Then add the node as a new member:",
+            "Make sure that etcd is stopped on the node, and move its data directory aside. Then add the node as a "
+            "new member:",
             ShellCommand("etcdctl member add --learner NAME --peer-urls=URL"),
         )
 
@@ -297,8 +298,8 @@ class StaticPod(Platform):
         return (
             "In /etc/kubernetes/manifests/etcd.yaml, set the image to etcd "
             f"{release}{f' ({program})' if program else ''} and remove any settings that this version does not "
-            "support. The kubelet restarts etcd when you save the file. If you need the settings from before a "
-            "kubeadm upgrade, see /etc/kubernetes/tmp/kubeadm-backup-manifests-*."
+            "support. The kubelet restarts etcd when you save the file. For the settings used before a kubeadm "
+            "upgrade, see /etc/kubernetes/tmp/kubeadm-backup-manifests-*."
         )
 
     def renew_raft_snapshots(self) -> str:
@@ -325,8 +326,8 @@ class StaticPod(Platform):
             "control-plane node:",
             ShellCommand("kubeadm token create --print-join-command"),
             ShellCommand("kubeadm init phase upload-certs --upload-certs"),
-            "If the joining node has belonged to a cluster before, reset it. The reset deletes the node's etcd data "
-            "and Kubernetes configuration, so run it only on the joining node:",
+            "If the joining node was previously part of a cluster, reset it. Run this command only on the joining "
+            "node, because it deletes the node's etcd data and Kubernetes configuration:",
             ShellCommand("kubeadm reset"),
             "Then run the join command on the joining node with these additional options:",
             ShellCommand("kubeadm join ... --control-plane --certificate-key KEY"),
@@ -411,7 +412,7 @@ class Talos(Platform):
         return hint(
             f"Install a Talos release that includes etcd {release}{self.releases_with(release)} on the node:",
             ShellCommand("talosctl -n NODE upgrade --image INSTALLER"),
-            "Alternatively, roll back to the release that ran before the last upgrade, which is still installed:",
+            "Alternatively, roll back to the previous Talos release, which is still installed:",
             ShellCommand("talosctl -n NODE rollback"),
         )
 
@@ -434,10 +435,10 @@ class Talos(Platform):
     def promote(self, member_id: str) -> str:
         """Talos offers no such call (machine API, EtcdMember*)."""
         return hint(
-            "Talos promotes a new learner automatically, but stops trying after ten minutes. If the learner joined "
-            "more than ten minutes ago, it must join again. First, remove the member:",
+            "Talos promotes a new learner automatically, but stops trying after ten minutes. After that timeout, "
+            "the learner must rejoin the cluster. First, remove the member:",
             ShellCommand(self.remove_member(member_id)),
-            "Then wipe the member's node so that it joins again. If etcd has its own volume, add ETCD to "
+            "Then wipe the member's node so that it rejoins the cluster. If etcd has its own volume, add ETCD to "
             "--system-labels-to-wipe:",
             ShellCommand("talosctl -n NODE reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"),
         )
@@ -445,8 +446,8 @@ class Talos(Platform):
     def renew(self, role: CertificateRole) -> str:
         if role in ("server", "peer"):
             return hint(
-                "Talos renews this certificate automatically unless the node's clock is wrong. Check the clocks of "
-                "the nodes:",
+                "Talos renews this certificate automatically if the node's clock is correct. To check for clock "
+                "skew, run:",
                 ShellCommand("etcd-dr doctor"),
             )
         if role == "client":

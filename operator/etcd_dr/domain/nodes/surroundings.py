@@ -103,8 +103,8 @@ def compare_by_hand(expected: Expectations | None, unseen: Sequence[str], *, sna
     if not paths or not unseen:
         return ()
     told = (
-        f"Could not inspect {', '.join(unseen)}. The service account keys there ({', '.join(paths)}) may not match "
-        "the recovered data."
+        f"Could not inspect {', '.join(unseen)}. The unchecked service account keys ({', '.join(paths)}) may not "
+        "match the recovered data."
     )
     fetch = f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"
     return (
@@ -129,8 +129,8 @@ def _tokens(then: Sequence[NodeFiles], now: Sequence[NodeFiles], snapshot_id: st
             summary=(
                 (
                     f"the service account key on {_names(others)} ({', '.join(paths)}) has changed since the "
-                    "snapshot was taken, so the API server there rejects existing tokens in pods and Secrets "
-                    "(401)"
+                    "snapshot was taken, so API servers with the new key reject existing tokens in pods and "
+                    "Secrets (401)"
                 )
                 + (f" (the key on {_names(same)} is unchanged)" if same else "")
             ),
@@ -189,13 +189,13 @@ def _authorities(then: Sequence[NodeFiles], now: Sequence[NodeFiles]) -> Iterato
                 summary=f"the CA on {_names(others)} ({path}) has changed since the snapshot was taken, so "
                 f"{consequence}",
                 before=hint(
-                    "If the node was reinstalled, restore all of the snapshot's companion files, including the "
-                    "matching certificates, as part of the recovery:",
+                    "If the node was reinstalled, create a plan that restores all of the snapshot's companion "
+                    "files, including the matching certificates:",
                     ShellCommand("etcd-dr recover plan --put-back all"),
                     "If the CA was rotated on purpose, keep the new CA.",
                 ),
-                after="If you keep the new CA, rejoin the other nodes or issue them certificates from the new CA. "
-                "Then restart all workloads.",
+                after="If you keep the new CA, use it to issue new certificates for the other nodes, or rejoin "
+                "those nodes. Then restart all workloads.",
             )
         same = [node for node in known if node not in others]
         for group in (others, same):
@@ -427,13 +427,13 @@ def compare_login(
     was_changed = result == LoginResult.CHANGED
     told = f"the password of etcd user {login.user} was changed after the snapshot was taken at {then}"
     if not was_changed:
-        told = f"the restore reverts all etcd passwords to their values at {then}, when the snapshot was taken"
+        told = f"the restore reverts all etcd passwords to their values in the snapshot taken at {then}"
     yield Difference(
         code="login.changed" if was_changed else "login.of_then",
         summary=told,
         after=hint(
-            f"User {login.user} can still log in with the password configured in etcd-dr. The recovery writes that "
-            "password into the restored database before stopping any node.",
+            f"User {login.user} can still log in with the password configured in etcd-dr. The recovery sets this "
+            "password in the restored database before stopping any node.",
             reset_passwords(others) if others else None,
         ),
         hinders=False,
@@ -447,8 +447,8 @@ def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
     names = ", ".join(map(plain, users.names)) if users is not None else ""
     way_out = (
         f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}). Set etcd.password_file to a "
-        "file that contains a password of your choice. You do not need the user's old password, because the "
-        "recovery overwrites it in the restored database."
+        "file that contains a new password. The recovery sets this password in the restored database, so you do not "
+        "need the old password."
     )
     if not login.user:
         return "etcd authentication is enabled in the snapshot, but no user is configured", way_out

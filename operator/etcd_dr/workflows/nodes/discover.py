@@ -144,8 +144,7 @@ def _raise_if_other_cluster(nodes: Sequence[DiscoveredNode], stored: Sequence[Li
         f"cluster runs on {_addresses(nodes)}",
         next_step=hint(
             "Check that this is the right store, then specify the nodes.",
-            "To restore to the nodes where the snapshot was taken, add: "
-            f"{ssh_node_flags(stored_nodes) or '--ssh-node ADDRESS'}",
+            f"To restore to the snapshot's original nodes, add: {ssh_node_flags(stored_nodes) or '--ssh-node ADDRESS'}",
             f"To replace the data of the detected cluster, add: {ssh_node_flags(with_unique_names(nodes))}",
         ),
     )

@@ -277,7 +277,7 @@ def _check_ids(step: steps.AwaitCluster, statuses: Mapping[str, MemberStatus]) -
     if missing:
         told = (
             f"{for_count(len(missing), 'member', 'members')} {', '.join(missing)} did not respond at any endpoint "
-            f"(IDs of the responding members: {', '.join(answered)})"
+            f"(responding members: {', '.join(answered)})"
         )
         raise _wrong(", ".join(statuses), told)
 
@@ -449,8 +449,8 @@ def _ask_all(member_ids: Mapping[str, int], work: Work, *, revision: int | None)
         f"cannot compare the members' hashes because their compaction revisions did not match ({told})",
         subject=work.plan.cluster,
         next_step=hint(
-            "The recovery verifies that all members have the same data by comparing their hashes. Compaction of old "
-            "revisions interrupted every attempt. To try again, resume the recovery:",
+            "Compaction interrupted every attempt to verify that all members have the same data. To try again, "
+            "resume the recovery:",
             ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
         ),
     )
@@ -520,8 +520,8 @@ def _hashes_of_copies(paths: Mapping[str, Path], statuses: Mapping[str, Database
     if predicted is not None and not facts["is_as_predicted"]:
         return facts | {
             "not_compared": (
-                "the members match each other, but new writes or a compaction made it impossible to check them "
-                f"against the original restored data; {_NO_WRITE}"
+                "the members have identical data, but comparison with the restored data was prevented by new "
+                f"writes or a compaction; {_NO_WRITE}"
             )
         }
     return facts | {"not_compared": _NO_WRITE}
@@ -642,7 +642,7 @@ def accept_cluster_id(step: steps.AcceptClusterId, work: Work) -> Facts:
 
 def keep_both_ids(_: steps.AcceptClusterId, __: Work) -> Facts:
     """Undo nothing: snapshots may exist under either id, and both stay the cluster's own."""
-    return {"kept": "the old and new cluster IDs both remain registered in the store, which is harmless"}
+    return {"kept": "the old and new cluster IDs both remain registered in the store (no action is needed)"}
 
 
 def take_fresh_snapshot(step: steps.TakeSnapshot, work: Work) -> Facts:

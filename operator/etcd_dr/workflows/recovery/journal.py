@@ -190,12 +190,12 @@ class MirroredJournal:
 
 def _parted(recovery_id: str, *, here: str, there: JournalEntry, number: int) -> JournalDamaged:
     return JournalDamaged(
-        f"another run has continued this recovery, so the local journal in {here} no longer matches the journal in "
-        f"the store (entry {number} was written by {there.by or 'another run'} at {there.at})",
+        f"the local journal in {here} has diverged from the journal in the store because the recovery was resumed "
+        f"elsewhere (entry {number} was written by {there.by or 'another run'} at {there.at})",
         subject=f"recovery {recovery_id}",
         next_step=hint(
-            "The other run used a different machine or state directory. To continue from its journal in the store, "
-            "resume with a new, empty state directory:",
+            "The recovery was resumed on another machine or with another state directory. To use the journal in the "
+            "store, resume with a new, empty state directory:",
             ShellCommand(f"etcd-dr recover resume {recovery_id} --state-dir NEW_DIRECTORY"),
         ),
         context={"number": number, "by": there.by},
@@ -324,8 +324,8 @@ class StoreJournal:
             self._archive.write_once(key, record, limit_bytes=limit_bytes)
         except ObjectExists as error:
             raise Busy(
-                "another run of this recovery, on another machine or in another state directory, already saved "
-                f"{what} to the store",
+                "this recovery was also run on another machine or with another state directory, and the store "
+                f"already contains {what}",
                 subject=self._store.url(key),
                 next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             ) from error

@@ -31,7 +31,7 @@ _UNAUTHORIZED = 401
 _DROPPED_SECONDS = 20.0
 _KUBELET_ASKS_SECONDS = 8.0
 """For so long after its start a kubelet asks an API that is away every few seconds; later only every 6 to 60."""
-_NOT_ETCD = "etcd has been verified and is serving requests, so the problem is not in etcd."
+_NOT_ETCD = "The problem is not in etcd, which has been verified and is serving requests."
 Answer = TypeVar("Answer")
 
 
@@ -146,10 +146,7 @@ def restart_kubelet(step: steps.RestartKubelet, work: Work) -> Facts:
     if (work.facts_of("start-ahead", node=step.node) or {}).get("pod_ran_on") == step.node:
         return {
             "restarted": False,
-            "why": (
-                "no restart is needed because the kubelet was already restarted earlier in this recovery and is "
-                "starting pods again"
-            ),
+            "why": ("the kubelet was already restarted during this recovery and is starting pods"),
         }
     try:
         return {"restarted": work.node(step.node).restart_kubelet(deadline=work.limits.node_deadline)}

@@ -455,8 +455,8 @@ def disarm_alarms(step: steps.DisarmAlarms, work: Work) -> Facts:
             others = sorted({alarm.kind for alarm in raised} - kinds)
             if others and member.disarms_all_at_once:
                 raise VerificationFailed(
-                    "cannot disarm the alarms in the plan, because Talos disarms all alarms at once and would also "
-                    f"clear the new {' and '.join(others)} {for_count(len(others), 'alarm', 'alarms')}",
+                    f"cannot disarm the alarms in the plan without also clearing the new {' and '.join(others)} "
+                    f"{for_count(len(others), 'alarm', 'alarms')} (Talos disarms all alarms at once)",
                     subject=work.plan.cluster,
                     next_step=hint(
                         "Abort this recovery, then create a new plan:",

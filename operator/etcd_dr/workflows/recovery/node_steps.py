@@ -58,9 +58,9 @@ def check_this_machine(step: steps.Preflight | steps.TalosPreflight, work: Work)
             "only "
             f"{free_bytes} bytes are free",
             subject=str(work.place.directory),
-            next_step="Free disk space on this machine, then resume the recovery. Alternatively, resume with "
-            "--state-dir DIRECTORY on a larger disk. This alternative reads the journal from the store, "
-            "so it does not work for a recovery that ran without a store.",
+            next_step="Free disk space on this machine, then resume the recovery. If the recovery ran with a store, "
+            "you can instead resume with --state-dir DIRECTORY on a larger disk. The journal is then read "
+            "from the store.",
             context={"free_bytes": free_bytes, "needed_bytes": step.local_bytes_needed},
         )
     return facts

@@ -89,8 +89,8 @@ def check_plan(
         yield warned(
             "plan",
             reasons,
-            "For this reason, the restore needs your explicit approval. Before it starts, etcd-dr will ask whether "
-            f"to continue with {flags}.",
+            "The restore requires confirmation. Before the restore starts, etcd-dr will ask whether to continue "
+            f"with {flags}.",
         )
     else:
         yield passed("plan", f"{count(len(plan.steps), 'step')} on {', '.join(plan.driven_nodes)}")
@@ -108,7 +108,7 @@ def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: Resto
         yield failed("bootstrap", problem, hint("Check the nodes:", ShellCommand("etcd-dr doctor")))
     else:
         yield passed("bootstrap", f"{member.node} can bootstrap etcd from the snapshot")
-    yield left_out("plan", "this check does not apply to a Talos cluster that has quorum")
+    yield left_out("plan", "not applicable while the Talos cluster has quorum")
 
 
 def _check_local_disk(data_bytes: int, ports: RestoreCheckPorts) -> KitCheck:
@@ -150,7 +150,7 @@ def _check_write_access(survey: Survey, archive: Archive) -> KitCheck:
     except StoreError as error:
         problem = str(error)
     if problem:
-        next_step = "Use credentials with write access. Otherwise, the restore needs --without-store."
+        next_step = "Use credentials with write access, or run the restore with --without-store."
         return warned("journal", f"cannot write to the store: {problem}", next_step)
     return passed("journal", "the recovery lock and journal can be written to the store")
 
@@ -170,7 +170,7 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
         name, report, failure = member.node or member.name, member.node_state.value, member.node_state.failure
         if not member.node:
             problem, next_step = (
-                "this member does not run on any known node",
+                "no node was found for this member",
                 "Specify every node with --ssh-node ADDRESS.",
             )
         elif report is None:

@@ -82,13 +82,9 @@ _STAYS = {
     ("accept-cluster-id",): "The old and new cluster IDs both remain registered in the store. No action is needed.",
     ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
     ("put-companions",): "Companion files that the recovery restored remain on the nodes.",
-    (
-        "reserve-volume",
-    ): "PersistentVolumes that the recovery reserved for reattachment remain reserved for their original PVCs.",
+    ("reserve-volume",): "Reserved PersistentVolumes remain reserved for their original PVCs.",
     ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
-    (
-        "talos-wipe",
-    ): "Aborting does not restore wiped nodes. Their previous data is in the copies that this recovery saved.",
+    ("talos-wipe",): "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
     (
         "talos-bootstrap",
         "talos-await-members",
@@ -226,8 +222,8 @@ def end_hold(plane: ControlPlane | None) -> list[str]:
             )
         ]
     told = hint(
-        f"Pod scheduling remains blocked for the StatefulSet so that {', '.join(waiting)} cannot start with missing "
-        "data. To see which members still need to be recovered, run:",
+        f"Pod scheduling remains blocked for the StatefulSet to prevent {', '.join(waiting)} from starting with "
+        "missing data. To see which members still need to be recovered, run:",
         ShellCommand("etcd-dr recover assess"),
         "To start the blocked pods with whatever data they have, run:",
         ShellCommand("etcd-dr recover release"),
@@ -395,8 +391,8 @@ class _Run:
         lag = journal.lag
         if lag:
             warnings.append(
-                f"The store is missing the last {count(lag, 'journal entry', 'journal entries')}. The journal on "
-                "this machine is complete."
+                f"The last {count(lag, 'journal entry', 'journal entries')} could not be saved to the store. The "
+                "journal on this machine is complete."
             )
         return RecoveryOutcome(work.plan, work.recorder.progress.state, report, tuple(warnings), lag)
 
@@ -413,7 +409,7 @@ class _Run:
 
     def _lock_warnings(self) -> Iterator[str]:
         if self.held is None:
-            yield "This recovery ran without the store, so no lock prevented a concurrent recovery of this cluster."
+            yield "This recovery ran without the store, so the cluster was not locked against concurrent recoveries."
             if any(step.kind == "accept-cluster-id" for step in self.work.plan.steps):
                 yield (
                     hint(
@@ -425,9 +421,8 @@ class _Run:
             return
         if not self.held.is_certain:
             yield (
-                "The recovery lock was acquired, but it may not have been exclusive because the store does not "
-                "support conditional writes. Make sure that no one else started a recovery of this cluster at the "
-                "same time."
+                "The recovery lock may not have been exclusive because the store does not support conditional "
+                "writes. Make sure that no one else started a recovery of this cluster at the same time."
             )
         if self.held.taken_from is not None:
             yield f"The recovery lock was taken over from {self.held.taken_from.by}."

@@ -140,8 +140,8 @@ def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work, files: Fi
     facts = _fetched_facts(work, path, examination, status, digest=_digest(work, path))
     if before.get("hash") not in (None, facts["hash"]):
         raise _unusable(
-            "rebuilding the database for the restore point produced different data than the earlier run of this "
-            f"recovery (HashKV {facts['hash']} instead of {before['hash']})",
+            "the rebuilt database differs from the database that this recovery built earlier (HashKV "
+            f"{facts['hash']} instead of {before['hash']})",
             subject=step.snapshot_id,
         )
     return facts | {"changes": planned.changes} | _fit(step, work, path)
@@ -218,12 +218,12 @@ def place_from_store(step: PlaceData, node: FetchingNode, work: Work, *, size_by
     if fetch is None:
         return {
             "through": "exec",
-            "why_no_job": "a download Job cannot be used because the data is on a surviving member, not in the store",
+            "why_no_job": "a download Job cannot copy data from a surviving member",
         }
     if size_bytes < node.fetches_from_bytes:
         return {
             "through": "exec",
-            "why_no_job": "the database is too small to need a download Job (see control_plane.pods.job_from_bytes)",
+            "why_no_job": "the database is below the minimum size for a download Job (see control_plane.pods.job_from_bytes)",
         }
     built, deadline = built_directory(work, step.member), work.limits.copy_deadline(size_bytes)
     try:
@@ -395,9 +395,9 @@ def old_passwords(work: Work) -> str:
         return ""
     then = moment(SnapshotId.parse(source.name).taken_at)
     return (
-        f"The login may have failed because the restore reverted etcd passwords to their values at {then}. Set "
-        f"etcd.password_file or --password-file to a file with the old password of user {login.in_use.user}, then "
-        "resume the recovery."
+        f"The restore reverted etcd passwords to their values at {then}, which may have caused the login failure. "
+        f"Save the old password of user {login.in_use.user} in a file. Specify the file with etcd.password_file or "
+        "--password-file, then resume the recovery."
     )
 
 
@@ -502,8 +502,8 @@ def predicted_hash(work: Work) -> HashKv | None:
     facts = work.facts_of("fetch-snapshot", "fetch-survivor")
     if facts is None:
         raise RecoveryError(
-            "cannot build the data directories because the journal has no record of a downloaded snapshot or a copy "
-            "of a member's data",
+            "cannot build the data directories because the journal has no record of the source data (a snapshot or "
+            "a member's database)",
             subject=work.recovery_id,
         )
     own, compacted, bump = facts.get("hash"), facts.get("hash_compacted"), _bump_of(facts, bump)
@@ -574,9 +574,7 @@ def _proven_database(step: BuildData, work: Work, database: Path) -> Facts:
         raise _failed(step, "the database is damaged")
     predicted = predicted_hash(work)
     if predicted is not None and status.hash_kv is not None and status.hash_kv != predicted:
-        raise _failed(
-            step, f"the database has hash (HashKV) {status.hash_kv}, but {predicted} was expected from the source data"
-        )
+        raise _failed(step, f"the database has hash (HashKV) {status.hash_kv}, but {predicted} was expected")
     return {
         "hash": status.hash_kv.hash if status.hash_kv else None,
         "revision": status.current_revision,
@@ -621,7 +619,6 @@ def _whole(facts: Facts, name: str) -> int:
     value = facts.get(name)
     if not isinstance(value, int):
         raise RecoveryError(
-            f"cannot continue the recovery because the journal entry for the downloaded data is incomplete ({name} "
-            "is missing)"
+            f"cannot continue the recovery because {name} is missing from the journal entry for the download"
         )
     return value

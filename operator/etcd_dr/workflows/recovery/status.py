@@ -134,7 +134,7 @@ def _put_first(archive: Archive, wanted: RecoveryLock) -> None:
     if held != wanted:
         if held is None:
             raise RecoveryLocked(
-                "the recovery lock disappeared while it was being acquired",
+                "cannot acquire the recovery lock because it was deleted concurrently",
                 subject=store.url(key),
                 next_step="Try again.",
             )

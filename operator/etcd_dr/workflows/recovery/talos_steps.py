@@ -199,8 +199,8 @@ def _check_node(name: str, step: steps.TalosPreflight, work: Work) -> str:
             subject=name,
             next_step=hint(
                 "If this node is a worker, remove it from the list of nodes to recover.",
-                "If its type is init, Talos would ignore the snapshot and bootstrap an empty cluster. Change "
-                "machine.type from init to controlplane with this command, then reboot the node:",
+                "On a node of type init, Talos would ignore the snapshot and bootstrap an empty cluster. For such a "
+                "node, change machine.type from init to controlplane with this command, then reboot the node:",
                 ShellCommand(f"talosctl -n {name} edit machineconfig --mode=staged"),
             ),
         )
@@ -536,9 +536,9 @@ def _check_restored(step: steps.TalosBootstrap, work: Work, *, boot: str) -> Non
         raise NodeFault(
             f"Talos failed to restore etcd: {talos.etcd.text}",
             subject=step.node,
-            next_step="Fix the cause that Talos reports, such as a full disk, an incompatible etcd version or a "
-            "problem with the etcd image. Then resume the recovery. The recovery resets this node to "
-            "wipe the partition that holds the partially restored data, then repeats the restore.",
+            next_step="Fix the reported problem, such as a full disk, an incompatible etcd version or a problem "
+            "with the etcd image. Then resume the recovery. The recovery will reset this node and retry "
+            "the restore. The reset wipes the partition that contains the partially restored data.",
             context={"service_state": talos.etcd.state, "service_text": talos.etcd.text},
         )
     has_forgotten = talos.has_data is False and boot_id(work, step.node) not in ("", boot)

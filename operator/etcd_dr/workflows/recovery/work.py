@@ -171,8 +171,7 @@ class OnceForAll:
         with self._turn:
             if self._has_failed:
                 raise Cancelled(
-                    "did not build this member's data directory because restoring the database for another member "
-                    "failed"
+                    "skipped this member's data directory because the database restore failed for another member"
                 )
             if self._restored is None:
                 self._has_failed = True
@@ -248,8 +247,8 @@ class Work:
             "the node is not in the configuration (configured nodes: "
             f"{', '.join(node.name for node in nodes) or 'none'})",
             subject=f"node {name}",
-            next_step="The plan was created with a different configuration. Resume with that configuration by "
-            "specifying --config FILE.",
+            next_step="The plan was created with a different configuration. Specify the original configuration with "
+            "--config FILE, then resume the recovery.",
         )
 
     @contextmanager

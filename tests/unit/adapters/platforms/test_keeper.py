@@ -222,7 +222,7 @@ def test_preflight_fails_if_streamed_data_is_truncated(api, node, has_pvc):
     if not has_pvc:
         api.documents.lose_claim("etcd-1")
 
-    with pytest.raises(NodeError, match="did not arrive intact"):
+    with pytest.raises(NodeError, match="was incomplete or corrupted"):
         node.room(deadline=DEADLINE)
 
 
