@@ -70,7 +70,11 @@ ANSWERS = {
     "and what is offered finds one": ("show widgets.b.example/web --from two.db", 0, ""),
     "a typo would look like an empty namespace": ("list -n shpo --from etcd.db -o json", 0, "shop"),
     "--since ends now": ("list --deleted --since 3d --at 2026-08-21", USAGE, "(?s)up to the present.*without --at"),
-    "--since reads the log": ("list --deleted --since 3d --from latest", USAGE, "(?s)not a snapshot.*without --from"),
+    "--since reads the log": (
+        "list --deleted --since 3d --from latest",
+        USAGE,
+        "(?s)instead of a snapshot.*without --from",
+    ),
     "--since has no labels": ("list --deleted --since 3d -l app=web", USAGE, "(?s)labels.*without --selector"),
 }
 

@@ -81,7 +81,7 @@ def test_undo_looks_back_until_something_is_missing(member: str, opened: list[st
 DELETED = {"member": "deleted"}
 REFUSED = {
     "it is nowhere": ({"member": "missing", "newer": "missing"}, "", SnapshotNotFound, "history of member or newer"),
-    "no place is not an empty one": ({}, "", NoUsableMember, "no etcd endpoints or store are configured"),
+    "no place is not an empty one": ({}, "", NoUsableMember, "no etcd endpoints or snapshot store configured"),
     "the kubeconfig is another cluster's": (
         DELETED,
         "make Namespace/kube-system",

@@ -47,7 +47,7 @@ ENDS = {
     "a dry run passes": (tried("dry run succeeded"), 0, False),
     "a dry run is refused": (tried("dry run failed: denied by policy", is_rejected=True), 1, True),
     "another namespace has other rules": (
-        tried("dry run failed in namespace default (used in place of the missing namespace): quota"),
+        tried("dry run failed in namespace default (the target namespace does not exist yet): quota"),
         0,
         False,
     ),

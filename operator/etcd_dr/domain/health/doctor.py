@@ -97,7 +97,7 @@ FORMER = (
         Code(
             "etcd.behind",
             "warning",
-            "A member returns stale data.",
+            "Reads from one member return stale data.",
             "Check the member's disk. etcd-dr does not take snapshots from a lagging member.",
         ),
     ),
@@ -116,9 +116,9 @@ FORMER = (
             "talos.certificate",
             "warning, critical",
             "All requests are suddenly rejected.",
-            "talosctl certificates are valid for one year. Create a new certificate before the old one expires. "
-            "Keep an os:admin certificate outside the cluster. Certificates in pods are valid for only six hours "
-            "and are not renewed while etcd is down.",
+            "talosctl certificates are valid for one year. Renew them before they expire, and keep an os:admin "
+            "certificate outside the cluster. Certificates issued to pods expire after six hours and cannot be "
+            "renewed while etcd is down.",
         ),
     ),
 )

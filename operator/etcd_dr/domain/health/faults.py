@@ -59,8 +59,8 @@ FAULTS: Mapping[Cause, Fault] = {
                 "After one node reboots, the other members exit with `the member has been permanently removed`.",
                 "The flag is left over from a manual recovery. Remove it while the cluster is healthy. etcd-dr "
                 "never starts etcd with this flag during a recovery.",
-                "The --force-new-cluster setting in flags, environment variables, systemd units, manifests, a "
-                "--config-file or the Talos extraArgs.",
+                "The --force-new-cluster setting in etcd's flags, environment variables, systemd unit, manifest, "
+                "configuration file or Talos extraArgs.",
             ),
         ),
         summary="etcd is configured with --force-new-cluster ({place}), so its next start will remove all other "
@@ -94,30 +94,30 @@ FAULTS: Mapping[Cause, Fault] = {
                 "database is not in use.",
             ),
         ),
-        summary="the data directory {directory} {said}; etcd still has the deleted files open, but their data will "
-        "be lost when etcd exits",
+        summary="the data directory {directory} {said}; etcd still has the deleted files open, and the data will be "
+        "lost when etcd exits",
         next_step=hint(
-            "Do not stop or restart etcd. etcd exits within 30 s if one of its directories is missing, so recreate "
-            "the directories now:",
+            "Do not stop or restart etcd. If a directory is missing, etcd exits within 30 s. Recreate the "
+            "directories now:",
             ShellCommand("{make}"),
             "Then copy the deleted files that etcd still has open:",
             ShellCommand("{copy}"),
-            "Wait until the copy has finished. While the files are missing, a snapshot request fails on older etcd "
-            "releases and may crash etcd. After the copy has finished, take a snapshot:",
+            "Wait for the copy to finish. On older etcd releases, taking a snapshot while the files are missing "
+            "fails and may crash etcd. When the copy is complete, take a snapshot:",
             ShellCommand("etcd-dr snapshot save --endpoint {url} {node}.db"),
             "Then replace the member, or rebuild the cluster from its data:",
             ShellCommand("etcd-dr recover plan"),
         ),
-        evidence="{lost} deleted from {directory} while etcd was running. Do not stop etcd, because it still has "
-        "the deleted data open. The data will be lost as soon as etcd exits{soon} or creates a new file. "
-        "The data will also be lost if etcd is restarted manually or automatically{probe}",
+        evidence="{lost} deleted from {directory} while etcd was running. Do not stop or restart etcd, because it "
+        "still has the deleted files open. The data will be lost when etcd exits{soon} or creates a new "
+        "file. An automatic restart{probe} also destroys the data",
     ),
     Cause.DISK_FULL: Fault(
         codes=(
             Code(
                 "disk.full",
                 "warning, critical",
-                "Writes fail, and then etcd exits.",
+                "Writes fail and etcd exits.",
                 "Delete images, logs and journals first. A recovery needs free disk space equal to the size of the "
                 "database.",
                 "The free space on the file system that contains the data directory.",
@@ -132,8 +132,8 @@ FAULTS: Mapping[Cause, Fault] = {
         ),
         summary="low disk space: {free} free in {directory}",
         next_step=hint(
-            "Free up disk space, or etcd will stop. Delete images, logs or journals. Do not delete etcd's files. To "
-            "find large directories, run:",
+            "etcd will stop if the disk fills up. Free up space by deleting images, logs or journals. Do not delete "
+            "etcd's files. To find large directories, run:",
             ShellCommand("{look}"),
         ),
         evidence="the data disk on {node} is full ({free} free)",
@@ -148,7 +148,7 @@ FAULTS: Mapping[Cause, Fault] = {
             Code(
                 "etcd.readdressed",
                 "critical, warning, info",
-                "Members cannot reach each other after nodes restarted with different addresses.",
+                "Members cannot reach each other after the node addresses changed on restart.",
                 "If the cluster has quorum, update the peer URLs. Without quorum, peer URLs cannot be changed "
                 "(siderolabs/talos#12720). In that case, restore the old addresses or rebuild the cluster from the "
                 "existing data.",
@@ -159,9 +159,9 @@ FAULTS: Mapping[Cause, Fault] = {
         next_step=hint(
             "Check the node's addresses:",
             ShellCommand("{look}"),
-            "If the registered peer URL is correct, only --initial-advertise-peer-urls is out of date. An existing "
-            "member does not use this flag. If the node's address has changed, run a recovery to update the member "
-            "list:",
+            "If the registered peer URL is correct, the --initial-advertise-peer-urls flag is out of date. etcd "
+            "ignores this flag on existing members. If the node's address has changed, run a recovery to update the "
+            "member list:",
             ShellCommand("etcd-dr recover plan"),
         ),
         on_talos=hint(
@@ -169,7 +169,7 @@ FAULTS: Mapping[Cause, Fault] = {
             "quorum. If quorum is already lost, plan a recovery:",
             ShellCommand("etcd-dr recover plan"),
         ),
-        evidence="the address of {node} has changed. The member is registered at {known}, but etcd is configured "
+        evidence="the address of {node} has changed. The registered peer URL is {known}, but etcd is configured "
         "with {own}. Restore the previous address. Alternatively, if the cluster has quorum, {way_out}",
     ),
     Cause.NO_SPACE: Fault(
@@ -203,8 +203,7 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("{compare}"),
             "Then replace the member whose hash differs.",
         ),
-        evidence="the CORRUPT alarm is a false positive, because the member has the same hash as the majority of "
-        "members",
+        evidence="the CORRUPT alarm is a false positive, because the member's hash matches the majority",
     ),
     # The codes are those of the rules on certificates, which say more of each one.
     Cause.CERTIFICATE_EXPIRED: Fault(
@@ -220,7 +219,7 @@ FAULTS: Mapping[Cause, Fault] = {
         ),
     ),
     Cause.LEARNER_BEHIND: Fault(
-        evidence="the learner has applied {share:.0%} of the leader's log and needs at least 90% to be promoted"
+        evidence="the learner has applied {share:.0%} of the leader's log (promotion requires at least 90%)"
     ),
 }
 """By what they mean for a recovery."""

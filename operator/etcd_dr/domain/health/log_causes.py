@@ -192,7 +192,7 @@ CAUSES: tuple[LogCause, ...] = (
         "log.cluster_id",
         "critical",
         "etcd logs `request cluster ID mismatch`.",
-        "Only some of the members were restored. All members must come from the same restore.",
+        "Only some members were restored. All members must be restored in the same operation.",
         pattern=r"cluster ID mismatch",
         summary="the member and its peers have different cluster IDs",
         next_step=hint(
@@ -212,8 +212,8 @@ CAUSES: tuple[LogCause, ...] = (
         "critical",
         "etcd crashes with `panic: freepages`, `page already freed` or `invalid database`.",
         "The usual cause is a power loss or a faulty disk. If the cluster has quorum, replace the member. If quorum "
-        "is lost, the readable part of this database may still be the best data available. To compare the data "
-        "sources, run `etcd-dr recover plan`.",
+        "is lost, the damaged database may still be the best source of data. To compare the sources, run `etcd-dr "
+        "recover plan`.",
         pattern=r"freepages: |freelist: .*panic|invalid freelist|page \d+ already freed|invalid database|unexpected page"
         r"|assertion failed: page|file size too small|invalid page type|open database.*(checksum error|version mismatch)"
         r"|unexpected fault address|panic: runtime error: (slice bounds|index) out of range",
@@ -250,7 +250,7 @@ CAUSES: tuple[LogCause, ...] = (
         "log.snapshot_missing",
         "critical",
         "etcd logs `failed to recover v3 backend from snapshot`.",
-        "The data directory was copied while etcd was running, or is incomplete. If the cluster has quorum, replace "
+        "The data directory is incomplete or was copied while etcd was running. If the cluster has quorum, replace "
         "the member.",
         pattern=r"failed to (find|recover).*(database|backend).*snapshot|recovering backend from snapshot error"
         r"|no available snapshot",
@@ -267,7 +267,7 @@ CAUSES: tuple[LogCause, ...] = (
         "The data directory is empty, and etcd is configured to bootstrap a new cluster. Replace the member while "
         "the other members have quorum.",
         pattern=r"has already been bootstrapped",
-        summary="an existing member was started with no data and --initial-cluster-state=new",
+        summary="an existing member was started with --initial-cluster-state=new and an empty data directory",
         next_step=hint(
             "The member's data was lost, or the path of the data directory changed. If the data is in another "
             "location, correct --data-dir. If the data is lost, replace the member while the other members have "
@@ -305,8 +305,8 @@ CAUSES: tuple[LogCause, ...] = (
         r"|(failed to verify|error verifying) flags(?!.*(no such file|permission denied))|(unrecognized|unknown) level",
         summary="a flag is invalid",
         next_step=hint(
-            "Look for a flag from another etcd version, a value that conflicts with other values, or a setting that "
-            "is specified both as a flag and as an environment variable. Check the configuration for recent changes:",
+            "A flag may belong to another etcd version, conflict with another setting, or also be set as an "
+            "environment variable. Check the configuration for recent changes:",
             ShellCommand("{flags}"),
         ),
         for_recovery=_WRONG_START,
@@ -316,8 +316,8 @@ CAUSES: tuple[LogCause, ...] = (
         "log.v2_refused",
         "critical",
         "etcd logs `detected disallowed v2 WAL` or `detected disallowed custom content in v2store`.",
-        "No data is lost. Start the previous etcd version on the same data, and fix the problem while that version "
-        "is running.",
+        "No data has been lost. Start the previous etcd version with the same data directory, then fix the problem "
+        "while etcd is running.",
         pattern=r"disallowed v2 WAL|disallowed custom content in v2store|unmarshal should never fail",
         summary="this etcd version rejects v2 API data in the member's files",
         next_step=hint(
@@ -332,14 +332,14 @@ CAUSES: tuple[LogCause, ...] = (
         "log.members_wrong",
         "critical",
         "etcd logs `failed to delete member from store`, or fails to start with `too many learner members`.",
-        "The member list in the database is wrong, and etcd 3.6 relies on that list. Start etcd 3.5.26 or a later "
-        "3.5 release, which accepts this database and corrects the list.",
+        "etcd 3.6 relies on the member list in the database, which is incorrect. Start etcd 3.5.26 or a later 3.5 "
+        "release to repair the list.",
         pattern=r'failed to delete member from store|"level":"(fatal|panic)".*too many learner members',
         summary="the member list in the database is out of date",
         next_step=hint(
-            "No data is lost. On every member, start etcd 3.5.26 or a later 3.5 release on the same data directory. "
-            "These releases correct the member list. If etcd exits with `invalid downgrade`, rebuild the cluster "
-            "from the members' own data:",
+            "No data has been lost. To repair the member list, start etcd 3.5.26 or a later 3.5 release on every "
+            "member, using the same data directory. If etcd exits with `invalid downgrade`, rebuild the cluster "
+            "from the existing data:",
             ShellCommand("etcd-dr recover plan"),
         ),
         for_recovery=_WRONG_START,
@@ -384,10 +384,10 @@ CAUSES: tuple[LogCause, ...] = (
         "log.permission",
         "critical",
         "etcd logs `permission denied`.",
-        "Check the owner and mode of the data directory and the key files. Common causes are SELinux and a restore "
-        "that ran as another user.",
+        "Check the owner and permissions of the data directory and the key files. Common causes are SELinux "
+        "policies and restoring as a different user.",
         pattern=r"(?<!etcdserver: )permission denied|error listing data dir|read-only file system",
-        summary="permission was denied when reading or writing a file",
+        summary="access to a file was denied",
         next_step=hint(
             "The user that runs etcd must own the files and have access to them, and the data directory must have "
             "mode 0700. If the file system has become read-only, check `dmesg` for errors. Check the owner and mode:",
@@ -554,7 +554,7 @@ CAUSES: tuple[LogCause, ...] = (
         "Give etcd a dedicated disk. A slow disk causes leader elections.",
         pattern=r"slow fdatasync|failed to send out heartbeat on time"
         r'|^(?!.*(ReadIndex response |"error":"|with result "error:)).*took too long',
-        summary="disk latency is frequently too high",
+        summary="disk operations are frequently slow",
         next_step=hint(SLOW_DISK, "Check the disk activity:", ShellCommand("{iostat}")),
         while_running=True,
         at_least=5,

@@ -44,8 +44,7 @@ _BY_ITSELF = {
         ShellCommand("kubectl patch pv {name} {retain}"),
     ),
     "external-provisioner.volume.kubernetes.io/finalizer": hint(
-        "The CSI driver is about to delete the disk, or is failing to delete it. If you still need the data, set "
-        "the reclaim policy to Retain:",
+        "The CSI driver is trying to delete the disk. If you still need the data, set the reclaim policy to Retain:",
         ShellCommand("kubectl patch pv {name} {retain}"),
     ),
     "service.kubernetes.io/load-balancer-cleanup": hint(
@@ -180,10 +179,10 @@ def _ways_in_namespace(kinds: list[str], finalizers: list[str], namespace: str) 
     if "pods" in kinds:
         yield (
             hint(
-                "A pod is removed only after its node confirms that the pod has stopped. Check which nodes run the "
-                "pods:",
+                "Pods are removed only after their node confirms that they have stopped. Check which nodes the pods "
+                "are on:",
                 ShellCommand(f"kubectl get pods -n {namespace} -o wide"),
-                "If a node is permanently powered off, delete the node:",
+                "If a node is powered off and will not return, delete it:",
                 ShellCommand("kubectl delete node NODE"),
             )
         )
@@ -209,7 +208,7 @@ def _way_past(finalizer: str, place: _Place, *, index: int = 0) -> str:
     if known in _BY_ITSELF:
         return _BY_ITSELF[known].format(finalizer=finalizer, place=place, name=place.name or "NAME", retain=_RETAIN)
     by_hand = hint(
-        "To remove the finalizer, list the objects, then edit each object that has it:",
+        "List the objects, then edit each one to remove the finalizer:",
         ShellCommand(f"kubectl get {place}"),
         ShellCommand(f"kubectl edit {place._replace(label='KIND/NAME')}"),
     )
@@ -241,7 +240,7 @@ def made_anew(
     new = f"the new volume {new_volume}" if new_volume else "a new volume"
     steps = (
         ShellCommand(f"kubectl patch pv {volumes} {_RETAIN}"),
-        ShellCommand(f"{scale}=0") if user else "Scale down the workload that uses the PVC, then continue:",
+        ShellCommand(f"{scale}=0") if user else "Scale down the workload that uses the PVC, then run:",
         ShellCommand(f"kubectl delete pvc {claim} -n {namespace}"),
         ShellCommand(
             f"""kubectl patch pv {old_volume} -p '{{"spec":{{"claimRef":{{"uid":null,"resourceVersion":null}}}}}}'"""
@@ -255,7 +254,7 @@ def made_anew(
         "volume is kept, but the application can no longer access it. Run these commands in order:"
     )
     return Hold(
-        f"the PVC was recreated on {new}, and the original data is still on volume {old_volume}; the new volume "
-        "contains none of the original data, but may contain newer data",
+        f"the PVC was recreated on {new}, which has none of the original data but may have newer data; the original "
+        f"data is still on volume {old_volume}",
         hint(aim, *steps),
     )

@@ -41,7 +41,7 @@ generated passwords in such objects."""
 _NEVER = {
     "events": "events are not restored",
     "leases": "recreated by the lease holder",
-    "ipaddresses": "Kubernetes creates this object together with its Service",
+    "ipaddresses": "created automatically with its Service",
     "nodes": "registered automatically by the kubelet",
     "csinodes": "recreated by the kubelet",
     "volumeattachments": "recreated when a pod needs the volume",
@@ -152,11 +152,11 @@ def made_again(found: StoredObject, *, has_selector: Callable[[str, str], bool])
         (kind == "Pod" and found.body.text(STATUS, PHASE) in ("Succeeded", "Failed"), "the pod had already finished"),
         (
             kind == "ConfigMap" and found.name in _WITH_NAMESPACE,
-            "Kubernetes creates this object together with its namespace",
+            "created automatically with its namespace",
         ),
         (
             kind == "Secret" and _is_old_token(found),
-            "the token belongs to a deleted service account, and a new account gets a new token",
+            "the token's service account was deleted; a new service account gets a new token",
         ),
         (kind == "Endpoints" and has_selector(found.namespace, found.name), "recreated from its Service"),
     )

@@ -456,7 +456,7 @@ class _Translation:
     def json_of(self, value: Any) -> Any:
         self._left -= 1
         if self._left < 0:
-            raise ValueError("the CBOR document expands to too many values for its size")
+            raise ValueError("the CBOR document exceeds the expansion limit")
         if isinstance(value, Mapping):
             return {_text(name): self.json_of(each) for name, each in value.items()}
         if isinstance(value, list | tuple):

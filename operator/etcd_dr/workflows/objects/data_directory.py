@@ -55,7 +55,7 @@ from etcd_dr.domain.objects.wal_replay import (
     singles_of,
 )
 from etcd_dr.domain.protobuf import encoded_field, message_of, signed
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.text import count
 from etcd_dr.domain.write_ahead_log import Delete, LogFile, Put, Revoke, Step, Txn, read_log_file, read_request
 from etcd_dr.errors import FileUnreadable, RevisionUnavailable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
@@ -75,7 +75,7 @@ _IN_DATABASE = -1
 _QUIET = timedelta(minutes=1)
 """Kubernetes writes every few seconds: a database that was not written for so long has no member running on it."""
 _FEWEST_COPIES, _MOST_COPIES, _MOST_COPIED_BYTES = 2, 20, 1 << 30
-_TOO_BUSY = "the database changes too quickly to be copied (to read a running member, use --from now)"
+_TOO_BUSY = "the database kept changing while it was being copied (to read from a running member, use --from now)"
 _CHUNK_BYTES = 8 << 20
 _META_BYTES = 128 << 10
 
@@ -181,7 +181,7 @@ def _opened(directory: Path, opened: ExitStack) -> list[tuple[Path, int]]:
         except FileNotFoundError:
             continue  # etcd deletes the oldest: look again
         return files
-    raise FileNotFoundError(2, "WAL files were repeatedly deleted while the directory was being read", str(directory))
+    raise FileNotFoundError(2, "WAL files kept disappearing while the directory was being read", str(directory))
 
 
 @contextmanager
@@ -458,10 +458,7 @@ def open_data_directory(
     name = str(found.path)
 
     def tell_undecided(number: int) -> None:
-        tell(
-            f"{name}: skipped {count(number, 'write')} in the WAL, because etcd may have rejected "
-            f"{for_count(number, 'it', 'them')}"
-        )
+        tell(f"{name}: skipped {count(number, 'WAL write')} that etcd may have rejected")
 
     with ExitStack() as opened:
         problem = "the database is missing"
@@ -502,7 +499,7 @@ def _notes(found: MemberFiles, log: MemberLog, both: LogVersions, *, problem: st
     if problem:
         yield f"{problem}; showing only the data in the WAL"
         if not both.is_exact:
-            yield ("the revision numbers shown differ from the original etcd revisions, but their order is correct")
+            yield ("revision numbers are in the correct order, but differ from the original etcd revisions")
     elif found.wal is None:
         yield "no WAL found; if etcd uses a separate --wal-dir, set ETCD_WAL_DIR to that directory"
     elif log.first - 1 > applied > 0:

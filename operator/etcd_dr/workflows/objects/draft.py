@@ -238,7 +238,7 @@ def _undo(order: ObjectsOrder, places: Places, server: ObjectServer, tell: Calla
         return known
     if not looked:
         raise places.nothing_read()
-    raise _nothing_to_restore(f"no matching deletions found in the recent history of {' or '.join(looked)}")
+    raise _nothing_to_restore(f"no matching recent deletions found in {' or '.join(looked)}")
 
 
 def _undo_from(
@@ -274,8 +274,8 @@ def _meant(
             names = [str(each.found.identity) for each in draft.plan if each.action in _MISSING]
             others = f" and {len(names) - 1} more" if len(names) > 1 else ""
             tell(
-                f"Ignoring the more recent deletion of {names[0]}{others}, because Kubernetes deletes such objects "
-                "routinely. To restore these objects, specify them by name."
+                f"Skipping the latest deletion ({names[0]}{others}), because Kubernetes routinely deletes objects of "
+                "this type. To restore a skipped object, specify it by name."
             )
             return older
     return draft
@@ -298,8 +298,8 @@ def _check_cluster(minutes: Minutes, objects: ObjectHistory, server: ObjectServe
     if objects.uid and live and objects.uid != live:
         raise UsageError(
             f"the source ({minutes.place}) belongs to a different cluster than {server.cluster}",
-            next_step="Select the matching cluster with --kubeconfig FILE or --kube-context NAME. To restore "
-            "objects into a different cluster, specify `--from now`.",
+            next_step="Select the correct cluster with --kubeconfig FILE or --kube-context NAME. To restore objects "
+            "into a different cluster, specify `--from now`.",
         )
 
 
@@ -309,7 +309,7 @@ def _nothing_to_restore(why: str) -> SnapshotNotFound:
         next_step=hint(
             "Check the spelling against the list of deleted objects:",
             ShellCommand("etcd-dr objects list --deleted"),
-            "Alternatively, list the objects in an older snapshot:",
+            "Or list the objects in an older snapshot:",
             ShellCommand("etcd-dr objects list -n NAMESPACE --at TIME"),
         ),
     )

@@ -249,7 +249,7 @@ def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dic
             server.create(resource, STAND_IN if is_strange else found.namespace, body, dry_run=True)
             said[planned.identity] = DryRunResult("dry run succeeded")
         except KubernetesError as error:
-            where = f" in namespace {STAND_IN} (used in place of the missing namespace)" if is_strange else ""
+            where = f" in namespace {STAND_IN} (the target namespace does not exist yet)" if is_strange else ""
             said[planned.identity] = DryRunResult(
                 f"dry run failed{where}: {error.message.replace(prepared.name, found.name)}", is_rejected=not is_strange
             )
@@ -365,7 +365,7 @@ def _pod(found: StoredObject, _: Resource, server: ObjectServer, token: str, nam
         raise ResourceInvalid("the API server does not support PodTemplate")
     spec = next(found.body.without(SPEC, Step(34, "ephemeralContainers")).parts(SPEC))
     if spec.is_json:
-        raise ResourceInvalid("expected the pod to be stored as protobuf")
+        raise ResourceInvalid("the pod is not stored in protobuf format")
     raw = encoded_field(1, _named(token, namespace)) + encoded_field(2, encoded_field(2, spec.content))
     made = server.create(resource, namespace, resource.holding(raw).encoded(), dry_run=True)
     return {"apiVersion": "v1", "kind": "Pod", "spec": made["template"]["spec"]}

@@ -195,7 +195,7 @@ class Places:
         return NoUsableMember(
             "cannot read from any member or stored snapshot"
             if self.knows_any()
-            else "no etcd endpoints or store are configured",
+            else "no etcd endpoints or snapshot store configured",
             next_step="Specify the members with --endpoints https://HOST:2379 --cacert FILE --cert FILE --key FILE, "
             "or a snapshot source with --store PLACE or --from FILE.",
         )

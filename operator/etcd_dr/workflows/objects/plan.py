@@ -283,7 +283,7 @@ class _Planner:
             return Planned(
                 found,
                 ObjectAction.SKIP,
-                "no permission to read the namespace, but the objects in it may still be readable",
+                "no permission to get the namespace; its objects may still be readable",
             )
         live = self._live(found, resource)
         if live is None:
@@ -379,8 +379,8 @@ class _Planner:
         if said := finished_by(found):
             reason = (
                 (
-                    f"restoring this completed volume snapshot ({said}) would take a new snapshot of the disk's "
-                    "current contents"
+                    f"the volume snapshot is already complete ({said}), so restoring it would take a new "
+                    "snapshot of the current data"
                 )
                 if said.endswith(".readyToUse")
                 else f"the workload has already finished ({said}), so restoring it would run it again"
@@ -412,7 +412,7 @@ class _Planner:
             return Planned(found, ObjectAction.CREATE)
         decided = self.decided.get(Identity("", "PersistentVolume", "", name))
         if decided is not None and decided.action is ObjectAction.CREATE:
-            return Planned(found, ObjectAction.CREATE, f"the PVC is restored together with its volume {name}")
+            return Planned(found, ObjectAction.CREATE, f"the PVC will be restored with its volume {name}")
         resource = self.resources.of_kind("", "PersistentVolume")
         try:
             volume = self.server.get(resource, "", name) if resource is not None else None
@@ -480,7 +480,7 @@ class _Planner:
             return Planned(
                 found,
                 ObjectAction.PUT_BACK,
-                "the PVC is unbound and will be bound to its original volume",
+                "the unbound PVC will be bound to its original volume",
                 only_binds=True,
             )
         keeps_replicas = is_scaled(found, self.server)

@@ -407,14 +407,15 @@ def carry_out_for_good(
     if made:
         took = duration(timedelta(seconds=clock.monotonic() - begun))
         ports.tell(
-            f"{count(made, 'object')} created in {took}; waiting {LOOK_AGAIN_SECONDS:g} s to verify that the "
-            "restored objects are not deleted again"
+            f"{count(made, 'object')} created in {took}; waiting {LOOK_AGAIN_SECONDS:g} s to check for unexpected "
+            "deletions"
         )
         try:
             ports.pause(LOOK_AGAIN_SECONDS)
         except Cancelled as error:
             error.next_step = (
-                "The created objects were kept. Run the same command again to verify that they still exist."
+                "Objects that were already created have been kept. To verify that they still exist, run the same "
+                "command again."
             )
             raise
     return replace(done, results=look_again(done.results, server=ports.server))

@@ -438,7 +438,7 @@ class Attempts:
         try:
             changes = compare(found, live, resource, self.server)
         except ResourceInvalid as error:
-            told = f"another client created the object with a different value in an immutable field: {error.message}"
+            told = f"another client created the object, and an immutable field differs: {error.message}"
             return Restored(planned, differs, told, uid)
         except (ResourceConflict, ApiDenied) as error:
             told = f"another client created the object, and it cannot be compared: {error.message}"
@@ -464,7 +464,7 @@ class Attempts:
         if "being terminated" in message or isinstance(error, ResourceMissing):
             raise Waits(message) from error
         if isinstance(error, ResourceConflict):
-            raise Waits("another client modified the object at the same time") from error
+            raise Waits("the object was modified concurrently by another client") from error
         # Admission looks for priority classes in a cache, which has new ones a moment later (plugin/pkg/admission/priority).
         for each in needed(planned.found):
             if each in self.writer.created and f"no {each.kind} with name {each.name} was found" in message:

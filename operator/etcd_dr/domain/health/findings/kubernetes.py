@@ -71,7 +71,7 @@ def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     Code(
         "apiserver.etcd_servers",
         "critical, warning",
-        "etcd is healthy, but kube-apiserver cannot connect to it.",
+        "kube-apiserver cannot connect to etcd, although etcd is healthy.",
         "Correct --etcd-servers on the node. The kubeadm default is the local etcd member at 127.0.0.1:2379.",
         "The --etcd-servers flag, compared with the members' client URLs.",
     )
@@ -216,7 +216,7 @@ def foreign_authority(seen: TalosObservation, node: TalosReport) -> Iterator[Fou
     Code(
         "node.trustd",
         "warning",
-        "The Talos API does not start on worker nodes.",
+        "The Talos API fails to start on worker nodes.",
         "Check the trustd service, which issues certificates to worker nodes.",
         "Port 50001 on the control plane nodes.",
     )
@@ -271,7 +271,7 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         summary="the kubelet cannot start because none of the node's addresses is a valid node IP",
         next_step=hint(
             "Compare the allowed subnets with the node's addresses. Addresses in the pod and service subnets are "
-            "always excluded. To show both, run:",
+            "always excluded. To list the subnets and addresses, run:",
             ShellCommand("talosctl -e {node} -n {node} get nodeipconfig -o yaml"),
             ShellCommand("talosctl -e {node} -n {node} get addresses"),
             "Then add one of the node's subnets to machine.kubelet.nodeIP.validSubnets (or to the KubeNodeConfig "
@@ -352,7 +352,8 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
         next_step=hint(
             "Find the file and the error in the kubelet log:",
             ShellCommand("talosctl -e {node} -n {node} logs kubelet --tail 50"),
-            "Correct or remove the configuration that created the file. Before Talos 1.3, check machine.pods:",
+            "Correct or remove the configuration that created the file. On Talos versions earlier than 1.3, check "
+            "machine.pods:",
             ShellCommand(EDIT),
         ),
         while_running=True,
@@ -506,7 +507,7 @@ def refused_pods(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
         return
     if refusals := [line for line in _log(seen, node, _running_since(node) or _EVER) if _REFUSED.search(line)]:
         yield Found(
-            f"the kubelet rejects the static pod list because one pod is invalid ({len(taken)} of "
+            f"the kubelet rejected all static pod definitions because one is invalid ({len(taken)} of "
             f"{count(len(defined), 'pod')} running)",
             hint(
                 "Do not reboot this node or restart its kubelet until the pod is fixed. After a restart, none of "
@@ -587,7 +588,7 @@ def missing(seen: TalosObservation) -> Iterator[Found]:
         if machine.partition(".")[0] not in known and _address_of(seen, machine) not in saying:
             address = next(map(str, items(spec.get("addresses"))), machine)
             yield Found(
-                "this machine belongs to the Talos cluster, but Kubernetes has no node with its name",
+                "this machine is a member of the Talos cluster, but has no matching Kubernetes node",
                 hint(
                     "The kubelet must be able to reach an API server, and its first certificate signing request "
                     "must be "
@@ -639,8 +640,9 @@ def requests(seen: TalosObservation) -> Iterator[Found]:
         waiting = [each for each in kubernetes.requests if each.signer == signer and not _is_young(seen, each.since)]
         if waiting:
             yield Found(
-                f"approval is pending for {count(len(waiting), 'certificate signing request')} from "
-                f"{listing(sorted({each.requester for each in waiting}))}",
+                f"{count(len(waiting), 'certificate signing request')} from "
+                f"{listing(sorted({each.requester for each in waiting}))} {for_count(len(waiting), 'is', 'are')} "
+                "pending approval",
                 _approve(signer),
                 evidence={"signer": signer, "requests": listing(each.name for each in waiting[:5])},
                 about=signer,
@@ -685,13 +687,13 @@ def silent_workers(seen: TalosObservation) -> Iterator[Found]:
     asked = next((node.host for node in seen.control_planes if node.version.is_known), "NODE")
     for worker in seen.silent_workers:
         yield Found(
-            "the worker is up but refuses connections to its Talos API",
+            "the worker is up, but its Talos API refuses connections",
             hint(
                 "The worker uses the cluster endpoint to find a control plane node, and then requests its "
                 "certificate from trustd (port 50001) on that node. Verify that the worker can reach the endpoint "
                 "and trustd. The worker's console shows what it is waiting for.",
-                "If a firewall blocks only the connections from this machine, the worker itself may be healthy. To "
-                "check, connect through a control plane node:",
+                "The worker may be healthy if a firewall is blocking connections from this machine. To check, "
+                "connect through a control plane node:",
                 ShellCommand(f"talosctl -e {asked} -n {worker.rpartition('(')[2].rstrip(')')} version"),
             ),
             member=worker,

@@ -206,8 +206,8 @@ def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     elif node.is_worker:
         yield Found(
             "this node is a worker and does not run etcd",
-            "Remove the node from --nodes or talos.nodes. If it is meant to be a control plane node, it has the "
-            "wrong machine configuration.",
+            "Remove the node from --nodes or talos.nodes. If the node should be a control plane node, its machine "
+            "configuration is wrong.",
             code="node.worker",
         )
 
@@ -258,15 +258,15 @@ _KNOWN_FAULTS: tuple[tuple[Callable[[EtcdVersion], bool], Severity, str, str], .
     (
         lambda version: EtcdVersion(3, 5, 1) <= version <= EtcdVersion(3, 5, 19),
         Severity.INFO,
-        "a promoted member can remain recorded as a learner, so an upgrade to 3.6 can demote the member",
+        "a promoted member may still be recorded as a learner and may be demoted during an upgrade to 3.6",
         "etcd#19557 affects 3.5.1 to 3.5.19; the wrong record can survive an upgrade, see etcd#20793",
     ),
     (
         lambda version: version.may_send_another_file,
         Severity.INFO,
         (
-            "a snapshot can be corrupt if it is taken while the member receives a raft snapshot (the file mixes "
-            "two databases, which etcd-dr detects during verification)"
+            "a snapshot taken while the member is receiving a raft snapshot can be corrupt (it contains parts "
+            "of two databases, and fails etcd-dr verification)"
         ),
         "bbolt reopens the file by path, fixed in bbolt 1.3.12 and 1.4.3",
     ),
@@ -305,8 +305,8 @@ def version_affected(_: ClusterRound, __: EndpointObservation, status: MemberSta
     Code(
         "member.version_mixed",
         "info, warning",
-        "Members run different etcd versions. The severity rises to `warning` if the minor versions differ for an "
-        "hour.",
+        "Members run different etcd versions. The severity changes to `warning` if the minor versions still differ "
+        "after one hour.",
         "Finish the upgrade.",
     )
 )
@@ -393,7 +393,7 @@ def many_addresses(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     version, addresses = node.version.value, node.advertised_addresses
     if version is not None and not version.restores_with_many_addresses and len(addresses) > 1:
         yield Found(
-            f"etcd advertises {len(addresses)} addresses, which makes a restore fail on Talos {version.tag} "
+            f"restores fail on Talos {version.tag} because etcd advertises {len(addresses)} addresses "
             "(siderolabs/talos#11257)",
             "Upgrade to Talos 1.10.5 or later, or restrict cluster.etcd.advertisedSubnets so that it matches only "
             "one address.",

@@ -29,8 +29,8 @@ _RECOVERY = re.compile(r"etcd-dr-(?:join-)?([A-Za-z0-9][A-Za-z0-9_-]*)")
         "recovery.fence",
         "critical",
         "The API server or etcd stays down after a recovery.",
-        "Resume or abort the recovery. Either action restarts the components that the recovery stopped.",
-        "The files that an etcd-dr recovery places on a node to keep a component stopped.",
+        "Resume or abort the recovery to restart the stopped components.",
+        "Files created by an etcd-dr recovery to prevent components from starting.",
     )
 )
 def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
@@ -38,7 +38,7 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         named = _RECOVERY.search(path)
         recovery = named[1] if named else "ID"
         yield Found(
-            f"a recovery is keeping etcd or one of its clients stopped on this node: {path}",
+            f"etcd or one of its clients is blocked from starting on this node by a recovery: {path}",
             hint(
                 "If the recovery is still running, wait for it to finish. Check its status:",
                 ShellCommand(f"etcd-dr recover status {recovery}"),
@@ -97,10 +97,10 @@ def talos_forced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "pod.etcd_missing",
         "warning, critical",
         "etcd is missing on one node after maintenance.",
-        "If the member's data still exists, restore the manifest. You can move the original file back or extract it "
-        "from a snapshot's companion files. You can also copy another node's manifest and change the name and "
-        "addresses. If the data is gone, remove the member and rejoin the node. Do not create a manifest on a node "
-        "without data, because that bootstraps a second cluster.",
+        "If the member's data still exists, restore the manifest. Move the original file back, extract it from a "
+        "snapshot's companion files, or copy another node's manifest and change the name and addresses. If the data "
+        "is gone, remove the member and rejoin the node. Do not create a manifest on a node without data, because "
+        "etcd would bootstrap a second cluster.",
         "All files in the manifests directory, and etcd manifests in nearby directories.",
     )
 )
@@ -122,8 +122,8 @@ def etcd_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
             "First check whether the member's data still exists:",
             ShellCommand(node.command(f"ls {data}/member")),
             _bring_back(seen, node, found),
-            "If the data is missing (for example, after `kubeadm reset`), do not start etcd on this node, because "
-            "etcd would bootstrap a second cluster. The remaining steps apply only if the data is missing.",
+            "If the data is missing (for example, after `kubeadm reset`), do not start etcd on this node. It would "
+            "bootstrap a second cluster. Follow the steps below only if the data is missing.",
             _join_again(seen, node),
         ),
         evidence={"manifests_dir": node.manifests_dir, "elsewhere": listing(node.elsewhere) or None},
@@ -140,7 +140,7 @@ def _bring_back(seen: HostsObservation, node: NodeReport, found: str) -> str:
     path = f"{node.manifests_dir}/etcd.yaml"
     if found:
         return hint(
-            "If the data exists and etcd can safely be started again, move the manifest back:",
+            "If the data exists and it is safe to start etcd, move the manifest back:",
             ShellCommand(node.command(f"mv {found} {path}")),
         )
     said = hint(
@@ -278,9 +278,9 @@ def same_identity(seen: HostsObservation) -> Iterator[Found]:
         if len(nodes) > 1:
             yield Found(
                 f"{' and '.join(nodes)} have the same {what}: {value}",
-                "A manifest or systemd unit was copied from another node without changing the name and addresses. "
-                "Correct --name, --initial-advertise-peer-urls and --advertise-client-urls on the node that has the "
-                f"copy (one of {listing(nodes)}).",
+                f"A manifest or systemd unit was copied between nodes ({listing(nodes)}), but the name and addresses "
+                "were not updated. Correct --name, --initial-advertise-peer-urls and --advertise-client-urls in the "
+                "copy.",
                 evidence={"nodes": listing(nodes), "value": value},
                 about=value,
             )
@@ -342,12 +342,12 @@ def _mend_config(seen: HostsObservation, node: NodeReport, fault: ConfigFault) -
     Code(
         "etcd.flags",
         "warning",
-        "etcd fails to start with an empty data directory, or runs with settings that differ from its systemd unit "
-        "or manifest.",
+        "etcd fails to start when its data directory is empty, or ignores the settings in its systemd unit or "
+        "manifest.",
         "Correct the flags. etcd validates the bootstrap flags only if it has no data, so an error can go unnoticed "
         "for years. If --config-file is set, etcd ignores all other flags.",
-        "The consistency of --name, --initial-cluster and --initial-advertise-peer-urls, and any flags or "
-        "environment variables that are set in addition to --config-file.",
+        "Whether --name, --initial-cluster and --initial-advertise-peer-urls are consistent, and whether "
+        "--config-file is combined with other flags or environment variables.",
     )
 )
 def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
@@ -359,8 +359,8 @@ def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         yield Found(
             f"cannot determine etcd's startup settings: {hidden}",
             hint(
-                "A recovery can stop and start this member, but cannot reconfigure it to join a cluster. Check how "
-                "etcd is started:",
+                "During a recovery, etcd-dr can stop and start this member, but cannot configure it to join a "
+                "cluster. Check how etcd is started:",
                 ShellCommand(show),
             ),
             about=hidden,

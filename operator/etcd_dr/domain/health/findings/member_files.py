@@ -28,9 +28,8 @@ from etcd_dr.hints import ShellCommand, hint
 _DOWNGRADE_OPEN = Code(
     "etcd.downgrade_open",
     "critical, warning",
-    "A downgrade was enabled and never finished. On etcd 3.5, a stopped member cannot start again. Snapshots taken "
-    "after the downgrade was enabled are also affected. A member that `etcdutl` restores from such a snapshot fails "
-    "to start.",
+    "A downgrade was enabled but never finished. etcd 3.5 members cannot be restarted. Members also fail to start "
+    "if `etcdutl` restores them from a snapshot taken after the downgrade was enabled.",
     "Do not restart any member. Run `etcdctl downgrade cancel` with etcdctl 3.6 or later. On etcd 3.5, the command "
     "reports a timeout but succeeds. Then take a new snapshot.",
     "The `cluster/downgrade` record in the database. On etcd 3.6 and later, the downgrade status that the members "
@@ -42,12 +41,12 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
     """`running` None: not known, then the worse reading counts."""
     if running is None or _is_trap(target, running):
         return Found(
-            f"an unfinished downgrade to {target} prevents etcd 3.5 members from starting again after they stop",
+            f"an unfinished downgrade to {target} prevents etcd 3.5 members from restarting",
             hint(
                 "Do not restart any member until the downgrade is canceled. Use etcdctl 3.6 or later, because "
                 "etcdctl 3.5 does not have this command. The command reports a timeout but succeeds:",
                 ShellCommand(commands.cancel_downgrade_of_old()),
-                "Then take a new snapshot. etcd-dr uses the snapshot to confirm that the downgrade was canceled:",
+                "Then take a new snapshot so that etcd-dr can confirm that the downgrade was canceled:",
                 ShellCommand("etcd-dr snapshot save"),
                 "Snapshots taken after the downgrade was enabled are also affected. If you restore such a snapshot "
                 "with etcdutl, etcd 3.5 fails to start. Use `etcd-dr recover run` instead, which cancels the "
@@ -123,10 +122,10 @@ def downgrade_open_on_nodes(seen: HostsObservation) -> Iterator[Found]:
     Code(
         "etcd.version_held_back",
         "warning",
-        "All members run the new minor version, but the storage version is still the old version after several "
-        "minutes.",
-        "Check the member list for a removed member that has reappeared and never reports its version. Also check "
-        "for an unfinished downgrade.",
+        "The storage version has not been updated several minutes after all members were upgraded to a new minor "
+        "version.",
+        "Check whether a removed member has reappeared in the member list. Such a member never reports its version. "
+        "Also check for an unfinished downgrade.",
         "The storage version that members report on etcd 3.6 and later, compared with their binary version.",
         may_pass=True,
     )
@@ -146,8 +145,8 @@ def version_held_back(seen: ClusterRound) -> Iterator[Found]:
         yield Found(
             f"all members run etcd {minor_text(minor)}, but the storage version is still {minor_text(stored)}",
             hint(
-                "Members that were removed long ago may have reappeared in the member list. Compare the list with "
-                "your nodes. Before you remove any member, run this command and read its instructions:",
+                "Previously removed members may have reappeared. Compare the member list with your nodes. Before "
+                "you remove any member, run the upgrade check and read its instructions:",
                 ShellCommand(f"etcd-dr upgrade check --to {minor_text(minor)}"),
             ),
             evidence={"running": minor_text(minor), "storage": minor_text(stored)},
@@ -161,10 +160,9 @@ _REMOVED = Code(
     "members.removed_in_database",
     "warning, critical, info",
     "A database still lists removed members. etcd 3.6 treats them as current members, and etcd 3.7 counts them as "
-    "voting members. The severity is `info` on 3.4 and `critical` before an upgrade to an affected version.",
-    "Before the upgrade, start each member once with etcd 3.5.26 or a later 3.5 release. On 3.6, do not remove the "
-    "stale members until every member has written a new raft snapshot. Removing a stale member earlier crashes all "
-    "members.",
+    "voting members. The severity is `info` on etcd 3.4, and `critical` if you are upgrading to an affected version.",
+    "Before the upgrade, start each member once with etcd 3.5.26 or a later 3.5 release. On etcd 3.6, wait until "
+    "every member has written a new raft snapshot before you remove the stale members. Otherwise, all members crash.",
     "The databases in the latest snapshot and on the nodes, compared with the member list and the raft configuration.",
 )
 _LEARNER = Code(
@@ -173,7 +171,7 @@ _LEARNER = Code(
     "A database still lists a promoted member as a learner. etcd 3.6 may demote the member or fail to start. The "
     "severity is `critical` before an upgrade to 3.6.",
     "Before the upgrade, start each member with etcd 3.5.26 or a later 3.5 release. Then restart the affected "
-    "members once more.",
+    "members a second time.",
     "The databases in the latest snapshot and on the nodes, compared with the raft configuration that they contain.",
 )
 
@@ -311,8 +309,8 @@ def v2_content_before(seen: UpgradeSurvey) -> Iterator[Found]:
     Code(
         "upgrade.v2_requests",
         "critical",
-        "The WAL contains v2 API requests after the last raft snapshot, which make the new etcd version crash at "
-        "startup.",
+        "The WAL contains v2 API requests written after the last raft snapshot. These requests crash the new etcd "
+        "version at startup.",
         "Make each member write a new raft snapshot while the current version is running.",
         "The WAL of each member (member/wal).",
     )
@@ -366,11 +364,10 @@ def v2_requests_before(seen: UpgradeSurvey) -> Iterator[Found]:
     Code(
         "upgrade.storage_version",
         "critical, warning",
-        "The database's storage version is newer than the member's etcd version, for example after a 3.7 snapshot "
-        "was restored on etcd 3.5. The severity is `warning` if you are upgrading to the version that matches the "
-        "database.",
-        "Upgrade directly to the version that matches the storage version, or restore a snapshot from the current "
-        "version.",
+        "The storage version of the database is newer than the member's etcd version. For example, a 3.7 snapshot "
+        "was restored on etcd 3.5. The severity is `warning` if the upgrade target matches the storage version.",
+        "Upgrade directly to the etcd release that matches the storage version, or restore a snapshot taken with "
+        "the current release.",
         "The `meta/storageVersion` record in each database.",
     )
 )

@@ -73,8 +73,8 @@ _NEXT_STEPS: Mapping[str, str] = {
         ),
     ),
     "host.denied": (
-        "Check your RBAC Role, the admission policies, and the user and SELinux level of the pods. See `etcd-dr "
-        "docs pods`."
+        "Check your RBAC Role and the admission policies. Also check which user and SELinux level the pods run "
+        "with. See `etcd-dr docs pods`."
     ),
     "etcd.versions_differ": hint(
         "Wait for the rollout to finish before you make any other change. Check the StatefulSet:",
@@ -95,7 +95,7 @@ _NEXT_STEPS: Mapping[str, str] = {
         ShellCommand("{flags}"),
     ),
     "log.memory": hint(
-        "Raise the container's memory limit above the size of the database. To see the current limit, run:",
+        "Set the container's memory limit higher than the database size. To see the current limit, run:",
         ShellCommand("{describe}"),
     ),
     "log.clock": hint(
@@ -119,7 +119,7 @@ _NEXT_STEPS: Mapping[str, str] = {
         ShellCommand("{edit}"),
     ),
     "etcd.readdressed": hint(
-        "A pod gets a new IP address at every start, so configure etcd to advertise the pod's DNS name. Check the "
+        "Pod IP addresses change on every start. Configure etcd to advertise the pod's DNS name instead. Check the "
         "pod template:",
         ShellCommand("{flags}"),
         "Then run a recovery to update the member list:",
@@ -129,18 +129,18 @@ _NEXT_STEPS: Mapping[str, str] = {
         "The StatefulSet may have been scaled down. If the member's PVC still exists, scale the StatefulSet up "
         "again. List the PVCs:",
         ShellCommand("{claims}"),
-        "To find out how to remove the member instead, run:",
+        "To remove the member instead, follow the instructions from this command:",
         ShellCommand("etcd-dr recover assess"),
     ),
     "recovery.set_aside": hint(
-        "Old data directories use disk space and contain every Secret that existed when they were last used. When "
-        "you no longer need the directories, delete them while etcd is running in the pod:",
+        "Old data directories use disk space and still contain all Secrets from the time of their last use. If you "
+        "no longer need the directories, delete them while etcd is running in the pod:",
         ShellCommand("{remove}"),
     ),
 }
 _FILES_GONE = hint(
     "Do not delete the pod. etcd exits within 30 s if one of its directories is missing. Recreate the directories "
-    "and copy the deleted database that etcd still has open:",
+    "and copy the deleted database while etcd still has it open:",
     ShellCommand("{rescue}"),
     "Then download the copy:",
     ShellCommand("{fetch}"),

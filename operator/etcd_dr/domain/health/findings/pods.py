@@ -67,8 +67,8 @@ def _released(report: StatefulSetReport) -> list[Document]:
         "statefulset.missing",
         "critical",
         "The StatefulSet does not exist or is scaled to 0.",
-        "Check which PVCs and volumes remain before you apply or scale up the StatefulSet. On new PVCs, etcd "
-        "bootstraps an empty cluster.",
+        "Before you apply or scale up the StatefulSet, check which PVCs and volumes still exist. If the PVCs are "
+        "new, etcd bootstraps an empty cluster.",
         _BY_API,
     ),
 )
@@ -97,8 +97,8 @@ def unread(report: StatefulSetReport | None, failure: str) -> Iterator[Found]:
         yield Found(
             f"the StatefulSet {report} {'is scaled to 0' if report.statefulset else 'does not exist'}",
             hint(
-                "Pods that start on new PVCs bootstrap an empty cluster. Before you start any pods, check what data "
-                "remains:",
+                "If the pods start with new PVCs, etcd bootstraps an empty cluster. Before you start any pods, "
+                "check which data still exists:",
                 ShellCommand(report.kubectl("get", "statefulsets,pvc")),
                 ShellCommand("etcd-dr recover assess"),
             ),
@@ -112,10 +112,10 @@ def unread(report: StatefulSetReport | None, failure: str) -> Iterator[Found]:
         "statefulset.began_anew",
         "warning, info",
         "All pods are Ready, but the data is gone.",
-        "If PVCs are lost, the StatefulSet creates new PVCs, and etcd bootstraps an empty cluster with the old IDs. "
+        "The StatefulSet replaces lost PVCs with new ones, and etcd bootstraps an empty cluster with the same IDs. "
         "Run `etcd-dr recover hold`, and check the old volumes before you restore from the store. This finding is "
-        "reported for one day. The severity drops to info if the cluster has reached the revision of the last "
-        "snapshot taken before the PVCs were recreated.",
+        "reported for one day. The severity is `info` if the cluster's revision is at least as high as in the last "
+        "snapshot of the old data.",
         "PVCs that were created more than ten minutes after the StatefulSet, or whose previous volume is Released.",
     )
 )
@@ -132,12 +132,12 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     has_its_past = before is not None and seen.revision is not None and seen.revision >= before > 1
     created = f"new PVCs were created for {listing(pods)} starting at {since:%Y-%m-%d %H:%M} UTC"
     yield Found(
-        f"{created}, but the cluster's revision has not decreased"
+        f"{created}, but the cluster revision has not decreased"
         if has_its_past
         else f"etcd may have been bootstrapped again with empty data: {created}",
         hint(
             "New PVCs are expected after a recovery or a scale-up. If the old PVCs were lost, block pod scheduling "
-            "and check where the data still exists:",
+            "and look for remaining copies of the data:",
             ShellCommand("etcd-dr recover hold"),
             ShellCommand("etcd-dr recover assess"),
         ),
@@ -155,8 +155,8 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         "statefulset.released_volume",
         "warning, info",
         "A PVC was deleted, but its volume still exists.",
-        "The volume contains the member's data from the time of the deletion, and can be bound again. The severity "
-        "drops to info one day after the PVC is recreated.",
+        "The volume contains the member's data as of the deletion and can be rebound. The severity changes to "
+        "`info` one day after the PVC is recreated.",
         _BY_API,
     )
 )
@@ -167,8 +167,8 @@ def released_volumes(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
         yield Found(
             f"volume {name} is Released and contains the data of the deleted PVC {claim}",
             hint(
-                "Keep the volume until you have verified that the cluster has all of its data. Check whether the "
-                "volume is needed:",
+                "Keep the volume until you have verified that the cluster is not missing any data. To check whether "
+                "the volume is needed, run:",
                 ShellCommand("etcd-dr recover assess"),
             ),
             about=name,
@@ -195,7 +195,7 @@ def claim_deleted(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
                     "Do not delete any pod yet. Set the volume's reclaim policy to Retain, and take a snapshot:",
                     ShellCommand(_retain(volume)),
                     ShellCommand("etcd-dr snapshot save"),
-                    "Then check how to bind the volume again:",
+                    "Then get instructions for rebinding the volume:",
                     ShellCommand("etcd-dr recover assess"),
                 ),
                 about=name,
@@ -279,14 +279,14 @@ def held(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         "pod.crash_loop",
         "critical",
         "A pod is in CrashLoopBackOff.",
-        "Check the log of the last container start. Deleting the pod resets the back-off delay but does not fix the "
-        "cause.",
+        "Check the log of the most recent container. Deleting the pod resets the back-off delay but does not fix "
+        "the cause.",
         _BY_API,
     ),
     Code(
         "pod.node_silent",
         "warning",
-        "A pod is stuck in Terminating, or is not ready because its node has stopped reporting.",
+        "A pod is stuck in Terminating, or is not ready because its node has stopped posting status.",
         "Kubernetes does not create a replacement while the pod exists. Force-delete the pod only after you confirm "
         "that its node is powered off.",
         _BY_API,
@@ -481,7 +481,7 @@ def reclaim_delete(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
     volumes = seen.report.volumes.value or ()
     if names := [v["metadata"]["name"] for v in volumes if v["spec"].get("persistentVolumeReclaimPolicy") != "Retain"]:
         yield Found(
-            f"the reclaim policy is Delete on {len(names)} of {count(len(volumes), 'volume')}, so deleting a PVC "
+            f"the reclaim policy is Delete for {len(names)} of {count(len(volumes), 'volume')}, so deleting a PVC "
             "also deletes its volume",
             hint("Set the reclaim policy to Retain:", ShellCommand(_retain(*names))),
             evidence={"volumes": listing(names)},
@@ -532,8 +532,8 @@ def ordered_probe(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
         owns_claims = (found.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenDeleted") == "Delete"
         first = f"{_keep_claims(seen.report, 'whenDeleted')} && " if owns_claims else ""
         yield Found(
-            f"{seen.report} cannot start again if all of its pods are lost, because it uses the OrderedReady policy "
-            f"and its {probes[0]} requires quorum",
+            f"{seen.report} cannot restart after losing all pods, because podManagementPolicy is OrderedReady and "
+            f"the {probes[0]} requires quorum",
             hint(
                 "Recreate the StatefulSet with podManagementPolicy Parallel. The pods and PVCs are not affected:",
                 ShellCommand(
@@ -560,8 +560,9 @@ def _wants_quorum(probe: Document) -> bool:
         "statefulset.disaster_recovery",
         "warning",
         "After all pods restart, etcd contains the data of an old snapshot.",
-        "If most members are unreachable, the Bitnami startup script deletes the member's data, even if the data is "
-        "intact, and restores the chart's latest snapshot. Disable this feature while the cluster is healthy.",
+        "If most members are unreachable, the Bitnami startup script deletes the member's data and restores the "
+        "chart's latest snapshot. The script does this even if the data is intact. Disable this feature while the "
+        "cluster is healthy.",
         "ETCD_DISASTER_RECOVERY in the pod template.",
     )
 )

@@ -237,14 +237,14 @@ def runtime(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "etcd.down",
         "warning, critical",
         "A member is unreachable.",
-        "Check the etcd log. Other findings for this node usually show the cause too.",
+        "Check the etcd log and the other findings for this node, which usually show the cause.",
         "The etcd process, compared with its manifest or systemd unit.",
     ),
     Code(
         "etcd.restarts",
         "critical",
         "etcd keeps crashing and restarting.",
-        "Check the end of the etcd log. Restarts do not repair damaged data.",
+        "Check the last lines of the etcd log. Restarting etcd does not repair damaged data.",
         "The restart count from the kubelet or systemd.",
     ),
 )
@@ -387,7 +387,7 @@ def not_bootstrapped(seen: TalosObservation) -> Iterator[Found]:
         return
     if all(node.has_data is False for node, _ in services):
         yield Found(
-            "none of the nodes is running etcd or has etcd data, so the cluster was either wiped or never bootstrapped",
+            "etcd is not running and has no data on any node, so the cluster was either wiped or never bootstrapped",
             hint(
                 "If the cluster existed before, plan a recovery:",
                 ShellCommand("etcd-dr recover plan"),
@@ -475,7 +475,7 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "etcd.unhealthy",
         "warning, info",
         "etcd is running, but its health check fails.",
-        "The Talos health check is a read that requires quorum. Check for unreachable members first.",
+        "The Talos health check performs a read that requires quorum. Check for unreachable members first.",
         "The health status of the etcd service.",
     ),
 )
@@ -508,7 +508,7 @@ def unhealthy(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
         )
     elif service.state == "Running" and service.is_healthy is False:
         summary = f"etcd is running but unhealthy: {service.last_message or 'no reason given'}"
-        why = "The health check cannot pass without quorum, so check for unreachable nodes first"
+        why = "The health check requires quorum, so check for unreachable nodes first"
         is_learner = "not supported for learner" in service.last_message
         if is_learner:
             if node.status.value is not None and not node.status.value.is_learner:
@@ -635,8 +635,8 @@ def preparing_long(seen: TalosObservation, node: TalosReport) -> Iterator[Found]
         "etcd.not_joined",
         "warning",
         "The etcd service is running on some nodes but is in the Preparing state on others.",
-        "Members join one at a time. If no other member is joining, the cluster endpoint is wrong or a stale member "
-        "is blocking the join.",
+        "Members join one at a time. If no other member is joining, check for an incorrect cluster endpoint or a "
+        "stale member.",
         "The service state, the data directory, and the member list, including learners.",
     )
 )
