@@ -112,7 +112,7 @@ def test_what_a_killed_process_left_is_swept_and_nothing_of_others(tmp_path: Pat
 
 def test_memory_has_a_limit() -> None:
     space = MemoryScratch(limit_bytes=100)
-    with pytest.raises(LocalStorageFull, match="exceeds the in-memory limit"), space.create(expected_bytes=101):
+    with pytest.raises(LocalStorageFull, match="too large to keep in memory"), space.create(expected_bytes=101):
         pass
 
 

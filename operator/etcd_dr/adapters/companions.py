@@ -52,7 +52,7 @@ class LocalFiles:
                 missing[path] = _reason(error)
                 continue
             if len(files) == limits.files:
-                missing[path] = f"the limit on the number of companion files ({limits.files}) was reached"
+                missing[path] = f"too many companion files (limit: {limits.files})"
                 break
             files[path] = CompanionFile(name, mode, body)
             left -= len(body)
@@ -88,9 +88,7 @@ def _read(path: str, *, limit_bytes: int) -> tuple[int, bytes]:
             raise ValueError("not a regular file")
         body = file.read(limit_bytes + 1)
     if len(body) > limit_bytes:
-        raise ValueError(
-            f"the file would exceed the companions.max_total_bytes limit ({count(limit_bytes, 'byte')} remaining)"
-        )
+        raise ValueError(f"companions.max_total_bytes exceeded ({count(limit_bytes, 'byte')} remaining)")
     return permission_bits(facts.st_mode), body
 
 

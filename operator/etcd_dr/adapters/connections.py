@@ -289,8 +289,8 @@ def password_of(section: EtcdSection) -> str:
         raise ConfigError(
             f"password_file is not set for user {section.username}",
             subject="etcd",
-            next_step="Save the password in a file that only the current user can read, and set password_file to "
-            "its path.",
+            next_step="Set password_file to a file that contains the password. Make the file readable only by the "
+            "current user.",
         )
     return read_password(section.password_file)
 
@@ -303,7 +303,7 @@ def read_password(path: Path) -> str:
         raise ConfigError(
             "the password file is not valid UTF-8",
             subject=str(path),
-            next_step="Save the password as UTF-8 text, with nothing else in the file.",
+            next_step="Save the file as UTF-8. It must contain only the password.",
         ) from error
     password, _, rest = password.partition("\n")
     password = password.removesuffix("\r")
@@ -311,13 +311,13 @@ def read_password(path: Path) -> str:
         raise ConfigError(
             "the password file contains more than one line",
             subject=str(path),
-            next_step="Put the etcd user's password on the first line, and remove all other lines.",
+            next_step="The file must contain only the etcd user's password. Remove the extra lines.",
         )
     if not password:
         raise ConfigError(
             "the password file is empty",
             subject=str(path),
-            next_step="Save the etcd user's password in the file, with no other content.",
+            next_step="Write only the etcd user's password to the file.",
         )
     return password
 
@@ -506,7 +506,7 @@ def _private_key(pem: bytes, path: Path) -> PrivateKeyTypes:
             "the client key is encrypted with a passphrase",
             subject=str(path),
             next_step=hint(
-                "Create a copy of the key without a passphrase, and make sure that only the current user can read it:",
+                "Create an unencrypted copy of the key, readable only by the current user:",
                 ShellCommand(f"openssl pkey -in {shlex.quote(str(path))} -out plain.key"),
             ),
         ) from error

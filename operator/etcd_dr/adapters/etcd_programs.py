@@ -70,7 +70,7 @@ _META_HEAD = struct.Struct("<IIIIQQQQQ")  # magic, version, page size, flags, ro
 _ELEMENT = struct.Struct("<IIII")  # flags, where the key begins, sizes of key and value
 _NO_ROOM = ("no space left on device", "disk quota exceeded", "file too large")
 _TAIL_CHARACTERS = 2000
-_FREE_SPACE = "Free disk space. A restore requires the size of the database plus 64 MB for the write-ahead log."
+_FREE_SPACE = "Free disk space. A restore needs space for the database, plus 64 MB for the write-ahead log."
 _SHARES_UP_TO = (3, 7)
 """The newest minor whose log is known not to depend on the database (tests/real/test_shared_restore.py)."""
 # bbolt's complaints about a file: errors.go, and the panics of page.go, tx.go and freelist.go; a file that is shorter
@@ -340,8 +340,8 @@ def restore_command(tool: EtcdProgram, order: RestoreOrder, *, data_dir: Path) -
     wrong = [name for name in names if not name or "," in name or "=" in name] + [url for url in urls if "," in url]
     if wrong:
         raise UsageError(
-            "invalid value for --initial-cluster: a member name must not be empty or contain a comma or an equals "
-            "sign, and a URL must not contain a comma",
+            "invalid value for --initial-cluster: member names must not be empty or contain ',' or '=', and URLs "
+            "must not contain ','",
             subject=repr(wrong[0][:80]),
         )
     if set(order.initial_cluster.get(order.name, ())) != set(order.peer_urls):
@@ -408,7 +408,7 @@ def _problem(printed: str, status: int) -> str:
     """Return what is wrong with the snapshot, empty where it may be whole."""
     if "snapshot missing hash" in printed:  # v3_snapshot.go, copyAndVerifyDB
         return (
-            "snapshot missing hash (the file has no SHA-256 checksum, so it may be truncated or copied from a data "
+            "snapshot missing hash (no SHA-256 checksum: the file may have been truncated or copied from a data "
             "directory)"
         )
     if "expected sha256" in printed:
@@ -421,7 +421,7 @@ def _problem(printed: str, status: int) -> str:
 def _check_source(source: Path) -> None:
     if not source.is_file() or not os.access(source, os.R_OK):
         raise FileUnreadable(
-            "the snapshot is not a readable file",
+            "cannot read the snapshot file",
             subject=str(source),
             next_step=hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(source))}")),
         )

@@ -475,11 +475,11 @@ class MemoryScratch:
     def create(self, *, expected_bytes: int) -> Iterator[OpenScratch]:
         if expected_bytes > self._limit_bytes:
             raise LocalStorageFull(
-                f"the database ({megabytes(expected_bytes)}) exceeds the in-memory limit of "
-                f"{megabytes(self._limit_bytes)}",
+                f"the database ({megabytes(expected_bytes)}) is too large to keep in memory (limit: "
+                f"{megabytes(self._limit_bytes)})",
                 subject=self.place,
-                next_step="Set `scratch: true` to use a directory instead of memory. If the default directory is "
-                "too small, also set scratch_dir.",
+                next_step="Set `scratch: true` to use a scratch directory instead. If the default directory does "
+                "not have enough space, also set scratch_dir.",
                 context={"limit_bytes": self._limit_bytes, "needed_bytes": expected_bytes},
             )
         descriptor = memfd_create("etcd-dr-scratch")

@@ -76,7 +76,7 @@ def _document(page: HttpAnswer, otherwise: str, *, needs: str = "") -> dict[str,
 
 def read_health(page: HttpAnswer) -> HttpHealth:
     """Return what /health says. Raises PageMalformed."""
-    said = _document(page, "/health did not return the JSON expected from etcd", needs="health")
+    said = _document(page, "/health did not return the expected JSON", needs="health")
     return HttpHealth(str(said["health"]).lower() == "true", str(said.get("reason", ""))[:_MAX_REASON])
 
 
@@ -90,7 +90,7 @@ def read_command_line(page: HttpAnswer) -> tuple[str, ...]:
 
 def read_versions(page: HttpAnswer) -> StoredVersions:
     """Return what /version says. Raises PageMalformed."""
-    said = _document(page, "/version did not return the JSON expected from etcd")
+    said = _document(page, "/version did not return the expected JSON")
     return StoredVersions(
         *(str(said[name])[:_MAX_REASON] if said.get(name) else None for name in ("etcdcluster", "storage"))
     )
@@ -162,7 +162,7 @@ def _samples(text: str) -> Iterator[Sample]:
     named = ((line.partition("{")[0].partition(" ")[0], line) for line in text.splitlines())
     wanted = [line for name, line in named if name in _NAMES or (name in _CALLS and _OF_SNAPSHOTS in line)]
     if len(wanted) > _MAX_SAMPLES:
-        raise PageMalformed(f"/metrics returned more than {_MAX_SAMPLES} samples for the metrics that etcd-dr reads")
+        raise PageMalformed(f"/metrics returned too many matching samples (more than {_MAX_SAMPLES})")
     for family in text_string_to_metric_families("\n".join(wanted) + "\n"):
         for sample in family.samples:
             if math.isfinite(sample.value):

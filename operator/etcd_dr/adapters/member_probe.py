@@ -340,7 +340,7 @@ class HttpMemberProbe:
             ready=visit.ask("/readyz?verbose", read_checks),
         )
         # A member that answers nothing at all, not even a refusal, gave no Date either.
-        no_clock = visit.broken or Failure(_MALFORMED, "no response included a Date header")
+        no_clock = visit.broken or Failure(_MALFORMED, "no Date header received")
         clock = Answer(visit.reading) if visit.reading else Answer[ClockReading].failed(no_clock)
         return replace(probe, clock=clock)
 

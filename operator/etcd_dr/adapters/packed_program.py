@@ -108,9 +108,8 @@ def started(file: Path, archive: KitArchive, *, scratch: ScratchDirectories) -> 
         raise ToolFailed(
             f"the archive is built for {named['architecture']}, but this machine is {this_architecture()}",
             subject=file.name,
-            next_step="Test the kit on a control-plane node. If the nodes have the same architecture as this "
-            "machine, the kit contains the wrong archive. In that case, recreate the kit and specify the "
-            "correct archive with --archive FILE.",
+            next_step="Test the kit on a control-plane node. If the nodes use this machine's architecture, the kit "
+            "contains the wrong archive. Recreate the kit with the correct one (--archive FILE).",
         )
     with scratch.open(expected_bytes=archive.unpacked_bytes) as place:
         with _opened(file) as packed:
@@ -140,8 +139,8 @@ def _reported_version(root: Path, file: Path, place: Path) -> str:
         raise ToolFailed(
             f"the etcd-dr program in the archive failed to start: {reason}"[:300],
             subject=file.name,
-            next_step=f"If {place.parent} does not allow running programs (noexec), set scratch_dir "
-            "(ETCD_DR_SCRATCH_DIR) to another directory.",
+            next_step=f"If {place.parent} is mounted noexec, set scratch_dir (ETCD_DR_SCRATCH_DIR) to another "
+            "directory.",
         ) from error
 
 

@@ -160,7 +160,7 @@ def _verify(key: bytes, signature: bytes, signed: bytes) -> None:
     point, application = _take(key)
     if kind.startswith(b"sk-"):
         if len(rest) != 5 or not rest[0] & _TOUCHED:
-            raise ValueError("the hardware key signature does not confirm user presence (touch)")
+            raise ValueError("the hardware key signature is missing the user presence (touch) flag")
         signed = hashlib.sha256(_take(application)[0]).digest() + rest + hashlib.sha256(signed).digest()
     elif rest:
         raise ValueError("unexpected data after the signature")
@@ -352,7 +352,7 @@ def _signers_in(path: Path) -> Iterator[Signer]:
         found += 1
     if not found:
         raise ConfigError(
-            "the trusted signers file contains no public keys, so etcd-dr would not trust any record in the store",
+            "the trusted signers file contains no public keys, so no records in the store can be trusted",
             subject=str(path),
             next_step=MAKE_ONE,
         )

@@ -118,8 +118,8 @@ class SshKeygen:
         """Return a private key without the passphrase, which is asked for on the terminal. Raises
         ToolFailed, ToolMissing."""
         tell_person(
-            f"The signing key {subject} is protected by a passphrase. When ssh-keygen prompts for the old "
-            "passphrase, enter the key's current passphrase.\n"
+            f"The signing key {subject} is protected by a passphrase. Enter it when ssh-keygen prompts for the old "
+            "passphrase.\n"
         )
         with in_memory(key) as key_file, _terminal() as stdin:
             words = ["-p", "-N", "", "-f", f"/dev/fd/{key_file}"]
@@ -263,7 +263,7 @@ class KeyOfProgram:
             return None
         if not SshSignature.parse(blob).is_of(message, namespace=namespace):
             raise ToolFailed(
-                "the hardware key did not confirm user presence (touch), which etcd-dr requires for signatures",
+                "user presence (touch) is required, but the hardware key signed without it",
                 subject=self._subject,
                 next_step=hint(
                     "Create a key without the -O no-touch-required option:",

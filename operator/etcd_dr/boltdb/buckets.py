@@ -259,7 +259,7 @@ def _claim_freelist(pages: Pages, meta: Meta) -> Words | None:
         findings.error("page.type", place, f"invalid page flags {flags:#06x}, expected a freelist page")
     elif span.stop > pages.limit:
         findings.error(
-            "page.overflow", place, f"the overflow count ({overflow}) extends beyond the last page ({pages.limit - 1})"
+            "page.overflow", place, f"invalid overflow count {overflow} (the last page is {pages.limit - 1})"
         )
     elif pages.claimed[span].any():
         findings.error("page.shared", place, "the page is referenced more than once")
@@ -285,7 +285,7 @@ def check_freelist(pages: Pages, free: Words) -> None:
     accounted = pages.claimed.copy()
     accounted[listed] = True
     for page in findings.sample(np.flatnonzero(~accounted)):
-        findings.error("freelist.leaked", f"page {page}", "the page is neither in use nor in the freelist")
+        findings.error("freelist.leaked", f"page {page}", "the page is unreachable and not in the freelist")
 
 
 def _listed_free(pages: Pages, offset: int, count: int, span: int, place: str) -> Words | None:

@@ -248,8 +248,7 @@ def _hash_kv(
     if live == 0 and not before_bump:
         if finished_compaction != compact_revision and reader.records_up_to(compact_revision - 1):
             raise _Inconclusive(
-                f"cannot compute HashKV: the database has no live keys at revision {revision}, and compaction has "
-                "not removed the older records yet"
+                f"cannot compute HashKV: there are no live keys at revision {revision}, and compaction has not finished"
             )
         compacted = 0
     checksum = crc32c(KEY_BUCKET)
@@ -288,7 +287,7 @@ def hash_kv_of(
         raise RevisionUnavailable(
             str(reason),
             subject=source.name,
-            next_step="Compare at a later revision, after a key has been written or the compaction has finished.",
+            next_step="Wait for a write or for compaction to finish, then compare at a later revision.",
             context={"reason": "inconclusive", "revision": at_r, "compact_revision": at_c},
         ) from None
 
@@ -301,7 +300,7 @@ def open_records(source: OpenedSource, findings: Findings, *, in_place: bool = T
         findings.lost("bucket.missing", "root bucket", "not an etcd database: bucket `key` is missing")
     need_whole(source, findings)
     if database is None or bucket is None:
-        raise AssertionError("a missing database or bucket must be reported as a finding")
+        raise AssertionError("the database or bucket is missing, but no finding was reported")
     return database, bucket
 
 
@@ -331,18 +330,18 @@ def _must_be_answerable(
     }
     if revision > current:
         raise RevisionUnavailable(
-            f"revision {revision} is later than the last revision in the file ({current})",
+            f"revision {revision} is not in the file (latest revision: {current})",
             subject=source.name,
             next_step="Take a newer snapshot, or specify an earlier revision.",
             context={**context, "reason": "future"},
         )
     if compact_revision < contents.compact_revision or revision < compact_revision:
         raise RevisionUnavailable(
-            f"cannot compute HashKV for revision {revision} with compact revision {compact_revision}: the history in "
-            f"the file was compacted at revision {contents.compact_revision}",
+            f"cannot compute HashKV (revision {revision}, compact revision {compact_revision}): the file was "
+            f"compacted at revision {contents.compact_revision}",
             subject=source.name,
-            next_step="Request HashKV from the member for the snapshot's revision. Use the compact revision that "
-            "the member returns.",
+            next_step="Request the member's HashKV at the snapshot revision, and use the compact revision from the "
+            "response.",
             context={**context, "reason": "compacted"},
         )
 

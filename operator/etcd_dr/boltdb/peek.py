@@ -125,7 +125,7 @@ def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
     buckets = {element.key: element.value for element in leaves_below(pages, meta.root) if element.is_bucket}
     if b"key" not in buckets or b"meta" not in buckets:
         if not any(True for bucket in buckets.values() for _ in _records_in(pages, bucket)):
-            raise NothingWritten("the database has never been written to")
+            raise NothingWritten("the database contains no data")
         raise PeekFailed("not an etcd database: bucket `key` or bucket `meta` is missing")
     return pages, buckets
 

@@ -339,7 +339,7 @@ class PageReader:
             raise PeekFailed(f"page {number} is out of bounds (the file has {self._meta.high_water} pages)")
         raw = self._read_at(number * size, size)
         if len(raw) < size:
-            raise PeekFailed(f"the file is truncated before the end of page {number}")
+            raise PeekFailed(f"the file is truncated: page {number} is incomplete")
         said, _, _, overflow = PAGE_HEADER.unpack_from(raw)
         if said != number:
             raise PeekFailed(f"page {number} has the wrong page ID ({said}) in its header")
@@ -348,5 +348,5 @@ class PageReader:
                 raise PeekFailed(f"page {number} has an invalid overflow count ({overflow})")
             raw = self._read_at(number * size, (1 + overflow) * size)
             if len(raw) < (1 + overflow) * size:
-                raise PeekFailed(f"the file is truncated in the overflow pages of page {number}")
+                raise PeekFailed(f"the file is truncated: the overflow data of page {number} is incomplete")
         return Page(raw, number=number)

@@ -80,7 +80,7 @@ class OpenedSource:
 def not_read_whole(name: str) -> FileUnreadable:
     """Return the error for bytes that were there when the file was opened, and cannot be had."""
     return FileUnreadable(
-        "cannot read the entire file: it was truncated while open, or a disk read failed",
+        "short read: the file was truncated while open, or a disk read failed",
         subject=name,
         next_step=hint("Check the kernel log for I/O errors:", ShellCommand("dmesg | tail")),
     )

@@ -204,7 +204,7 @@ def _is_readable(
         findings.lost(
             "element.bounds",
             f"{where}, element {outside[0]}",
-            f"damaged page: the data of {len(outside)} of {count} elements is out of bounds",
+            f"damaged page: element data is out of bounds ({len(outside)} of {count} elements)",
         )
         return False
     by_place = np.argsort(start, kind="stable")
@@ -221,11 +221,9 @@ def _is_readable(
         return False
     empty = int((elements.key_size[first : first + count] == 0).sum())
     if empty:
-        findings.error("key.empty", where, f"damaged page: the key is empty in {empty} of {count} elements")
+        findings.error("key.empty", where, f"damaged page: empty key ({empty} of {count} elements)")
     if gap or (start[1:] != end[:-1]).any():
-        findings.warning(
-            "page.layout", where, "the page is intact, but its layout differs from the standard bbolt layout"
-        )
+        findings.warning("page.layout", where, "the page is intact but has a nonstandard layout")
     return True
 
 
@@ -584,7 +582,7 @@ def _report_header(pages: Pages, page: int, header: np.void, *, where: str) -> N
         pages.findings.lost("page.type", place, f"invalid page flags {flags:#06x}, expected a branch or leaf page")
     elif page + overflow >= pages.limit:
         pages.findings.lost(
-            "page.overflow", place, f"the overflow count ({overflow}) extends beyond the last page ({pages.limit - 1})"
+            "page.overflow", place, f"invalid overflow count {overflow} (the last page is {pages.limit - 1})"
         )
     elif count == 0:
         pages.findings.lost("page.empty", place, "the page has no elements")

@@ -47,7 +47,7 @@ LOCAL = {
         ".",
         {"files": 2},
         "ca.crt ca.key",
-        {"etcd/ca.key": "the limit on the number of companion files (2)"},
+        {"etcd/ca.key": "too many companion files (limit: 2)"},
     ),
 }
 

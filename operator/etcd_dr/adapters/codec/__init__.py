@@ -374,11 +374,11 @@ class _Sink:
         self._seen_bytes += len(data)
         if self._seen_bytes > self._limit_bytes:
             raise SnapshotDamaged(
-                f"the decoded data exceeds the size limit of {self._limit_bytes} bytes",
+                f"the decoded data exceeds the {self._limit_bytes}-byte limit",
                 subject=self._subject,
                 next_step=hint(
-                    "If the file came from an external source, do not trust the file. If the file is one of your "
-                    "own snapshots, choose another snapshot:",
+                    "If the file came from an external source, do not trust it. If it is your own snapshot, choose "
+                    "another one:",
                     ShellCommand("etcd-dr snapshot list"),
                 ),
                 context={"limit_bytes": self._limit_bytes},
@@ -415,8 +415,8 @@ def _split(
                 f"the file uses the encoding {stage.name[:40]!r}, which this version of etcd-dr does not support",
                 subject=subject,
                 next_step=hint(
-                    "The file was written by a newer version of etcd-dr. Upgrade etcd-dr to at least the version "
-                    "that wrote the file. To show the installed version, run:",
+                    "The file was written by a newer version of etcd-dr. Upgrade to that version or later. To show "
+                    "the installed version, run:",
                     ShellCommand("etcd-dr version"),
                 ),
             )

@@ -70,9 +70,9 @@ _CONFIG_NEXT_STEP = (
 )
 _IDENTITY_NEXT_STEP = hint(
     "Do not modify or overwrite this file. It may contain the only key to your snapshots.",
-    "An identity file must contain an SSH private key, or a line that starts with AGE-SECRET-KEY-1 as written by "
-    "`etcd-dr keygen` or `age-keygen`.",
-    "A new key cannot decrypt existing snapshots, so look for a backup of the original key.",
+    "An identity file must contain an SSH private key or an age key (AGE-SECRET-KEY-1…) from `etcd-dr keygen` or "
+    "`age-keygen`.",
+    "A new key cannot decrypt existing snapshots. Restore the original key from a backup.",
 )
 _POST_QUANTUM = re.compile(r"AGE-SECRET-KEY-PQ-1[AC-HJ-NP-Z02-9]{58}", re.IGNORECASE)
 _NAMED = re.compile(r"\b(age1[a-z0-9+._-]+)\s*$")
@@ -195,10 +195,10 @@ def _missing(name: str, *beside: str) -> ToolMissing:
     """Return the error for a program that lacks; `beside` are those that it needs."""
     is_within = name.removeprefix("age-plugin-") in _WITHIN_AGE
     wanted = ["age 1.3 or later", *([name] if name.startswith("age-plugin-") and not is_within else beside)]
-    or_else = f" Alternatively, keep your version of age and install {name}." if is_within else ""
+    or_else = f" To use your current version of age, install {name} instead." if is_within else ""
     return ToolMissing(
         (
-            "this key type requires age 1.3 or later, but the installed version is older"
+            "the installed version of age is too old: this key type requires age 1.3 or later"
             if is_within
             else f"this key type requires {name}, which is not installed"
         ),
@@ -293,7 +293,7 @@ def _identities(path: Path) -> Iterator[AgeIdentity]:
             "the identity file is encrypted, which is not supported",
             subject=str(path),
             next_step=hint(
-                "Decrypt the identity file to a location that only you can read:",
+                "Decrypt the identity file into a private directory:",
                 ShellCommand(f"age --decrypt --output FILE {shlex.quote(str(path))}"),
             ),
         )
@@ -346,7 +346,7 @@ def _ssh_identity(text: str, path: Path) -> AgeIdentity:
             "cannot use the SSH private key: only ed25519 and RSA keys without a passphrase are supported",
             place=str(path),
             next_step=hint(
-                "Copy the key to a location that only you can read, then remove the passphrase from the copy:",
+                "Copy the key to a private directory and remove the passphrase from the copy:",
                 ShellCommand("ssh-keygen -p -N '' -f COPY"),
             ),
         ) from _without_text(error)
@@ -431,13 +431,12 @@ def decrypt(
     target = recipients_text(encrypted_to)
     at_hand = ", ".join(dict.fromkeys(identity.recipient for identity in identities))
     raise DecryptionFailed(
-        f"no age identity matches: the file is encrypted to {target}, but the available identities are for {at_hand}",
+        f"no age identity matches: the file is encrypted to {target} (available keys: {at_hand})",
         subject=subject,
         next_step=hint(
             "Use --identity FILE or encryption.identity_files to specify the identity file for one of the file's "
             "recipients.",
-            "If you already specified the correct identity file, the snapshot's age header may be damaged. Verify "
-            "the checksum of the stored snapshot:",
+            "If the identity file is correct, the age header may be damaged. Verify the snapshot's checksum:",
             ShellCommand("etcd-dr snapshot verify SNAPSHOT"),
             "If the key is lost, see `etcd-dr docs lost-key`.",
         ),

@@ -58,7 +58,7 @@ def unwrap(head: bytes, identities: Sequence[AgeIdentity], *, subject: str) -> b
     """Return the key of the file that starts with `head`. Raises UnsupportedFormat, SnapshotDamaged."""
     if not head.startswith(_VERSION_LINE):
         raise UnsupportedFormat(
-            "cannot extract the age file key: the snapshot is ASCII-armored or wrapped in another format",
+            "cannot extract the age file key: the snapshot is not in binary age format (it may be ASCII-armored)",
             subject=subject,
         )
     header = _parse_header(head, subject=subject)
@@ -69,7 +69,8 @@ def unwrap(head: bytes, identities: Sequence[AgeIdentity], *, subject: str) -> b
                 _verify_mac(header, key, subject=subject)
                 return key
     raise UnsupportedFormat(
-        "cannot extract the age file key: the snapshot requires an SSH, post-quantum or plugin key", subject=subject
+        "cannot extract the age file key: SSH, post-quantum and plugin keys are not supported for this operation",
+        subject=subject,
     )
 
 

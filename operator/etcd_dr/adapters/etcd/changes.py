@@ -108,10 +108,10 @@ class MemberHistory:
             if compacted == current:
                 return compacted, current, []
         raise EtcdError(
-            f"Watch request failed: etcd compacted the history {_MOST_WATCHES} times while etcd-dr was reading it",
+            f"Watch request failed: the history was compacted {_MOST_WATCHES} times during the read",
             subject=self._connection.endpoint,
             next_step=hint(
-                "Check why compaction runs so often, or read from a snapshot instead. To list the snapshots, run:",
+                "Check the compaction interval, or read from a snapshot instead. To list the snapshots, run:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
             context={"call": "Watch"},
@@ -190,7 +190,7 @@ class GrpcChangeFeed:
         self.opened = self.position(deadline=deadline)
         if since is not None and since > self.opened.revision:
             raise RevisionUnavailable(
-                f"the cluster was restored: its revision went back from {since} to {self.opened.revision}",
+                f"the cluster was restored: its revision decreased from {since} to {self.opened.revision}",
                 subject=self.endpoint,
                 next_step="Take a new snapshot to restart the change log.",
                 context={"reason": "future", "revision": self.opened.revision},
@@ -285,7 +285,7 @@ class GrpcChangeFeed:
                 else:
                     if revision != self._next + len(revisions):
                         if not (self._may_lack_next and not revisions and revision == self._next + 1):
-                            raise self._missing(f"the member skipped to revision {revision}", after=len(revisions))
+                            raise self._missing(f"the next revision received was {revision}", after=len(revisions))
                         self._next = revision  # the one that was asked for is compacted itself
                     revisions.append([event])
                     last = revision
@@ -317,8 +317,8 @@ class GrpcChangeFeed:
                 f"revision {self._next} has been compacted (the member's history starts at revision "
                 f"{answer.compact_revision})",
                 subject=self.endpoint,
-                next_step="Compacted changes can no longer be recorded. The operator takes a new snapshot and "
-                "restarts the change log from it.",
+                next_step="The compacted changes cannot be recorded. The operator will restart the change log from "
+                "a new snapshot.",
                 context={"reason": "compacted", "revision": answer.compact_revision},
             )
         if answer.canceled:

@@ -190,10 +190,10 @@ class GrpcEtcdAdmin(_Client):
                 raise
             # etcd has one sentence for an unknown id and for a removed one (v3rpc/util.go); a new member's id is its own.
             raise EtcdError(
-                "MemberAdd request failed: etcd generated the ID of a removed member (a member with the same peer "
-                "URLs was added and removed within the same second)",
+                "MemberAdd request failed: the new member ID matches the ID of a removed member (the same peer URLs "
+                "were added twice within one second)",
                 subject=self.endpoint,
-                next_step="Wait one second, then add the member again. etcd will assign a different ID.",
+                next_step="Wait one second and add the member again to get a different ID.",
                 context={**error.context, "reason": "id-removed"},
             ) from error
         return _member(answer.member)

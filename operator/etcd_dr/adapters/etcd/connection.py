@@ -609,8 +609,8 @@ class MemberConnection:
                     self._metadata = self._log_in_elsewhere(deadline)
                     if self._metadata is None:
                         raise AccessDenied(
-                            "authentication failed: this member is a learner, which cannot authenticate users, and "
-                            "no voting member is reachable",
+                            "authentication failed: a learner cannot authenticate users, and no voting member is "
+                            "reachable",
                             subject=self.endpoint,
                             next_step=hint(
                                 "Add a voting member to etcd.endpoints. If no voting member is running, assess the "

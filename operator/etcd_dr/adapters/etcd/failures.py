@@ -83,7 +83,7 @@ _NEXT_STEPS = {
     RevisionUnavailable: "Specify a revision between the last compacted revision and the current revision.",
     AccessDenied: hint(
         "Snapshot and HashKV requests require an etcd user with the root role. Set username and password_file, or "
-        "use a client certificate with that user's name as its common name (CN). To show a user's roles, run:",
+        "use a client certificate whose common name (CN) is the username. To show a user's roles, run:",
         ShellCommand("etcdctl --endpoints {} --user root user get USER"),
     ),
     MemberTimeout: hint("Check which members are running:", ShellCommand("etcd-dr health")),
@@ -153,7 +153,7 @@ def is_from_grpc_proxy(health_check_error: grpc.RpcError) -> bool:
 def behind_proxy(endpoint: str, *, call: str) -> EtcdError:
     """Return the error for a request that requires a specific member, or the real member list."""
     return EtcdError(
-        f"cannot send the {call} request: the endpoint is a gRPC proxy, which hides the individual members",
+        f"cannot send the {call} request: the endpoint is a gRPC proxy, not an etcd member",
         subject=endpoint,
         next_step=_SPECIFY_MEMBERS,
         context={"call": call, "reason": "proxy"},
@@ -164,7 +164,7 @@ def wrong_member(endpoint: str, *, call: str, member_id: int, other_ids: Collect
     """Return the error for a request that was not sent because only other members responded."""
     others = ", ".join(sorted(map(id_text, other_ids)))
     return MemberUnreachable(
-        f"the {call} request for member {id_text(member_id)} was not sent, because the endpoint routes to "
+        f"cannot send the {call} request to member {id_text(member_id)}: the endpoint routes to "
         f"{for_count(len(other_ids), 'member', 'members')} {others}",
         subject=endpoint,
         next_step=_SPECIFY_MEMBERS,
@@ -210,8 +210,7 @@ def broken_stream(error: grpc.RpcError, *, endpoint: str, received_bytes: int, s
         return MemberTimeout(
             f"the snapshot transfer timed out after {seconds:g} s ({count(received_bytes, 'byte')} received)",
             subject=endpoint,
-            next_step="Increase the timeout for a database of this size, or take the snapshot from a member with a "
-            "faster connection.",
+            next_step="Increase the timeout, or take the snapshot from a member with a faster connection.",
             context={**context, "reason": "deadline"},
         )
     if is_connection_failure(error):
@@ -222,7 +221,7 @@ def broken_stream(error: grpc.RpcError, *, endpoint: str, received_bytes: int, s
             context=context,
         )
     return StreamBroken(
-        f"the member aborted the snapshot transfer after {count(received_bytes, 'byte')}: "
+        f"the member aborted the snapshot transfer ({count(received_bytes, 'byte')} received): "
         f"{detail_of(error) or error.code().name.lower()}",
         subject=endpoint,
         next_step=hint(
@@ -258,10 +257,10 @@ def _from_connection(detail: str, endpoint: str) -> tuple[type[EtcdError], str, 
         # BoringSSL offers neither Ed25519 nor P-521 for a server's signature; the standard library's OpenSSL does, so
         # the diagnosis finds nothing wrong.
         message = (
-            "TLS handshake failed: no common algorithm (the member may use an Ed25519 or P-521 key, which gRPC "
-            "cannot verify, or its --cipher-suites may be too restrictive)"
+            "TLS handshake failed: no common algorithm (possible causes: an unsupported Ed25519 or P-521 server "
+            "key, or a restrictive --cipher-suites setting)"
         )
-        next_step = "Issue a certificate with an RSA or P-256 key for the member. To show its current key type, run:"
+        next_step = "Reissue the member's certificate with an RSA or P-256 key. To show the current key type, run:"
         return (
             TlsRefused,
             message,
@@ -310,7 +309,7 @@ def explain_connection(
         case "silent":
             kind, message = (
                 MemberTimeout,
-                "the member accepts connections but does not respond (the process is stopped or hung)",
+                "the member accepts connections but does not respond (the process is suspended or hung)",
             )
             next_step = hint(
                 "Check the process state on the member's host (T means stopped, D means waiting for disk I/O):",
@@ -361,7 +360,7 @@ def _about_its(
             message = (
                 f"the member's certificate is valid for {names}, not {expected}"
                 if names
-                else f"the member's certificate is not valid for {expected} (no subject alternative names found)"
+                else f"the member's certificate is not valid for {expected}: it has no subject alternative names"
             )
             next_step = "Use a name from the certificate in the endpoint URL, or set server_name to that name."
         case "expired":
@@ -380,10 +379,9 @@ def _about_its(
             next_step = hint("Check for clock skew. Run this command on both machines:", ShellCommand("date -u"))
         case "authority":
             issuer = shown.issuer.rfc4514_string() if shown else "unknown"
-            trusts = trusted or "the system CA bundle, because --cacert is not set"
+            trusts = trusted or "system default, --cacert not set"
             message = (
-                f"the member's certificate is signed by an unknown authority (issuer: {issuer}; checked against "
-                f"{trusts})"
+                f"the member's certificate is signed by an unknown authority (issuer: {issuer}; CA bundle: {trusts})"
             )
             next_step = "Use --cacert to specify the CA that signed the certificate."
         case "purpose":

@@ -546,8 +546,7 @@ def _as_slow(error: KubernetesError, *, seconds: float) -> ApiSlow:
     told = error.message
     if "status" not in error.context:
         told = (
-            f"{error.context['call']}: timed out after {seconds:.0f} s, although the API server responds to other "
-            "requests"
+            f"{error.context['call']}: timed out after {seconds:.0f} s (the API server is responding to other requests)"
         )
     return ApiSlow(told, subject=error.subject, next_step=_SLOW, context=error.context)
 

@@ -25,7 +25,7 @@ _LONGEST = 300
 _WEBHOOKS = "/apis/admissionregistration.k8s.io/v1"
 _LEASES = "/apis/coordination.k8s.io/v1/namespaces/{}/leases"
 _POD = "trial"
-_NOT_SHOWN = "the kubelets have not registered their kube-apiserver pods yet"
+_NOT_SHOWN = "the kube-apiserver pods are not registered yet"
 _RAN = ("Running", "Succeeded")
 
 

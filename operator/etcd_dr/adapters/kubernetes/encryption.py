@@ -87,8 +87,8 @@ class SealedValues:
         next_step = "Specify the EncryptionConfiguration file that kube-apiserver used when the object was written."
         if self.has_name_of(value):
             why = (
-                f"cannot decrypt {what}: the EncryptionConfiguration has the wrong secret for key {found.encrypted}, "
-                "or the stored value is damaged"
+                f"cannot decrypt {what}: wrong secret for key {found.encrypted} in the EncryptionConfiguration, or "
+                "the stored value is damaged"
             )
             return DecryptionFailed(why, subject=self._subject, next_step=next_step)
         return ConfigError(

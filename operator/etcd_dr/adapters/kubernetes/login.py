@@ -192,9 +192,7 @@ def _check_login(configuration: Configuration, said: _Said, complaints: _Complai
         raise ApiDenied(
             f"the credential plugin {said.plugin} returned no credentials{why}"[:_PLUGIN_TEXT_LIMIT],
             subject=subject,
-            next_step=hint(
-                "Log in as you would for kubectl, then check your credentials:", ShellCommand("kubectl auth whoami")
-            ),
+            next_step=hint("Log in to the cluster, then check your credentials:", ShellCommand("kubectl auth whoami")),
         )
 
 

@@ -164,7 +164,7 @@ class SetMembers:
             fault = ConfigError(
                 f"cannot read the Secret that contains the etcd client credentials for StatefulSet {api}: "
                 f"{error.message}",
-                next_step="Obtain permission to read the Secret, or specify your own credentials with --cacert, "
+                next_step="Request read access to the Secret, or specify your own credentials with --cacert, "
                 "--cert, --key and --user.",
             )
         return _Known(said.model_copy(update=added), fault, etcds[0], dict(_hosts(etcds, report)))
@@ -202,8 +202,8 @@ class SetMembers:
             subject=error.subject,
             next_step=hint(
                 next_step,
-                "If the members are directly reachable, you can connect without the Kubernetes API by specifying "
-                "--endpoints, --cacert, --cert and --key.",
+                "To connect to the members directly, without the Kubernetes API, specify --endpoints, --cacert, "
+                "--cert and --key.",
             ),
         )
 
@@ -236,7 +236,7 @@ def no_such_set(api: StatefulSetApi) -> ConfigError:
             there = f"StatefulSets in {where}: {', '.join(names)}" if sets else f"There are no StatefulSets in {where}."
             break
     return ConfigError(
-        f"cannot find StatefulSet {api} or any of its PVCs or volumes in cluster {api.api.cluster}",
+        f"cannot find StatefulSet {api} in cluster {api.api.cluster} (no PVCs or volumes found either)",
         next_step=hint(
             there,
             "To use another cluster, specify --pods-context NAME. If the StatefulSet was deleted, apply its "

@@ -212,11 +212,12 @@ def _helm(look: _Look) -> Iterator[Owner]:
         yield Owner(
             "helm",
             f"Helm release {namespace}/{name}",
-            "reverts changes to the StatefulSet's pod template during an upgrade or rollback, which could start the "
-            f"pods before their data is restored. Wait for any running Helm operation to finish (see `{history}`). "
+            "reverts changes to the StatefulSet's pod template during an upgrade or rollback. The pods could then "
+            f"start before their data is restored. Wait for any running Helm operation to finish (see `{history}`). "
             "Do not start a new Helm operation",
             OwnerState.UNKNOWN,
-            why_unknown=found.why_not or f"the release status is {status}, so Helm is still running or was killed",
+            why_unknown=found.why_not
+            or f"the release status is {status} (a Helm operation is in progress or was interrupted)",
         )
 
 
@@ -308,7 +309,7 @@ def _script(look: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], l
     state = OwnerState.ACTIVE if is_set else OwnerState.UNKNOWN if pods else OwnerState.PAUSED
     pause = [setting.turn_off(report)] * is_set + (disarm(pods) if pods else [])
     why_unknown = (
-        f"these pods still run with the settings that they were created with: {', '.join(pods)}"
+        f"these pods are still running with their original settings: {', '.join(pods)}"
         if pods
         else "no pod is currently running with this setting"
     )

@@ -137,7 +137,7 @@ class PortForward:
         elif self._is_deaf:
             raise MemberNotAsked(
                 f"cannot port-forward to pod {self._pod}: etcd listens on the pod IP (port {self._port}) but not on "
-                "localhost, which port forwarding requires",
+                "localhost",
                 subject=self._url,
                 next_step="Run etcd-dr in a pod in the same cluster, or configure etcd to listen on 0.0.0.0 "
                 "(--listen-client-urls).",
@@ -157,8 +157,8 @@ class PortForward:
             next_step = error.next_step  # the login failed, so more permissions would not help
         elif isinstance(error, ApiDenied):
             next_step = hint(
-                "A port-forward requires the get permission on pods, and the get and create permissions on "
-                "pods/portforward. Check your permissions:",
+                "Port forwarding requires these permissions: get on pods, and get and create on pods/portforward. "
+                "Check your permissions:",
                 ShellCommand(f"{self._kubectl} auth can-i --list"),
             )
         return MemberNotAsked(

@@ -217,7 +217,8 @@ def need_recovery_rights(pods: StatefulSetApi) -> None:
             f"the operator does not have permission to {permission} in namespace {pods.namespace}",
             subject=str(pods),
             next_step=hint(
-                "Bind the recovery Roles, and unbind them when the recovery is complete. To bind the Roles, run:",
+                "Bind the recovery Roles for the duration of the recovery, and unbind them afterward. To bind the "
+                "Roles, run:",
                 ShellCommand("helm upgrade RELEASE CHART --reuse-values --set recovery.bind=true"),
             ),
         )

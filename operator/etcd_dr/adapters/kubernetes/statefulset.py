@@ -98,12 +98,11 @@ class StatefulSetApi:
         told = self.api.get("/version").get("gitVersion", "")
         if (found := re.match(r"v1\.(\d+)", told)) and int(found[1]) < _LEAST_MINOR:
             raise KubernetesError(
-                f"inspecting and recovering PVCs requires Kubernetes 1.{_LEAST_MINOR} or later, but the cluster runs "
-                f"{told}",
+                f"PVC inspection and recovery require Kubernetes 1.{_LEAST_MINOR} or later (server version: {told})",
                 subject=self.api.host,
                 next_step=hint(
-                    "Snapshots and health checks work with this version. To download a snapshot for a manual "
-                    "restore, run:",
+                    "Snapshots and health checks are still supported. To download a snapshot for a manual restore, "
+                    "run:",
                     ShellCommand("etcd-dr snapshot fetch --to FILE"),
                 ),
             )

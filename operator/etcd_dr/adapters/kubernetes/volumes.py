@@ -86,7 +86,7 @@ class SetVolumes:
                     "may have been modified"
                 )
                 if named
-                else "the PersistentVolume is now available to any PVC, so its data may have been modified"
+                else "the PersistentVolume is no longer reserved, so its data may have been modified"
             )
             raise _not_free(name, message)
         present = self._set.find(_CLAIMS, claim)
@@ -154,6 +154,6 @@ def _not_free(name: str, why: str) -> NodeFault:
         next_step=hint(
             "Check the state of the volume:",
             ShellCommand(f"kubectl describe persistentvolume {name}"),
-            "After you check the volume, abort the recovery and create a new plan.",
+            "Then abort the recovery and create a new plan.",
         ),
     )

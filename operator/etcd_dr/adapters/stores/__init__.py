@@ -70,7 +70,7 @@ def _refusal(key: str, *, store: str) -> StoreError:
         f"invalid object key {key[:120]!r}",
         subject=store,
         next_step=(
-            "An object key consists of printable segments separated by '/'. A segment must not be empty or start "
-            "with a dot. If the key comes from the configured prefix, correct the prefix."
+            "Object keys must contain only printable characters. Path segments must not be empty or start with a "
+            "dot. Check the configured prefix."
         ),
     )

@@ -80,7 +80,7 @@ _FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
         StoreDenied,
         "cannot access the store directory",
         hint(
-            "Give the user that runs etcd-dr access to this path. To check the user and the permissions, run:",
+            "Make sure that the user running etcd-dr can access this path. To check the user and the permissions, run:",
             ShellCommand("id"),
             ShellCommand("ls -ldn {place}"),
         ),
@@ -97,7 +97,7 @@ _FAILURES: tuple[tuple[set[int], type[StoreError], str, str], ...] = (
         StoreMisconfigured,
         "cannot write objects atomically because the store spans multiple file systems",
         hint(
-            "Keep the store on one file system by using the mount point as the store directory. To list the mounts, "
+            "The store must be on one file system. Use the mount point as the store directory. To list the mounts, "
             "run:",
             ShellCommand("findmnt -R -T {root}"),
         ),
@@ -363,7 +363,7 @@ class DirectoryObjectStore(FileTree):
                     f"the object is too large ({stored.size_bytes} bytes, expected at most {limit_bytes})",
                     subject=self.url(key),
                     next_step=hint(
-                        "This file was not written by etcd-dr. Inspect its contents:",
+                        "etcd-dr did not create this file. Inspect its contents:",
                         ShellCommand(f"head -c 200 {quote(str(self.root / key))}"),
                     ),
                 )
@@ -412,7 +412,7 @@ class DirectoryObjectStore(FileTree):
             raise StoreError(
                 f"invalid upload ID {upload.token[:80]!r} for this store",
                 subject=self.url(upload.key),
-                next_step="List the incomplete uploads again, and abort only uploads from that list.",
+                next_step="List the incomplete uploads again to get a valid upload ID.",
             )
         with self.translating(upload.key), contextlib.suppress(FileNotFoundError):
             self.remove(path)
@@ -485,15 +485,15 @@ class DirectoryObjectStore(FileTree):
                 put_if_absent=False,
                 object_lock=False,
                 detail=f"the file system does not support hard links ({error.strerror}), so concurrent writers can "
-                "overwrite each other's files. etcd-dr checks for an existing file before each write, but "
-                "the check is not atomic",
+                "overwrite each other's files. etcd-dr falls back to a non-atomic existence check before "
+                "each write",
             )
         finally:
             upload.abort()
         return StoreGuarantees(
             put_if_absent=True,
             object_lock=False,
-            detail="writes are atomic and exclusive (hard links are supported), but files are not protected from "
+            detail="atomic, exclusive writes are supported (using hard links), but files are not protected from "
             "deletion",
         )
 

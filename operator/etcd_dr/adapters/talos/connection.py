@@ -53,8 +53,8 @@ _STATUSES = {
     Status.UNIMPLEMENTED: "unimplemented",
 }
 _NOT_OURS = hint(
-    "The talosconfig may belong to another cluster or to an earlier installation of this cluster. Alternatively, "
-    "the node may be in maintenance mode, with no machine configuration yet. Check the talosconfig:",
+    "The talosconfig may belong to another cluster or an earlier installation, or the node may be in maintenance "
+    "mode (not yet configured). Check the talosconfig:",
     ShellCommand("talosctl --talosconfig FILE config info"),
 )
 
@@ -73,8 +73,8 @@ _TLS = {
     "client-expired": (
         "the node rejected the client certificate as expired",
         hint(
-            "If the certificate has expired, create a new talosconfig (see `etcd-dr docs talos`). Otherwise, the "
-            "node's clock is wrong.",
+            "If the certificate has expired, create a new talosconfig (see `etcd-dr docs talos`). If it is still "
+            "valid, the node's clock is wrong.",
             COMPARE_CLOCKS,
         ),
     ),
@@ -144,11 +144,11 @@ def _from_answer(error: GRPCError, call: str, address: str, roles: Sequence[str]
     if status is Status.PERMISSION_DENIED and "not authorized" in detail:
         needed, own = missing_role(call, roles, is_sensitive=is_sensitive), ", ".join(roles) or "none"
         return AccessDenied(
-            f"{call} request is not authorized: it requires the role {needed} (client certificate roles: {own})",
+            f"permission denied: {call} requires the role {needed} (client certificate roles: {own})",
             subject=address,
             next_step=hint(
-                f"In a pod, add {needed} to spec.roles of the talos.dev ServiceAccount, and to "
-                "kubernetesTalosAPIAccess.allowedRoles on the control-plane nodes (see deploy/talos/).",
+                f"If etcd-dr runs in a pod, add {needed} to spec.roles in the talos.dev ServiceAccount. Also add the "
+                "role to kubernetesTalosAPIAccess.allowedRoles on the control-plane nodes (see deploy/talos/).",
                 "Outside the cluster, use an os:admin talosconfig to create a talosconfig with this role:",
                 ShellCommand(f"talosctl config new --roles {needed} talosconfig"),
             ),
@@ -283,8 +283,8 @@ class NodeConnection:
                     next_step=hint(
                         "Create a new talosconfig from another talosconfig that is still valid:",
                         ShellCommand("talosctl --talosconfig OTHER config new talosconfig"),
-                        "If you have no valid talosconfig, see `etcd-dr docs talos`. In a pod, the certificate is "
-                        "renewed automatically as long as the cluster is working.",
+                        "If you have no valid talosconfig, see `etcd-dr docs talos`. Certificates for pods are "
+                        "renewed automatically while the cluster is available.",
                     ),
                     context={"call": call, "reason": "client-expired", "certificate_expired": True},
                 )

@@ -96,8 +96,7 @@ class TalosMemberFiles:
 
     def database(self) -> DatabasePeek:
         raise PeekFailed(
-            "cannot read the database: etcd is not responding, and on Talos the database is accessible only through "
-            "etcd"
+            "cannot read the database: etcd is not responding, and Talos provides access only through etcd"
         )
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
@@ -209,7 +208,7 @@ class TalosNodes:
         context = self.context()
         if TalosRole.ADMIN not in own_certificate(context).roles:
             raise AccessDenied(
-                f"the talosconfig does not have the role {TalosRole.ADMIN}, which a recovery requires",
+                f"recovery requires a talosconfig with the {TalosRole.ADMIN} role",
                 subject=context.origin,
                 next_step="Use --talosconfig FILE to specify a talosconfig with that role.",
             )
@@ -360,8 +359,7 @@ class TalosMember:
             return self.etcd.hash_kv(revision=revision, deadline=deadline)
         if self.scratch is None:
             next_step = (
-                "Configure etcd client certificates (keep the `talos` configuration section), or enable "
-                "talos.compare_copies."
+                "Configure etcd client certificates in addition to the `talos` section, or enable talos.compare_copies."
             )
             raise self._not_served("HashKV is not available through the Talos API", next_step, call="HashKV")
         check = StreamCheck(subject=self.endpoint)
@@ -390,7 +388,7 @@ class TalosMember:
         except AccessDenied as error:
             if not self.is_lenient or not _may_not_ask(error):
                 raise
-            message = "cannot check quorum: the Talos role in the client certificate does not have permission"
+            message = "cannot check quorum: permission denied for the client certificate's Talos role"
             raise self._not_served(message, error.next_step, call="EtcdMemberList", reason="role") from error
         return 0
 
@@ -403,8 +401,8 @@ class TalosMember:
     def _reader(self) -> EtcdMember:
         if self.etcd is None:
             next_step = (
-                "To count keys between snapshots, configure etcd client certificates. Keep the `talos` "
-                "configuration section."
+                "To count keys between snapshots, configure etcd client certificates in addition to the `talos` "
+                "section."
             )
             raise self._not_served("cannot count keys through the Talos API", next_step, call="Range")
         return self.etcd
@@ -482,7 +480,7 @@ class MachineConfigs:
             except (EtcdError, ConfigError) as error:
                 reason = error.message
             if body and (len(body) > left or len(files) >= limits.files):
-                body, reason = b"", "the file exceeds the size or count limit for companion files"
+                body, reason = b"", "the size or count limit for companion files was exceeded"
             host = _host_of(address)
             if body:
                 files.append(CompanionFile(companion_name(host, _CONFIG_PATH), 0o600, body))

@@ -212,7 +212,7 @@ class GrpclibTalosNode:
                 return reading
         host = f"[{self._host}]" if ":" in self._host else self._host
         raise EtcdError(
-            "cannot determine the node's time: no timestamp for etcd-dr's test request was found in the node's logs",
+            "cannot determine the node's time: no timestamp found for the test request in the node's logs",
             subject=self.address,
             next_step=COMPARE_CLOCKS.replace("NODE", host),
         )
@@ -252,7 +252,7 @@ class GrpclibTalosNode:
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
         if not labels or not all(labels):
-            raise AssertionError("a reset without partition labels would wipe the entire disk")
+            raise AssertionError("refusing to reset without partition labels: this would wipe the entire disk")
         request = machine_pb2.ResetRequest(
             graceful=False,
             reboot=True,

@@ -66,7 +66,7 @@ class MessageCutter:
         while size - at >= _HEADER_BYTES:
             length = int.from_bytes(whole[at + 1 : at + _HEADER_BYTES], "big")
             if whole[at] or length > _LARGEST_MESSAGE:
-                raise BrokenFraming("received a gRPC message that is compressed or too large")
+                raise BrokenFraming("unsupported gRPC message (compressed or too large)")
             end = at + _HEADER_BYTES + length
             if end > size:
                 break
@@ -256,7 +256,7 @@ class TalosStream:
                 MemberTimeout,
                 f"the {self._call} stream timed out after {round(self._total_deadline, 1):g} s ({received} bytes "
                 "received)",
-                "Increase snapshot.total_timeout for a database of this size, or use another node.",
+                "Increase snapshot.total_timeout, or use another node.",
                 reason="deadline",
             )
         if isinstance(error, GRPCError) and received:

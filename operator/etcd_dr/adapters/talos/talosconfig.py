@@ -125,8 +125,8 @@ def _refuse_other_logins(chosen: Mapping[str, Any], name: str, origin: str) -> N
             f"context {name!r} uses Omni authentication (signed requests without a client certificate), which is not "
             "supported",
             hint(
-                "Use the Secret of a talos.dev ServiceAccount in the cluster, or download a talosconfig with direct "
-                "access to the nodes:",
+                "In the cluster, use a talos.dev ServiceAccount Secret. Otherwise, download a talosconfig for "
+                "direct node access:",
                 ShellCommand("omnictl talosconfig --break-glass"),
             ),
         )

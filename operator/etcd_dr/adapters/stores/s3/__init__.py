@@ -211,7 +211,8 @@ class S3ObjectStore(S3Bucket):
             raise StoreError(
                 "the bucket's lifecycle rules are not in the S3 format",
                 subject=self.url(),
-                next_step="Compare the rules with the retention policy in the console of your storage provider.",
+                next_step="Open your storage provider's console and check the lifecycle rules against the retention "
+                "policy.",
             )
         return tuple(action for rule in rules for action in parse_rule(rule, object_tags=self.section.tags))
 
@@ -391,8 +392,9 @@ class S3ObjectStore(S3Bucket):
                 level="warning",
                 store=self.url(),
                 reason=error.message,
-                next_step="Incomplete multipart uploads will not be removed. Grant s3:ListBucketMultipartUploads "
-                "and s3:AbortMultipartUpload, or add an AbortIncompleteMultipartUpload lifecycle rule.",
+                next_step="etcd-dr cannot clean up incomplete multipart uploads. Grant "
+                "s3:ListBucketMultipartUploads and s3:AbortMultipartUpload, or add an "
+                "AbortIncompleteMultipartUpload lifecycle rule.",
             )
 
     def _has_object_lock(self) -> bool:

@@ -180,7 +180,7 @@ class Checksums:
                     "store.checksums_refused", store=f"s3://{self._section.bucket}/", reason=refusal.message, sent=kind
                 )
             return answer
-        raise refusal or AssertionError("no checksum algorithm was tried")
+        raise refusal or AssertionError("the list of checksum algorithms is empty")
 
 
 def checksum(body: bytes | bytearray, kind: str) -> Parameters:
@@ -363,8 +363,7 @@ class S3Bucket:
         """Sign here, and ask the store nothing. The URL ends earlier where the credentials do."""
         if self.access:
             raise StoreError(
-                "cannot use a presigned URL with SSE-C: the download would require sharing the encryption key that "
-                "protects all snapshots",
+                "cannot use a presigned URL with SSE-C: this would expose the encryption key for all snapshots",
                 subject=self.url(key),
             )
         bundle = self.section.ca_file or os.environ.get("AWS_CA_BUNDLE")
@@ -492,7 +491,7 @@ class ObjectReader:
                 f"the download ended unexpectedly ({self.size_bytes - self._position} of {self.size_bytes} bytes "
                 "missing)",
                 subject=self._bucket.url(self._key),
-                next_step="The download was already retried several times. Check the store's logs.",
+                next_step="The download failed after several retries. Check the store's logs.",
             )
         return chunk
 

@@ -230,7 +230,7 @@ def _read(section: S3Section) -> _Keys:
         )
     if re.search(r"[\s#;]", found[0]):
         raise ConfigError(
-            f"the access key of the profile {profile!r} contains whitespace or a comment character",
+            f"the access key in profile {profile!r} contains whitespace or a comment character",
             subject=str(path),
             next_step="Put only the access key after the equals sign, and move any comment to a separate line.",
         )
@@ -246,7 +246,7 @@ def _one_value(path: Path) -> str:
             else "the credential file is empty",
             subject=str(path),
             next_step=hint(
-                "Write exactly one value to the file. To check its size without printing the secret, run:",
+                "The file must contain exactly one value. To check the file size without printing the secret, run:",
                 ShellCommand(f"wc -c {shlex.quote(str(path))}"),
             ),
         )

@@ -68,13 +68,12 @@ _ENCRYPTION_DEMANDED = (
     "aws:kms` (sse=AES256 in a store URL)."
 )
 _SSE_C_BLOCKED = (
-    "If the permission is already granted, the bucket blocks customer-provided keys (SSE-C). AWS has blocked them "
-    "by default since April 2026. Set `sse: AES256` instead (sse=AES256 in a store URL), or allow SSE-C in the "
+    "If the permission is already granted, the bucket blocks customer-provided keys (SSE-C). This has been the AWS "
+    "default since April 2026. Set `sse: AES256` instead (sse=AES256 in a store URL), or allow SSE-C in the "
     "bucket's BlockedEncryptionTypes setting. See `etcd-dr docs stores/encryption-at-rest`."
 )
 _NAME_IN_ENDPOINT = (
-    "The endpoint must not include the bucket name. If it does, set `endpoint: {server}` (endpoint={server} in a "
-    "store URL)."
+    "If the endpoint includes the bucket name, set `endpoint: {server}` instead (endpoint={server} in a store URL)."
 )
 _NAME_IN_HOST = (
     "With `path_style: false`, the bucket name is prepended to the hostname. Remove that setting if the store does "
@@ -210,8 +209,8 @@ MEANINGS = (
         hint(
             "Correct the setting in the store configuration or the AWS_* environment variables. Disable any feature "
             "that the store does not support (encryption, Object Lock, storage class, tags or checksums).",
-            "If a size was rejected, set part_size_bytes to a size that the store and any proxy accept (for "
-            "example, part_size_bytes=5242880 in a store URL).",
+            "If the store or a proxy rejected the part size, adjust part_size_bytes (for example, "
+            "part_size_bytes=5242880 in a store URL).",
             "For the requirements of each setting, see `etcd-dr docs stores`.",
         ),
         """NotImplemented MethodNotAllowed InvalidStorageClass InvalidEncryptionAlgorithmError InvalidRequest
@@ -253,8 +252,8 @@ MEANINGS = (
         StoreMisconfigured,
         "the store rejected {request} and returned no error details ({reason})",
         hint(
-            "Common causes are the wrong SSE-C key for the object, expired temporary credentials, or an http:// "
-            "endpoint on a TLS port. For more details, try the AWS CLI:",
+            "Check for an incorrect SSE-C key, expired temporary credentials, or an http:// endpoint on a TLS port. "
+            "For more details, try the AWS CLI:",
             ShellCommand("aws s3api head-bucket --bucket {bucket}{for_endpoint}"),
         ),
         "400",
@@ -328,7 +327,7 @@ MEANINGS = (
         hint(
             "Try again. If the error recurs, check whether a lifecycle rule aborts multipart uploads too early, and "
             "check the store's logs for lost parts.",
-            "To rule out a faulty network card, proxy or memory, try from another node.",
+            "Try from another node to rule out network, proxy or memory problems.",
         ),
         """NoSuchUpload InvalidPart InvalidPartOrder BadDigest IncompleteBody XAmzContentChecksumMismatch
         XAmzContentSHA256Mismatch""",
@@ -338,7 +337,7 @@ MEANINGS = (
         StoreUnreachable,
         "the store is temporarily unable to handle {request} ({reason})",
         hint(
-            "The request was already retried several times. Check the store's logs or status page.",
+            "The request failed after several retries. Check the store's logs or status page.",
             "If the store is throttling requests, reduce upload_threads (upload_threads=1 in a store URL), and "
             "check which other clients use this bucket.",
         ),
