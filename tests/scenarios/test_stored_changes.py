@@ -144,7 +144,7 @@ def test_what_shows_the_log_to_be_wrong_is_not_deleted_in_passing() -> None:
     """That part would be believed again."""
     world = LoggedWorld(days=1)
 
-    with pytest.raises(UsageError, match="shows that part of the change log is invalid"):
+    with pytest.raises(UsageError, match="marks part of the change log as invalid"):
         check_deletable(world.archive, compared(world.taken[3], world.taken[0], agrees=False), world.catalogue)
     check_deletable(world.archive, world.taken[3], world.catalogue)
 

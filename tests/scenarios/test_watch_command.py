@@ -93,7 +93,7 @@ def test_backups_that_no_key_here_opens_are_neither_good_nor_bad(place: Place) -
         os.utime(file, (NIGHT, NIGHT))
     done, document = place.cli("watch", place.path), place.cli("watch", place.path, "-o", "json").document
 
-    assert (fresh.status, "may be incomplete" in fresh.out) == (3, True)
+    assert (fresh.status, "possibly incomplete" in fresh.out) == (3, True)
     assert done.status == 3
     assert done.out.startswith("UNKNOWN: none of the available keys can decrypt the 2 backups\n")
     assert [hint_commands(each["next_step"]) for each in document["findings"]] == [

@@ -74,7 +74,7 @@ def rewritten(database: EtcdDatabase) -> EtcdDatabase:
         pytest.param(None, rewritten, None, "", id="nothing to compare under its id"),
         pytest.param(None, lambda _: EtcdDatabase(), None, "", id="empty under its id"),
         pytest.param(None, lambda _: EtcdDatabase(), NEW_ID, "is empty", id="began anew"),
-        pytest.param(None, rewritten, NEW_ID, "no data that can be compared", id="nothing to compare"),
+        pytest.param(None, rewritten, NEW_ID, "no data to compare", id="nothing to compare"),
         pytest.param(None, other, NEW_ID, "data does not match snapshot", id="another cluster"),
         pytest.param(None, other, None, "data does not match snapshot", id="another cluster with the same id"),
         pytest.param(

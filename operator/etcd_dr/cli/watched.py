@@ -146,7 +146,7 @@ def _configured(run: Run) -> Target:
     target = run.target()
     if target.watch is None:
         raise UsageError(
-            "no external backups are configured for this cluster, because etcd-dr takes its snapshots",
+            "no external backups are configured for this cluster: it is backed up by etcd-dr",
             subject=f"cluster {target.name}",
             next_step=hint(
                 "List the cluster's snapshots:",
@@ -164,8 +164,8 @@ def _usual_place() -> str:
         raise UsageError(
             "no default backup directory was found on this machine (root permissions may be required)",
             next_step=hint(
-                "On a k3s or RKE2 server, run the command as root. Otherwise, specify the directory or bucket that "
-                "contains the backups:",
+                "If this is a k3s or RKE2 server, run the command as root. Otherwise, specify the backup directory "
+                "or bucket:",
                 ShellCommand("etcd-dr watch /DIRECTORY"),
                 ShellCommand("etcd-dr watch s3://BUCKET/PREFIX"),
             ),

@@ -55,9 +55,9 @@ _RAISES_NOTHING = (
     "the file with --raised first."
 )
 _LARGER_THAN_QUOTA = (
-    "After the changes are applied, the file exceeds etcd's default quota (2 GiB), so etcd would reject all writes. "
-    "Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` on it before any client "
-    "writes."
+    "With the change log applied, the database exceeds etcd's default quota (2 GiB), so etcd would reject all "
+    "writes. Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` before clients "
+    "start writing."
 )
 
 
@@ -240,7 +240,7 @@ def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalo
     if fetched.raised_by:
         note = "The revision in this file is already bumped."
     elif options:
-        note = "The command bumps the revision, so that Kubernetes watchers and caches do not miss changes."
+        note = "The command bumps the revision to prevent Kubernetes watchers and caches from missing changes."
     else:
         note = (
             f"etcd {server} cannot bump the revision, so Kubernetes watchers and caches will miss changes. Fetch the "
@@ -252,8 +252,8 @@ def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalo
         return _ByHand(command, note + left)
     of_members = {name: " ".join([command, *words]) for name, words in membership_options(topology, token).items()}
     together = (
-        "Copy the file to every node. Stop etcd on all nodes and move the old data aside. Run each member's restore "
-        "command on that member's node, then start etcd on all nodes."
+        "Copy the file to every node. Stop etcd on all nodes and move the old data aside. On each node, run the "
+        "restore command for its member. Then start etcd on all nodes."
     )
     return _ByHand(command, f"{note}{left} {together}", of_members)
 

@@ -51,7 +51,7 @@ def pin(run: Run, options: SnapshotPin) -> None:
         made = Pin(at=place.context.clock.now(), by=whoami(), reason=options.reason)
         if not options.dry_run:
             pin_snapshot(place.archive, chosen.id, made)
-    _answer(run, chosen, f"{chosen.id} is pinned by {plain(made.by)}", pin=made, dry_run=options.dry_run)
+    _answer(run, chosen, f"{chosen.id} pinned by {plain(made.by)}", pin=made, dry_run=options.dry_run)
 
 
 def unpin(run: Run, options: SnapshotUnpin) -> None:
@@ -234,8 +234,8 @@ def _without_moments(lost: Sequence[tuple[datetime, datetime]]) -> str:
 def _acknowledge(run: Run, place: Place, snapshot_id: SnapshotId, options: SnapshotDelete) -> None:
     if not options.dry_run:
         what = (
-            f"Snapshot {snapshot_id} is missing from the store. It will be recorded as intentionally removed and "
-            "will no longer be reported as missing"
+            f"Snapshot {snapshot_id} is missing from the store. It will be marked as intentionally removed and no "
+            "longer reported as missing"
         )
         confirm(run, what, cluster=place.cluster, yes=options.yes)
         acknowledge_vanished(place.archive, snapshot_id, by=whoami())

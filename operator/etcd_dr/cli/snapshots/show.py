@@ -391,7 +391,7 @@ def show(run: Run, options: SnapshotShow) -> None:
         for each in needed:
             yield hint_block(run.paste.completed(hint(f"{each.summary}.", each.next_step)), label="")
         if not chosen.proofs:
-            yield "no verification results: this copy of the snapshot has not been verified since it was written"
+            yield "no verification results: this copy of the snapshot has never been verified"
             return
         rows = (
             (each.level.value, result_word(each.result), table_age(each.at, now=now), each.made_from.value, each.detail)

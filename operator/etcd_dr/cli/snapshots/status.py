@@ -140,10 +140,10 @@ def _status_facts(status: DatabaseStatus) -> Iterator[tuple[str, str | Word]]:
     from etcd_dr.domain.cluster import id_text
     from etcd_dr.domain.text import size
 
-    live = "" if status.live_key_count is None else f", {status.live_key_count} live (as counted by etcdutl 3.6)"
+    live = "" if status.live_key_count is None else f", {status.live_key_count} live (as reported by etcdutl 3.6)"
     yield "hash", f"{status.status_hash:x}"
     yield "revision", str(status.revision)
-    yield "total keys", f"{count(status.record_count, 'record')} (as counted by etcdutl 3.5){live}"
+    yield "total keys", f"{count(status.record_count, 'record')} (as reported by etcdutl 3.5){live}"
     yield "total size", size(status.total_size_bytes)
     yield "compacted at", "never" if status.compact_revision < 0 else str(status.compact_revision)
     if status.hash_kv is not None:

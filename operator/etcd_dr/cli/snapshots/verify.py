@@ -165,7 +165,7 @@ def _draw(run: Run, outcomes: Sequence[VerifyOutcome]) -> Page:
     if len(outcomes) == 1:
         [only] = outcomes
         took = duration(timedelta(seconds=only.duration_seconds))
-        yield f"checked snapshot {only.snapshot.id} of cluster {only.snapshot.manifest.cluster} in {took}"
+        yield f"checked snapshot {only.snapshot.id} (cluster {only.snapshot.manifest.cluster}) in {took}"
         yield table(("CHECK", "RESULT", "DETAIL"), proof_rows(only))
     else:
         yield table(("SNAPSHOT", "RESULT", "DETAIL"), map(_row, outcomes))
@@ -229,7 +229,7 @@ def run_drill(run: Run, options: DrillRun) -> int:
     drilled = outcome.record
     verdict, status = "inconclusive: a comparison could not be performed", Busy.exit_status
     if outcome.is_restorable:
-        verdict = f"restorable: restored with {drilled.restored_with}, served by etcd {drilled.started_with}"
+        verdict = f"restorable: restored with {drilled.restored_with}, started with etcd {drilled.started_with}"
         status = SLOWER_THAN_OBJECTIVE if drilled.meets_objective is False else 0
     elif outcome.proof.result is ProofResult.FAILED:
         verdict, status = (
@@ -241,7 +241,7 @@ def run_drill(run: Run, options: DrillRun) -> int:
 
     def page() -> Page:
         took = duration(timedelta(seconds=outcome.duration_seconds))
-        yield f"drill of snapshot {outcome.snapshot.id} of cluster {outcome.snapshot.manifest.cluster} took {took}"
+        yield f"drill finished in {took} (snapshot {outcome.snapshot.id}, cluster {outcome.snapshot.manifest.cluster})"
         yield table(
             ("CHECK", "RESULT", "DETAIL"), ((each.name, CHECKED[each.passed], each.detail) for each in outcome.checks)
         )
@@ -280,9 +280,9 @@ def _moment_words(moment: DrilledMoment) -> str:
         ProofResult.FAILED: "NOT RESTORABLE (only the base snapshot is restorable)",
         ProofResult.INCONCLUSIVE: "inconclusive",
     }
-    behind = f"point in time at revision {moment.revision} ({count(moment.changes, 'change')} after the snapshot)"
+    behind = f"recovery to revision {moment.revision} ({count(moment.changes, 'change')} after the snapshot)"
     if not moment.revision and moment.at is not None:  # a time was named, and the log could not be read up to there
-        behind = f"point in time {moment_words(moment.at)}"
+        behind = f"recovery to {moment_words(moment.at)}"
     return f"{behind}: {said[moment.result]}: {moment.detail}"
 
 

@@ -131,9 +131,8 @@ class _Choice:
         if found.unsure is not None:
             began, ended = map(time_document, found.unsure)
             yield (
-                f"using the state at {began}, because the changes between {began} and {ended} have no exact "
-                "timestamps. The clock was adjusted during this period, or another process took over the "
-                "recording"
+                f"using the state at {began}: exact timestamps are not available for changes between {began} and "
+                f"{ended}. Either the clock was adjusted or another process took over recording"
             )
 
     def _wrong_clock(self) -> Iterator[str]:
@@ -168,7 +167,7 @@ class _Choice:
         missing = revisions_between(written_in(self.catalogue.snapshots), after=at, up_to=asked)
         if missing is None:
             yield (
-                f"revision {asked} does not exist, because a recovery bumped the revision past it. Using "
+                f"revision {asked} does not exist: it was skipped by a revision bump during a recovery. Using "
                 f"revision {at}, the last revision before the bump"
             )
         else:

@@ -421,11 +421,11 @@ def compare(
                 known[begin:end] = _look_up(block, seen, records, slice(int(begin), int(end)))
         wrong = np.flatnonzero(~known)
         if len(wrong):
-            differences += _named(main[wrong], "a record differs between the snapshot and the change log")
+            differences += _named(main[wrong], "record mismatch between the snapshot and the change log")
     is_whole = compact_revision <= up_to
     if is_whole:
         missing = _unexplained(blocks, found, after=after, up_to=up_to, compact_revision=compact_revision)
-        differences += _named(missing, "a change log record is missing from the snapshot and was not compacted")
+        differences += _named(missing, "the snapshot is missing an uncompacted record from the change log")
     return Comparison(count, tuple(differences[:_MOST_NAMED]), is_whole)
 
 

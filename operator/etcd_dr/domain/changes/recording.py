@@ -372,10 +372,7 @@ def _standstill(known: KnownChanges, proven_at: datetime) -> Iterator[Finding]:
         if known.seen_at - proven_at > limit:
             code, said = (
                 "changes.stopped",
-                (
-                    "continuous recording is enabled, but the store has no change log, or the change log has no "
-                    "base snapshot"
-                ),
+                ("continuous recording is enabled, but the change log or its base snapshot is missing from the store"),
             )
             next_step = (
                 "Check that the operator is running, and check its log for errors about the change log. See "
@@ -400,9 +397,7 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
     if gap is not None and goes_on:
         begin, end, severity = gap.since, known.seen_at, Severity.WARNING
         length = long_duration(max(end - begin, timedelta(0)))
-        said = (
-            f"point-in-time recovery is not available for any time after {moment(begin)} ({length} ago): {gap.reason}"
-        )
+        said = f"point-in-time recovery is not available after {moment(begin)} ({length} ago): {gap.reason}"
         next_step = hint(
             "Point-in-time recovery resumes from the next snapshot, which the operator takes automatically. If no "
             "snapshot appears, take one manually:",
@@ -436,8 +431,8 @@ def _disagreement(snapshot: Snapshot) -> Finding:
         Severity.WARNING,
         f"the change log after revision {compared.after} does not match snapshot "
         f"{snapshot.id}{f': {compared.detail}' if compared.detail else ''}",
-        "etcd-dr does not use the change log between that revision and the snapshot. The verification results of "
-        f"the snapshot remain valid. For possible causes, see `{_RUNBOOK}`.",
+        f"etcd-dr ignores the change log between revision {compared.after} and the snapshot. The snapshot's "
+        f"verification results are still valid. For possible causes, see `{_RUNBOOK}`.",
         evidence={
             "snapshot_id": str(snapshot.id),
             "after_revision": compared.after,
@@ -452,7 +447,7 @@ def _waiting(known: KnownChanges) -> Iterator[Finding]:
         yield Finding(
             "changes.waiting",
             Severity.WARNING,
-            f"{size(waiting)} of changes are buffered on disk (limit: {size(limit)}). At the limit, the buffered "
+            f"{size(waiting)} of changes are buffered on disk (limit: {size(limit)}). If the buffer fills up, the "
             "changes are discarded and recording restarts from a new snapshot",
             hint(
                 "To buffer more changes, increase changes.max_waiting_bytes. Check why the store is unavailable:",

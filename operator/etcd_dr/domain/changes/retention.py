@@ -60,9 +60,7 @@ def bases_to_keep(kept: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tz
     if newest is None:
         return {}
     since = newest.taken_at - kept.keep
-    needed = {
-        each.manifest.id: "prevents the use of an invalid part of the change log" for each in _refuting(kept, snapshots)
-    }
+    needed = {each.manifest.id: "marks part of the change log as invalid" for each in _refuting(kept, snapshots)}
     for span in kept.log.believing(snapshots).spans:
         bases = span.bases(snapshots)
         first = _first_base(span, bases, since)
@@ -70,7 +68,8 @@ def bases_to_keep(kept: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tz
             continue
         for day, found in groupby(bases[bases.index(first) + 1 :], key=lambda each: _day(each, time_zone)):
             needed.setdefault(
-                _best(list(found)).manifest.id, f"base snapshot for point-in-time recovery on {day} and the next day"
+                _best(list(found)).manifest.id,
+                f"base snapshot for point-in-time recovery ({day} and the following day)",
             )
         begins = max(since, span.came_by(revision_of(first)))
         needed[first.manifest.id] = f"base snapshot for point-in-time recovery since {begins:%Y-%m-%d %H:%M} UTC"

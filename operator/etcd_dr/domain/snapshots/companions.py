@@ -242,9 +242,8 @@ def closed_secrets(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest]
     return ClosedSecrets(
         files=tuple(each.name for each in wrong),
         is_everywhere=right is None,
-        summary=f"{_said(first.name)} can decrypt {first.opened} of the {first.tried} encrypted objects that were "
-        f"sampled, such as Secrets ({first.problem}). An API server that starts with this file cannot read "
-        f"{closed}{more}",
+        summary=f"{_said(first.name)} can decrypt {first.opened} of {first.tried} sampled encrypted objects, such as "
+        f"Secrets ({first.problem}). An API server started with this file cannot read {closed}{more}",
         next_step=hint(
             "Do not restart kube-apiserver until the file contains the missing key. A running API server may still "
             "have the key in memory.",
@@ -293,8 +292,8 @@ def _way_to_the_key(right: str | None, others: Iterable[Manifest]) -> str:
         stored = {file.name for file in other.companions.files} if other.companions else set()
         if any(each.opens_all and each.name in stored for each in other.key_files):
             return hint(
-                f"Snapshot {other.id} contains a working file, which decrypted all sampled objects at the time of "
-                f"the snapshot. {add} Pin the snapshot and fetch the working file:",
+                f"Snapshot {other.id} contains a working file that decrypted all objects sampled from that snapshot. "
+                f"{add} Pin the snapshot and fetch the working file:",
                 ShellCommand(f"etcd-dr snapshot pin {other.id}"),
                 ShellCommand(f"etcd-dr snapshot fetch {other.id} --companions NEW-DIRECTORY"),
             )

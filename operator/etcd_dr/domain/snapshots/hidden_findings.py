@@ -32,7 +32,8 @@ def judge_hidden(catalogue: Catalogue) -> Judgement | None:
         Severity.CRITICAL if is_newest_hidden else Severity.WARNING,
         summary,
         hint(
-            f"Another client or a lifecycle rule deleted {them}, but the bucket still has the data. Restore {them}:",
+            f"Another client or a lifecycle rule deleted {them}, but the data is still in the bucket. To restore "
+            f"{them}, run:",
             ShellCommand("etcd-dr snapshot undelete"),
         ),
         code="snapshot.hidden",

@@ -93,8 +93,8 @@ class Judgement:
 def judge_newest(newest: Snapshot, proven: Snapshot) -> Judgement:
     """Judge whether a recovery would begin with the newest snapshot. `proven` is the newest proven one."""
     if newest.is_proven:
-        return Judgement(Severity.OK, f"the newest snapshot is verified: {newest.id}")
-    behind = f"A recovery would use a snapshot that is {hours(newest.taken_at - proven.taken_at)} older"
+        return Judgement(Severity.OK, f"the newest snapshot ({newest.id}) is verified")
+    behind = f"A recovery would fall back to a snapshot taken {hours(newest.taken_at - proven.taken_at)} earlier"
     if newest.is_damaged:
         summary = f"the newest snapshot is damaged ({newest.damage}). {behind}"
         next_step = hint(
@@ -206,7 +206,7 @@ def judge_nothing_proven(
     summary, next_step = "the store contains no snapshot yet", _TAKE_ONE
     if catalogue.hidden:
         summary, next_step = (
-            "no snapshot is visible",
+            "no snapshots are visible",
             hint("Restore the hidden snapshots:", ShellCommand("etcd-dr snapshot undelete")),
         )
     if len(snapshots) == 1:
@@ -322,8 +322,8 @@ def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
     if new:
         yield Judgement(
             Severity.WARNING,
-            f"found {count(len(new), 'unsigned snapshot')} stored {when}. Either one of your machines has no signing "
-            "key, or someone else is writing to the store",
+            f"{count(len(new), 'unsigned snapshot')} {for_count(len(new), 'was', 'were')} stored {when}. Either one "
+            "of your machines has no signing key, or someone else is writing to the store",
             hint(
                 f"Check where the {for_count(len(new), 'snapshot', 'snapshots')} came from:",
                 ShellCommand(f"etcd-dr snapshot show {new[0].id}"),
@@ -396,7 +396,7 @@ def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
     if lost:
         summary = (
             f"snapshot {last.snapshot_id}{others} is missing from the store, but is still referenced by "
-            f"{last.named_by}. There is no signed record of its removal"
+            f"{last.named_by}. No signed deletion record was found"
         )
         next_step = hint(
             "After you have found the cause, acknowledge the removal:",
@@ -404,7 +404,7 @@ def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
         )
     else:
         summary = (
-            f"the manifest of snapshot {last.snapshot_id}{others} was replaced. It differs from the manifest "
+            f"the manifest of snapshot {last.snapshot_id}{others} was replaced and no longer matches the manifest "
             f"referenced by {last.named_by}"
         )
         next_step = "The snapshot data may be intact. Restore the original version of manifest.json."
@@ -478,7 +478,7 @@ def _began_anew(snapshots: Sequence[Snapshot]) -> Iterator[Judgement]:
             hint(
                 "To restore the data, plan a recovery from the last snapshot before the loss:",
                 ShellCommand(f"etcd-dr recover plan --snapshot {begun.last.id} --roll-back"),
-                "If the cluster was emptied on purpose, confirm this by pinning the first snapshot of the new cluster:",
+                "If the data was deleted intentionally, pin the first snapshot of the new cluster to confirm:",
                 ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
             ),
             code="cluster.began_anew",

@@ -50,7 +50,7 @@ class NeededKey:
     newest_at: datetime
     is_at_hand: bool | None
     untold: tuple[str, ...] = ()
-    key_in_use: str = "the key of the newest snapshot"
+    key_in_use: str = "the key used for the newest snapshot"
 
     @property
     def snapshot_count(self) -> int:
@@ -71,13 +71,13 @@ class NeededKey:
         if self.is_at_hand is False:
             return f"{needs}. That key is not available"
         if self.untold:
-            return f"{needs}. That key may be in {' or '.join(self.untold)}, but this cannot be verified"
-        return f"{needs}. That key is different from {self.key_in_use}"
+            return f"{needs}. Cannot verify whether the key is in {' or '.join(self.untold)}"
+        return f"{needs}. This is not {self.key_in_use}"
 
     @property
     def next_step(self) -> str:
         keep = hint(
-            "Keep that key for as long as any snapshot needs it. Show why retention keeps each snapshot:",
+            "Keep the private key as long as any snapshot needs it. To see why each snapshot is kept, run:",
             ShellCommand("etcd-dr snapshot prune --dry-run"),
         )
         return (
@@ -132,9 +132,9 @@ def needed_keys(
                 newest_at=opened[-1][0].taken_at,
                 is_at_hand=False if keys.recipients and not keys.untold else None,
                 untold=keys.untold,
-                key_in_use="the key for encryption.recipients"
+                key_in_use="the key that matches encryption.recipients"
                 if keys.next_recipients
-                else "the key of the newest snapshot",
+                else "the key used for the newest snapshot",
             )
         )
     return tuple(found)

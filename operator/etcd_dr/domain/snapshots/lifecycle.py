@@ -148,7 +148,7 @@ def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> Lif
     if action.after_days is not None:
         when = f"after {count(action.after_days, 'day')}"
     else:
-        when = f"starting on {action.from_date:%Y-%m-%d}, regardless of their age"
+        when = f"from {action.from_date:%Y-%m-%d} onward, regardless of age"
     next_step = f"Change the rule so that it does not match {retained.folder}"
     if retained.max_age is not None:
         next_step += f", or so that it applies after more than {_format_days(retained.max_age)}"

@@ -203,13 +203,13 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: st
     if version is not None and version.may_send_another_file:
         warnings.append(
             f"etcd {version} on {observed.label} has a bug that can corrupt a snapshot if the database file is "
-            "replaced (fixed in 3.4.38, 3.5.23 and 3.6.5). The checksum remains valid, so only the verification "
-            "levels `intact` and `consistent` detect the corruption"
+            "replaced (fixed in 3.4.38, 3.5.23 and 3.6.5). The checksum does not detect this corruption. Only the "
+            "`intact` and `consistent` verification levels detect it"
         )
     if quorum_revision is None and not _progress(observed):
         warnings.append(
-            f"the snapshot may not contain the latest writes: cannot check whether {observed.label} is up to date "
-            "(permission denied)"
+            f"cannot check whether {observed.label} is up to date (permission denied), so the snapshot may not "
+            "contain the latest writes"
         )
         reason = "role and revision unknown"
     elif quorum_revision is None:
@@ -219,7 +219,7 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, behind: st
         )
         reason = f"{observed.role.word}, at {_progress(observed)}, no quorum"
     else:
-        reason = f"{observed.role.word}, up to date at {_progress(observed)}"
+        reason = f"{observed.role.word}, up to date ({_progress(observed)})"
     if observed.is_proxy:
         proxy = proxy_candidate(observed)
         return replace(proxy, warnings=(*proxy.warnings, *warnings))

@@ -54,7 +54,7 @@ class NewBeginning:
         """What happened, for a person."""
         had, has = (each.manifest.database.live_keys for each in (self.last, self.first))
         return (
-            f"the cluster has lost its data. It was bootstrapped again with empty data. Snapshot {self.first.id} has "
+            f"the cluster has lost its data and was bootstrapped again with empty data. Snapshot {self.first.id} has "
             f"only {count(has, 'key')}. The last snapshot from before the loss is {self.last.id}, with "
             f"{count(had, 'key')}"
         )

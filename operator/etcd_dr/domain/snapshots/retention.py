@@ -178,7 +178,7 @@ class RetentionPlan:
 
     def freeing(self, size_bytes: int) -> RetentionPlan:
         """Return the plan with as many of its removals as make so much room, the oldest first."""
-        enough = KeepReason(ReasonCode.ENOUGH_ROOM, "removing older snapshots frees enough space")
+        enough = KeepReason(ReasonCode.ENOUGH_ROOM, "enough space is freed by removing older snapshots")
         decisions, freed = [], 0
         for each in self.decisions:
             goes = not each.is_kept and freed < size_bytes
@@ -313,7 +313,9 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
             return KeepReason(ReasonCode.NEWEST_PROVEN, "newest verified snapshot")
         place = spared.get(snapshot.manifest.id)
         return (
-            KeepReason(ReasonCode.RESTORE_POINT, f"verified restore point {place} of {len(spared)}") if place else None
+            KeepReason(ReasonCode.RESTORE_POINT, f"verified restore point ({place} of {len(spared)})")
+            if place
+            else None
         )
 
     def unproven_gap(snapshot: Snapshot) -> KeepReason | None:
@@ -329,8 +331,7 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
             return None
         return KeepReason(
             ReasonCode.CLOCK_BEHIND,
-            f"possible clock error: revision {mine.database.revision} is higher than the revision of the newest "
-            "verified snapshot",
+            f"possible clock error: has a higher revision ({mine.database.revision}) than the newest verified snapshot",
         )
 
     yield from (restore_point, unproven_gap, clock_behind, _evidence(judged))
@@ -346,7 +347,7 @@ def _evidence(judged: Sequence[Snapshot]) -> _Rule:
         "used by the latest drill that measured an RTO": [
             (p.at, s) for s, p in drills if p.drill and p.drill.rto_seconds
         ],
-        "most recently decrypted snapshot": opened,
+        "last snapshot that was successfully decrypted": opened,
     }
     shows: dict[str, str] = {}
     for what, dated in found.items():
@@ -441,7 +442,7 @@ class _CountedRule:
     def _removing(self, representative: str | None) -> KeepReason:
         if representative is None:
             return KeepReason(ReasonCode.BEYOND, f"{self._word}: exceeds the limit of {self.count}")
-        return KeepReason(ReasonCode.REPRESENTED, f"{self._word}: {representative} covers the same period")
+        return KeepReason(ReasonCode.REPRESENTED, f"{self._word}: period already covered by {representative}")
 
 
 def _within(judged: Sequence[Snapshot], length: timedelta) -> _Rule:

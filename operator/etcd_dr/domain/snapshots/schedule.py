@@ -205,4 +205,4 @@ def claim_number(name: str) -> int | None:
 def check_decision(decision: SlotDecision, *, subject: str, cluster: str, slot: datetime) -> None:
     """Raise ManifestInvalid for a decision of another place."""
     if (decision.cluster, decision.manifest.cluster, decision.slot) != (cluster, cluster, slot):
-        raise invalid_record(subject, ValueError("the cluster or slot in the record does not match its location"))
+        raise invalid_record(subject, ValueError("the record's cluster or scheduled time does not match its path"))

@@ -133,7 +133,7 @@ def parse_selector(text: str) -> Selector:
             "invalid snapshot: expected a snapshot ID, latest or latest-verified",
             subject=repr(text[:80]),
             next_step=hint(
-                "To select by time or revision, use --at or --revision. To find an ID, list the snapshots:",
+                "Use --at to select a time, or --revision to select a revision. To find an ID, list the snapshots:",
                 ShellCommand("etcd-dr snapshot list"),
             ),
         )
@@ -212,7 +212,7 @@ def _as_date_prints(text: str) -> AtTime | None:
     has_zone = re.search(r":\d\d\s*[+\u2212-][\d:]+$", text) is not None
     if found is None or (found.is_day and ":" in text) or (found.assumption and has_zone):
         return None
-    return AtTime(found.moment, "the start of the day and UTC" if found.is_day else "UTC" if found.assumption else "")
+    return AtTime(found.moment, "midnight UTC" if found.is_day else "UTC" if found.assumption else "")
 
 
 def select(
@@ -248,7 +248,7 @@ def trust_named(catalogue: Catalogue, ids: Iterable[str]) -> Catalogue:
         selector = parse_selector(text)
         if not isinstance(selector, ById):
             raise UsageError(
-                "this option requires the ID of a snapshot that you have inspected",
+                "this option requires a snapshot ID. Inspect the snapshot before you trust it",
                 subject=f"--trust-unsigned {text[:80]}",
                 next_step=hint(
                     "To find the ID, list the snapshots:",
@@ -319,8 +319,8 @@ def _not_vouched(catalogue: Catalogue, snapshot: Snapshot, *, has_options: bool)
             ShellCommand(f"etcd-dr snapshot sign --cluster {catalogue.cluster} {snapshot.id}"),
         )
     once = (
-        "\nIf you know where the snapshot came from, you can use it for this command by adding --trust-unsigned "
-        f"{snapshot.id}."
+        f"\nIf you know where the snapshot came from, add --trust-unsigned {snapshot.id} to trust it for this "
+        "command only."
     )
     return SnapshotNotVouched(
         f"the snapshot has no trusted signature ({vouching.summary}). Anyone with write access to the store could "
@@ -365,7 +365,7 @@ def _latest(catalogue: Catalogue, *, verified: bool) -> Selection:
     if found is not None:
         return Selection(found, note=passed_over(catalogue, after=found))
     if not verified or catalogue.newest is None:
-        problem = "delete markers hide all snapshots" if catalogue.hidden else "no complete snapshot was found"
+        problem = "all snapshots are hidden by delete markers" if catalogue.hidden else "no complete snapshot was found"
         raise _not_found(catalogue, problem)
     raise _not_found(
         catalogue,
@@ -374,7 +374,7 @@ def _latest(catalogue: Catalogue, *, verified: bool) -> Selection:
         else f"none of the {len(catalogue.snapshots)} snapshots is verified",
         near=[catalogue.newest],
         next_step=hint(
-            "Take a new snapshot while members are still running:",
+            "If any members are still running, take a new snapshot now:",
             ShellCommand(f"etcd-dr snapshot save --cluster {catalogue.cluster}"),
         )
         if all(snapshot.is_damaged for snapshot in catalogue.snapshots)
@@ -427,8 +427,8 @@ def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None
         told.append(
             hint(
                 f"{begun.words}.",
-                "Snapshots taken after the loss are skipped unless you specify an ID. If the cluster was emptied on "
-                "purpose, confirm this by pinning the first snapshot of the new cluster:",
+                "Snapshots taken after the loss are skipped unless you specify an ID. If the data was deleted "
+                "intentionally, pin the first snapshot of the new cluster to confirm:",
                 ShellCommand(f"etcd-dr snapshot pin {begun.first.id}"),
             )
         )
@@ -503,8 +503,8 @@ def need_one_history(
         )
         ways.append((f"{since}, revision {found}", option))
     raise RevisionAmbiguous(
-        f"revision {revision} is ambiguous: it exists in {len(ways)} histories. The cluster was restored to an older "
-        "revision or was bootstrapped again, and then reused revision numbers",
+        f"revision {revision} is ambiguous: it exists in {len(ways)} histories. Revision numbers were reused after "
+        "the cluster was restored to an older revision or bootstrapped again",
         subject=catalogue.cluster,
         ways=ways,
     )

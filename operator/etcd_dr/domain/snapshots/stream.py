@@ -96,7 +96,7 @@ class StreamCheck:
                 f"the member cannot read its database: it sent an empty message with {remaining_bytes} bytes remaining"
             )
         if self._idle > _IDLE_MESSAGES:
-            raise self._broken("the member sent too many empty messages")
+            raise self._broken("received too many empty messages from the member")
         return b""
 
     def _admit_announced(self, blob: bytes, remaining_bytes: int | None) -> bytes:

@@ -82,7 +82,7 @@ def _time_of_day(text: str, now: datetime) -> tuple[datetime, str] | None:
     else:
         day, assumed = (
             today - timedelta(days=1),
-            [*assumed, "yesterday, because this time has not yet occurred today"],
+            [*assumed, "yesterday, to avoid a time in the future"],
         )
     return datetime.combine(day, found, zone or UTC).astimezone(UTC), ", ".join(assumed)
 

@@ -71,11 +71,11 @@ _REQUIRED_MATCH = {
 }
 _UNKNOWN_CONTENTS = (Content.ENCRYPTED, Content.UNSUPPORTED, Content.UNREADABLE)
 _SKIP_REASONS = {
-    Content.UNDECODABLE: "damaged files that are not named like backups",
-    Content.FAILED_OUTPUT: "empty files, incomplete files or error output that are not named like backups",
-    Content.ENCRYPTED: "encrypted files that are not named like backups",
-    Content.UNSUPPORTED: "files in an unsupported format that are not named like backups",
-    Content.UNREADABLE: "unreadable files that are not named like backups",
+    Content.UNDECODABLE: "damaged files without a typical backup name",
+    Content.FAILED_OUTPUT: "empty or incomplete files and error output without a typical backup name",
+    Content.ENCRYPTED: "encrypted files without a typical backup name",
+    Content.UNSUPPORTED: "unsupported files without a typical backup name",
+    Content.UNREADABLE: "unreadable files without a typical backup name",
     Content.TEXT: "text files",
     Content.ARCHIVE: "archives without an etcd database",
 }

@@ -160,7 +160,7 @@ _ZEROS = _other(
 )
 
 _COPIED_AS_TEXT = _other(
-    "a binary file that was copied in text mode, which irreversibly changed its line endings or encoding",
+    "a binary file that was irreversibly corrupted by a text-mode transfer (changed line endings or encoding)",
     hint(
         "Copy the file again in binary mode. Use scp, binary FTP, or kubectl exec without -t:",
         ShellCommand("kubectl exec POD -- cat FILE > COPY"),

@@ -92,8 +92,8 @@ def imported_time(clues: TimeClues, catalogue: Catalogue, *, now: datetime) -> I
             return _not_ahead(
                 earlier,
                 "name",
-                f"{told}. Snapshot {other.id} contains newer data, so the imported snapshot was dated one second "
-                "earlier to keep the snapshots in order",
+                f"{told}. Snapshot {other.id} contains newer data. To preserve the order, the imported snapshot's "
+                "time was set to one second before that snapshot",
                 now=now,
             )
         if other is not None and name.is_rough:

@@ -128,7 +128,7 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
             "or the cluster may have been restored between the two backups"
         )
         next_step = (
-            "If the file's date is correct, add the date to the file name, for example etcd-2026-08-20T03:00:00Z.db."
+            "If the file's date is correct, include it in the file name, for example etcd-2026-08-20T03:00:00Z.db."
         )
     elif not catalogue.counts(newest):
         reason = (
@@ -141,7 +141,7 @@ def _explain_newer_files(good: Snapshot, catalogue: Catalogue, *, now: datetime)
     yield Finding(
         "watch.newer_file_not_used",
         Severity.INFO,
-        f"{_file_name(newest)} is intact and has a later date, but is not treated as the newest good backup: {reason}",
+        f"{_file_name(newest)} is intact and dated after the newest good backup, but is not used: {reason}",
         next_step,
         evidence={"files": len(newer), "newest": _file_name(newest)},
     )
@@ -269,7 +269,8 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
         return
     if resting and not read:
         summary = (
-            f"found no backups except {count(resting, 'file')} modified within the last minute, which may be incomplete"
+            f"no backups found yet: skipped {count(resting, 'file')} modified within the last minute (possibly "
+            "incomplete)"
         )
         yield Finding(
             "watch.none", Severity.UNKNOWN, summary, hint("Check again in a minute:", ShellCommand("etcd-dr watch"))
@@ -299,7 +300,7 @@ def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Ite
         files = f"{read} files" if is_all else f"{read} newest files"
         if read == 1:
             files = "only file" if is_all else "newest file"
-        summary = f"no good backup was found (checked the {files})"
+        summary = f"no good backup was found after checking the {files}"
     yield Finding("watch.none", Severity.CRITICAL, summary, step)
     yield from judge_files(ledger, good_at=None, are_files_listed=True)
 
@@ -315,8 +316,8 @@ def _judge_age(
     step, written = "Check the log of the backup job.", good.restorable_since
     if written - good.taken_at > timedelta(days=1):
         step = (
-            f"The file was written {hours(now - written)} ago, so it may be a copy, or the clock of the machine that "
-            f"took the backup may be wrong. {step}"
+            f"The file was written {hours(now - written)} ago. It may be a copy of an older backup, or the backup "
+            f"host's clock may be wrong. {step}"
         )
     if interval is None and judged.age is not None:
         step += " If the job runs less often than daily, set `schedule` for the cluster in the configuration file."

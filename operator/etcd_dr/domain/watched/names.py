@@ -396,7 +396,7 @@ def read_file_name(path: str) -> NameFacts:
         folders.append(name.partition(".")[0])  # 2024/01/31.db
     if (time := time_in_folders(folders)) is not None:
         return replace(
-            known, taken_at=time.moment, assumption="the date in the directory name applies to the file", is_rough=True
+            known, taken_at=time.moment, assumption="the directory name contains the backup date", is_rough=True
         )
     return replace(known, half_date=half_date_in_folders(folders))
 

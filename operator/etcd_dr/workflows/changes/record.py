@@ -295,7 +295,7 @@ def choose_source(connector: EtcdConnector, *, deadline: float, but: str = "") -
     elif not fit or not choice.has_quorum:
         reasons = "; ".join(f"{each.observed.label}: {each.reason}" for each in choice.refused)
         raise NoUsableMember(
-            f"no member can serve a watch ({reasons or 'no quorum responded'})",
+            f"cannot start a watch on any member ({reasons or 'no quorum responded'})",
             next_step=hint("Check the health of the members:", ShellCommand("etcd-dr health")),
         )
     return min(fit, key=lambda observed: observed.endpoint == but).endpoint

@@ -166,13 +166,15 @@ class Claim:
             return ()
         if likeness is Likeness.UNKNOWN:
             if not snapshot:
-                raise self._refused("The cluster has no data that can be compared with the stored snapshots")
+                raise self._refused("The cluster has no data to compare with the stored snapshots")
             refusal = self._refused(
-                f"The private key of snapshot {snapshot} is required to compare it with the cluster's data"
+                f"Cannot compare the cluster's data with snapshot {snapshot} without the snapshot's private key"
             )
             command = f"etcd-dr snapshot save --cluster {self.ports.archive.cluster} --identity FILE"
             refusal.next_step = hint(
-                "To run the comparison, take one snapshot with that key:", ShellCommand(command), refusal.next_step
+                "To run the comparison, take a snapshot and specify the private key:",
+                ShellCommand(command),
+                refusal.next_step,
             )
             raise refusal
         _claim(self.cluster_id, self.order, ports=self.ports, accept=True, like=snapshot)
@@ -233,8 +235,7 @@ def _foreign(what: str, archive: Archive, context: Mapping[str, str], doubt: str
                 "If etcd lost its data, plan a recovery:",
                 ShellCommand(f"etcd-dr recover plan --cluster {archive.cluster}"),
                 "If this is a different cluster, check the endpoints, or give the cluster its own name.",
-                "If the cluster's current data is correct and you want to back it up from now on, run this command "
-                "once:",
+                "If the cluster's current data is correct, run this command once to start backing it up:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {archive.cluster} --accept-new-cluster-id"),
                 doubt,
             )

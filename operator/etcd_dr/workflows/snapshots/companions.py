@@ -69,8 +69,9 @@ def gather_companions(order: CompanionOrder, *, encoder: Encoder, context: Conte
         raise ConfigError(
             "companion files contain private keys and would be stored unencrypted",
             subject="companions",
-            next_step="Set encryption.recipients, or specify --recipient PUBLIC-KEY. If everyone with read access to "
-            "the store may see these keys, set `companions.allow_unencrypted: true` instead.",
+            next_step="Set encryption.recipients, or specify --recipient PUBLIC-KEY. To store the keys unencrypted "
+            "instead, set `companions.allow_unencrypted: true`. Anyone with read access to the store can "
+            "then read them.",
         )
     files: list[CompanionFile] = []
     missing: list[MissingCompanion] = []
@@ -216,7 +217,7 @@ def choose_files(
     for each in asked:
         if each != ALL and not any(_is_below(path, each) for path in paths):
             raise UsageError(
-                "the snapshot has no restorable companion file at this path",
+                "no restorable companion file was found at this path in the snapshot",
                 subject=f"--put-back {each}",
                 next_step=hint(
                     "Static pod manifests must be restored manually, because the kubelet would start the pods "

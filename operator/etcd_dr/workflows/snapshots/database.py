@@ -80,7 +80,7 @@ def prove_intact(
     more = len(findings) - _MOST_FINDINGS + examination.suppressed_finding_count
     if status is not None:
         trailer = "checksum valid" if examination.trailer.present else "no checksum in the file"
-        detail = f"{trailer}, all pages read, {count(status.record_count, 'record')} correctly ordered"
+        detail = f"{trailer}, all pages read, {count(status.record_count, 'record')} in the correct order"
     elif errors:
         detail = f"the database is damaged: {errors[0].code} at {errors[0].where}: {errors[0].detail}"
     else:
@@ -172,7 +172,7 @@ def prove_consistent(
     context.raise_if_cancelled()
     result, detail = comparison.verdict()
     if limits.hashed_by == "copy" and comparison.answers:
-        detail += ". Each hash was computed locally from a second snapshot of the member"
+        detail += ". Member hashes were computed locally from an additional snapshot of each member"
     return Proof(
         level=ProofLevel.CONSISTENT,
         result=result,
@@ -281,8 +281,8 @@ class _Comparison:
         """Yield why the leader was not asked."""
         if self.witnesses.spared is not None:
             yield (
-                f"skipped the leader {self.witnesses.spared.label}, because hashing blocks writes and the "
-                f"database size of {self.status.total_size_bytes} bytes exceeds snapshot.hash_max_bytes "
+                f"skipped the leader {self.witnesses.spared.label} to avoid blocking writes while hashing: the "
+                f"database size ({self.status.total_size_bytes} bytes) exceeds snapshot.hash_max_bytes "
                 f"({self.limits.hash_max_bytes})"
             )
 
@@ -302,7 +302,7 @@ class _Comparison:
         if self.witnesses.needs_another and not self._has_another_than_source():
             verb = "may be" if self.source_id == _UNKNOWN_SOURCE else "is"
             detail = (
-                f"the hash matches {named}, but the snapshot {verb} from the same member. No other member was "
+                f"the hash matches {named}, but that member {verb} the source of the snapshot. No other member was "
                 f"available for comparison{unusable}"
             )
             return ProofResult.INCONCLUSIVE, detail

@@ -237,7 +237,7 @@ class _Drill:
                 )
             except SnapshotDamaged as error:
                 raise _Refuted("restored", error.message) from error
-        self._passed("restored", f"restored with etcd's restore tool {self.restored_with}")
+        self._passed("restored", f"restored with etcd's restore tool (version {self.restored_with})")
 
     def start_and_compare(self, plain: Path, data_dir: Path, status: DatabaseStatus) -> None:
         context, settings = self.ports.context, self.settings
@@ -256,7 +256,7 @@ class _Drill:
                     said = one_line(log_end(str(error.context.get("log", "")).splitlines()))
                     detail = f"etcd {self.started_with} failed to start on the restored data: {error.message}. {said}"
                     raise _Refuted("started", detail) from error
-            self._passed("started", f"etcd {self.started_with} serves the restored data")
+            self._passed("started", f"etcd {self.started_with} started with the restored data")
             comparison = MemberComparison(
                 plain, member, status, self.snapshot.manifest, _CALL_SECONDS, context.raise_if_cancelled
             )
@@ -306,11 +306,7 @@ class _Drill:
             plain, with_hash_kv=True, scratch=plain.parent, stop=self.ports.context.raise_if_cancelled
         ).status
         if status is None:
-            return [
-                DrillCheck(
-                    "intact", "cannot read the database built from the snapshot and the change log", passed=False
-                )
-            ]
+            return [DrillCheck("intact", "cannot read the database after applying the change log", passed=False)]
         try:
             apart.restore(plain, data_dir)
             apart.start_and_compare(plain, data_dir, status)
@@ -323,8 +319,8 @@ class _Drill:
     def _outcome(self, seconds: float) -> DrillOutcome:
         details = {check.name: check.detail for check in self.checks}
         detail = "; ".join(check.detail for check in self.checks if check.passed is not True) or (
-            f"restored with {self.restored_with}, served by etcd {self.started_with}: "
-            f"{details['hash']}, {details['keys']}, {details['sample']}"
+            f"restored with {self.restored_with}, started with etcd {self.started_with}: {details['hash']}, "
+            f"{details['keys']}, {details['sample']}"
         )
         drill = drill_record(
             {phase.name: phase.seconds for phase in self.phases},
@@ -395,7 +391,7 @@ def _compare_with_next(asked: MomentToDrill, built: BuiltMoment, plain: Path, po
         return None
     same = found.hash == expected.hash
     detail = (
-        f"the change log reproduces HashKV {expected.hash} of the next snapshot, {following.id}"
+        f"the change log produces HashKV {expected.hash}, which matches the next snapshot ({following.id})"
         if same
         else f"the change log produces HashKV {found.hash}, but the next snapshot, {following.id}, has {expected.hash}"
     )

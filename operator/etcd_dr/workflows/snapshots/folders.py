@@ -275,7 +275,7 @@ class FolderReader:
         proof = read.record
         if proof.level is not level:
             raise ManifestInvalid(
-                f"the verification result is for level {proof.level}, but its name indicates level {level}",
+                f"verification level mismatch: the record has {proof.level}, but its file name has {level}",
                 subject=self._url(stored),
             )
         vouching = read.vouching if attested is None else attested.vouching_of(read)

@@ -154,8 +154,8 @@ def check_deletable(archive: Archive, snapshot: Snapshot, catalogue: Catalogue) 
     compared = snapshot.manifest.changes
     if compared is not None and not compared.agrees:
         raise UsageError(
-            "this snapshot shows that part of the change log is invalid. If you delete the snapshot, a recovery "
-            "could use the invalid changes",
+            "this snapshot marks part of the change log as invalid. If you delete the snapshot, a recovery could "
+            "apply the invalid changes",
             subject=str(snapshot.id),
             next_step="Wait for the retention policy to remove the snapshot together with that part of the change "
             "log. To delete the snapshot anyway, add --force.",

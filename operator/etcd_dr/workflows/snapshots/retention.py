@@ -229,13 +229,13 @@ def add_how_to_make_room(
         )
     elif outcome.removed:
         advice = (
-            f"Retention just removed {count(len(outcome.removed), 'snapshot')}, but this did not free enough space. "
-            "A versioned bucket keeps deleted objects until a lifecycle rule expires them."
+            f"The retention policy removed {count(len(outcome.removed), 'snapshot')}, but this did not free enough "
+            "space. In a versioned bucket, deleted objects use space until a lifecycle rule expires them."
         )
     else:
         advice = hint(
             f"The retention policy keeps every snapshot ({len(outcome.plan.kept)} in total). Increase the store's "
-            "capacity, or reduce the `retention` settings. Show why each snapshot is kept:",
+            "capacity, or reduce the `retention` settings. To see why each snapshot is kept, run:",
             ShellCommand(f"{prune} --dry-run"),
         )
     error.next_step = hint(error.next_step, advice)

@@ -98,7 +98,7 @@ def _unsigned_line(archive: Archive, name: str, *, by: str) -> RemovedSnapshot |
         raise
     except (StoreError, ManifestInvalid):
         pass  # there is none, or none that says anything
-    return bare_line(archive, snapshot_id, by=by, reason="removed before trusted signers were configured")
+    return bare_line(archive, snapshot_id, by=by, reason="deleted before trusted signers were configured")
 
 
 def examine(snapshot: Snapshot, *, ports: Toolset) -> Examined:

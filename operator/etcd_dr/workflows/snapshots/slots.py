@@ -118,7 +118,7 @@ class SlotArbiter:
         """Make this the snapshot of its slot. Raises Busy when it has another one, or when the work took days."""
         if self.now() - entered.begun_at > KEPT_FOR.total_seconds() / 2:
             raise Busy(
-                "the scheduled snapshot took too long, and another replica may have taken it in the meantime",
+                "the scheduled snapshot took too long. Another replica may have already completed it",
                 subject=self.archive.cluster,
                 next_step=hint(
                     "No snapshot was stored. List the available snapshots:", ShellCommand("etcd-dr snapshot list")
@@ -151,7 +151,7 @@ class SlotArbiter:
                 "slot.decision_replaced",
                 level="warning",
                 slot=exact_time_document(entered.slot),
-                reason="the existing record of this scheduled snapshot has no trusted signature",
+                reason="the existing record for this scheduled snapshot has no trusted signature",
             )
             self.archive.write(key, decision)
 
@@ -254,7 +254,7 @@ class SlotArbiter:
             slot=exact_time_document(decision.slot),
             begun_by=decision.holder,
         )
-        return Settled(f"committed snapshot {manifest.id}, which {decision.holder} had uploaded but not committed")
+        return Settled(f"committed snapshot {manifest.id}, which was left uncommitted by {decision.holder}")
 
     def _claim_key(self, slot: datetime, number: int) -> str:
         return self.archive.layout.claims_of(slot) + claim_name(number)

@@ -297,7 +297,7 @@ class FileImport:
         if said is not None and abs(said - known.taken_at) >= timedelta(seconds=1):
             yield (
                 hint(
-                    f"the existing snapshot keeps its time of {moment(known.taken_at)}. To change the time, delete "
+                    f"the existing snapshot's time ({moment(known.taken_at)}) was not changed. To change it, delete "
                     "the snapshot and import the file again:",
                     ShellCommand(f"etcd-dr snapshot delete {known.id}"),
                 )

@@ -79,7 +79,7 @@ from etcd_dr.workflows.watched.unwrap import unwrap_file
 
 _LARGE_FILE_BYTES = 16 << 20
 """A skipped file of this size counts toward the read limit, which bounds the download of unrelated archives."""
-_NO_RECORD = "files whose etcd-dr metadata is missing, unsigned or unreadable"
+_NO_RECORD = "files with missing, unsigned or unreadable etcd-dr metadata"
 _OMITTED = "hidden files and symbolic links"
 
 

@@ -207,7 +207,7 @@ def chosen(selector: AtTime | AtRevision | Latest, *, now: int = 4800) -> Moment
 # What is asked for, the second on this machine's clock, whether it is had exactly, and a pattern for the note.
 CHOSEN = {
     "a gap names the moments around it": (AtTime(at(1800)), 4800, False, "12:10:00Z.*20 min earlier\n.*T13:00:00Z"),
-    "a recovery skipped the revision": (AtRevision(5000), 4800, False, "bumped the revision past it.*\n.*1000200"),
+    "a recovery skipped the revision": (AtRevision(5000), 4800, False, "skipped by a revision bump.*\n.*1000200"),
     "this machine's clock is behind": (AtTime(at(3900)), 600, True, "1 h ahead of this machine's clock"),
     "the last seconds are no gap": (AtTime(at(4204)), 4204, False, "not reached the store yet"),
 }

@@ -155,7 +155,7 @@ def test_finding_leads_with_the_data_loss() -> None:
 
     [finding] = changes_in([LAST, first])
 
-    assert finding.summary.startswith("the cluster has lost its data. ")
+    assert finding.summary.startswith("the cluster has lost its data and ")
     assert hint_commands(finding.next_step) == [
         f"etcd-dr recover plan --snapshot {LAST.id} --roll-back",
         f"etcd-dr snapshot pin {first.id}",

@@ -305,7 +305,7 @@ def test_binary_file_that_was_copied_as_text_is_named_as_that(body: bytes) -> No
     """Fetching it the same way again would not help."""
     kind = recognised(body)
 
-    assert "copied in text mode" in kind.description
+    assert "corrupted by a text-mode transfer" in kind.description
     assert "kubectl exec without -t" in kind.advice
 
 

@@ -24,7 +24,7 @@ NOW = moment("2026-08-20 12:00")
 EXACT = NameFacts(taken_at=moment("2023-08-20 10:00"))
 ASSUMED = NameFacts(taken_at=moment("2023-08-20 10:00"), assumption="the node's time zone is UTC")
 FOLDER = NameFacts(
-    taken_at=moment("2026-08-20"), assumption="the date in the directory name applies to the file", is_rough=True
+    taken_at=moment("2026-08-20"), assumption="the directory name contains the backup date", is_rough=True
 )
 SILENT, HALF = NameFacts(), NameFacts(half_date=half_date_in_name("etcd-04-05-2024.db"))
 AHEAD, MAY = NOW + timedelta(seconds=1), moment("2024-05-04 03:00")

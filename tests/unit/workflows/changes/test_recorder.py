@@ -337,7 +337,7 @@ def test_a_record_that_only_the_log_has_is_found(world: RecorderWorld, is_compac
 
     compared = world.compared()
 
-    assert (compared.agrees, "missing from the snapshot" in compared.detail) == (False, True)
+    assert (compared.agrees, "missing an uncompacted record" in compared.detail) == (False, True)
 
 
 def test_what_the_log_has_not_come_to_is_left_for_the_next_snapshot(world: RecorderWorld) -> None:

@@ -132,7 +132,7 @@ def test_rubbish_in_the_place_of_a_decision_does_not_take_the_slot(world: SlotWo
 
     ours = world.decide("a")
 
-    assert world.enter("a") == Settled(f"committed snapshot {ours.id}, which a had uploaded but not committed")
+    assert world.enter("a") == Settled(f"committed snapshot {ours.id}, which was left uncommitted by a")
 
 
 def test_decision_of_a_stranger_neither_takes_the_slot_nor_gets_our_signature(world: SlotWorld, tmp_path: Path) -> None:
@@ -145,7 +145,7 @@ def test_decision_of_a_stranger_neither_takes_the_slot_nor_gets_our_signature(wo
 
     assert world.committed == []
     assert world.events.of("slot.decision_replaced")
-    assert world.enter("b", 2) == Settled(f"committed snapshot {ours.id}, which b had uploaded but not committed")
+    assert world.enter("b", 2) == Settled(f"committed snapshot {ours.id}, which was left uncommitted by b")
 
 
 def test_replica_that_signs_beside_older_ones_finishes_none_of_theirs(world: SlotWorld, tmp_path: Path) -> None:
