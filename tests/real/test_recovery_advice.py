@@ -40,7 +40,7 @@ class Disasters(RecoveryRig):
         self.statements.clear()
         promised, lost = plan.chosen.loss, self.lost_keys()
         if plan.way is Way.REPAIR or promised.label.startswith(
-            ("none", "possibly the most recent writes", "only data that exists on", "only the conflicting data")
+            ("none", "possibly the most recent writes", "any data that exists only on", "only the conflicting data")
         ):
             assert (lost, promised.revisions or 0) == (0, 0)
         else:

@@ -93,7 +93,7 @@ START = {
         "size 1; add_elsewhere cp2",
         "may-return, <cp2> never-started: start",
         {
-            "start.manual_steps.0": "...10.0.0.7...plans a rebuild from a surviving member:\n  etcd-dr recover plan --lost <cp2>..."
+            "start.manual_steps.0": "...10.0.0.7...rebuild the cluster from a surviving member:\n  etcd-dr recover plan --lost <cp2>..."
         },
     ),
     "given up, it leaves the data to a new cluster": Row(
@@ -256,7 +256,7 @@ REPLACE = {
         {
             "replace.target": "cp4",
             "replace.needs": ("--lost cp3",),
-            "replace.because.0": "...removes it from the cluster (member ID <cp3>).",
+            "replace.because.0": "...remove it from the cluster during the recovery (member ID <cp3>).",
         },
     ),
     "the dead one is removed before the new machine joins": Row(
@@ -376,7 +376,7 @@ REBUILD = {
     ),
     "a survivor from before a recovery does not lack what was raised": Row(
         "save revision=5000300 entries=40; wipe cp1 cp2; stop cp3; ask rebuild",
-        more={"rebuild.loss.revisions": None, "rebuild.reasons": "...does not include the bump..."},
+        more={"rebuild.loss.revisions": None, "rebuild.reasons": "...does not include the revision bump..."},
     ),
 }
 
@@ -437,7 +437,7 @@ RESTORE = {
     "data of an unknown cluster asks whether the store is the right one": Row(
         STRAY,
         "lost, cp1 cp2 wiped, cp3 foreign: no advice",
-        {"restore.reasons": "...store may be configured for a different cluster..."},
+        {"restore.reasons": "...store does not match...may belong to a different cluster..."},
     ),
     "a person says that it is": Row(f"{STRAY}; ask restore", more={"chosen": "restore S1"}),
     "another patch of etcd needs no word": Row("save etcd_version=3.5.1; wipe all", RESTORED),

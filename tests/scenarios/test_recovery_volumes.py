@@ -215,12 +215,12 @@ ADVICE = {
     "one from before the others' claims": Row(
         "lose 1 hours_ago=999",
         f"{ONE}replace etcd-1",
-        {"reserve.because": "...earlier installation, because it was released before..."},
+        {"reserve.because": "...earlier installation. It was released at...before..."},
     ),
     "one with a lost volume after it": Row(
         "lose 0 1 hours_ago=9; lose 0 1 to=newer; volume new-0; volume new-1",
         "lost, ...: no advice",
-        {"reserve.because": "...may have used another volume since..."},
+        {"reserve.because": "...may have used another volume in the meantime..."},
     ),
     "a set that is gone is left to a person": Row(
         "delete_namespace; name pv-0 pv-1 pv-2", more={"steps": "reserve-volume, give-up-volumes"}

@@ -167,7 +167,7 @@ def test_ways_that_can_be_taken_come_first_with_their_commands() -> None:
     said = shown(candidate_page((needs_word, closed))).splitlines()
     assert any(line.endswith(needs_word.because[0]) for line in said)
     assert any(line.endswith("etcd-dr recover plan --method start --intact cp2") for line in said)
-    assert said[-2:] == ["Methods that are not possible:", "- restore a snapshot: there is no snapshot"]
+    assert said[-2:] == ["Methods that cannot be used:", "- restore a snapshot: there is no snapshot"]
 
 
 def test_json_keeps_the_values_that_programs_match(world: RecoveryWorld) -> None:
@@ -228,8 +228,8 @@ def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
         (
             "save revision=5000; stop all",
             (
-                "DATA LOSS: quorum is lost. Starting the members would bring the cluster back without some of its "
-                "earlier data"
+                "DATA LOSS: quorum is lost. If you start the members, the cluster will be missing data that it "
+                "previously stored"
             ),
         ),
         ("stop cp2; data cp2 revision=5000", "POSSIBLE DATA LOSS: the running cluster may be missing the data on cp2"),

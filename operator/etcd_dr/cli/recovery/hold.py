@@ -22,8 +22,8 @@ from etcd_dr.workflows.recovery.run import end_hold
 Agreement = TypeVar("Agreement", bound=tuple[Session, Plan] | None)
 _SECONDS = 120.0
 _HELD = (
-    "Pods with a running etcd are not affected. New pods stay Pending because of a scheduling gate. Pods in which "
-    "etcd was crashing are replaced with new, Pending pods."
+    "Pods in which etcd is running are not affected. A scheduling gate keeps new pods Pending. Pods in which etcd "
+    "is crashing are recreated and stay Pending."
 )
 
 
@@ -90,7 +90,7 @@ def agree_while_held(
     draw(
         screen,
         "A StatefulSet starts etcd on an empty PVC within seconds, which can bootstrap an empty cluster.",
-        f"To prevent an empty cluster, block pod scheduling. {_HELD}",
+        f"To prevent this, block pod scheduling. {_HELD}",
     )
     is_wanted = (
         questions.choose(f"Block pod scheduling for {_name(session)} now?", ("yes", "no"), default="yes") == "yes"

@@ -109,8 +109,8 @@ def _confirm(
     screen = Screen(run.stderr)
     draw(screen, table(("NODE", "ADDRESS", "SOURCE"), rows))
     screen.line(
-        "Check that these addresses belong to your control-plane nodes. Anyone with write access to the store could "
-        "have changed the addresses that were read from the store."
+        "Check that these addresses belong to your control-plane nodes. Addresses from the store can be modified by "
+        "anyone with write access to it."
     )
     questions = Questions(run.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
     if questions.choose("Connect to these nodes over SSH?", ("yes", "no")) == "no":

@@ -285,7 +285,7 @@ def candidate_page(
         if not candidate.is_possible and not is_said:
             impossible.setdefault(candidate.obstacle, []).append(candidate)
     if impossible:
-        yield [*([""] if possible else []), "Methods that are not possible:"]
+        yield [*([""] if possible else []), "Methods that cannot be used:"]
     told: set[str] = set()
     for obstacle, alike in impossible.items():
         reason = problem_summary(obstacle) if obstacle in known else obstacle
@@ -336,9 +336,7 @@ def candidate_block(
             blocks.append(hint_block(candidate.summary, label="summary: "))
         blocks += _effects(candidate)
         if candidate.expected_seconds:  # doing nothing takes no time, and was not measured
-            estimate = (
-                f"about {duration_text(candidate.expected_seconds)}, based on typical measured durations of the steps"
-            )
+            estimate = f"about {duration_text(candidate.expected_seconds)}, based on typical step durations"
             blocks.append(hint_block(estimate, label="estimated time: "))
     label = "  " if number is None else f"{number}  "
     title = hint_block(f"{way_title(candidate)}{mark}", label=label, style="strong")
@@ -632,7 +630,7 @@ def _recovery_time(report: RecoveryReport) -> str:
     if report.kubernetes_seconds is None:
         return until_etcd
     until_kubernetes = duration(timedelta(seconds=report.kubernetes_seconds))
-    return f"{until_etcd} until etcd was recovered and verified, {until_kubernetes} until a test pod ran"
+    return f"{until_etcd} to recover and verify etcd, {until_kubernetes} until a test pod ran"
 
 
 def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:

@@ -271,8 +271,8 @@ def abort(run: Run, options: RecoverAbort) -> int:
         if lock is not None:
             told = (
                 f"recovery {recovery_id} was interrupted before its first step, but still holds the recovery lock. "
-                f"If you abort the recovery, the lock is released. The lock was acquired by {lock.by} (state "
-                f"directory {lock.place})"
+                f"Aborting the recovery releases the lock, which was acquired by {lock.by} (state directory "
+                f"{lock.place})"
             )
             confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
             release_unused_lock(recovery_id, ports)
@@ -286,9 +286,8 @@ def abort(run: Run, options: RecoverAbort) -> int:
         made = known_plan(recovery_id, ports.journal)
         session.need_nodes(made)
         told = (
-            f"aborting recovery {recovery_id} discards all writes made since the recovery started, because it moves "
-            "the old data back into place. The new data directories, which contain those writes, are moved aside "
-            "and not deleted"
+            f"aborting recovery {recovery_id} moves the old data back into place and discards all writes made since "
+            "the recovery started. The new data directories contain those writes and are moved aside, not deleted"
         )
         if platform_named(made.platform).has_machine_api:
             told = (

@@ -221,14 +221,14 @@ def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice
         )
         draw(
             questions.screen,
-            "If its data still exists, starting the member may be enough. A restore would lose recent writes.",
+            "If the member still has its data, you may only need to start it. A restore would lose recent writes.",
         )
         if not member.node:
             draw(
                 questions.screen,
-                "If this member belongs to the cluster that the snapshot came from, and you are restoring into a "
-                "different cluster, answer 'l' (lost) even if the member is running. That answer only excludes the "
-                "member from the recovery. etcd-dr does not change the member.",
+                "If you are restoring into a different cluster and this member belongs to the original cluster, "
+                "answer 'l' (lost), even if the member is running. etcd-dr excludes the member from the recovery "
+                "and does not modify it.",
             )
         question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
         answer = questions.choose(question, ("l", "i", "u"), default="u")
@@ -265,7 +265,7 @@ def _ask_for_moment(look: Look, candidate: Candidate, questions: Questions, opti
     questions.screen.line()
     draw(
         questions.screen,
-        f"You can restore to any point in time that the change log covers, up to {moment(log.newest.until)}.",
+        f"You can restore to any point in time in the change log, up to {moment(log.newest.until)}.",
     )
     return questions.ask(
         "Enter a time (such as 10:42) or a revision, or press Enter for the newest snapshot", _parse_moment_or_revision
@@ -329,9 +329,7 @@ def confirm_plan(plan: Plan, questions: Questions) -> None:
     screen = questions.screen
     _title(screen, 3, "Plan")
     draw(screen, (way_title(plan.chosen), "strong"), plan_page(plan, known=plan.chosen.reasons), "")
-    question = (
-        "Enter 'see' to show every step, or 'go' to continue. You will be asked to confirm before the recovery starts"
-    )
+    question = "Enter 'see' to show every step, or 'go' to continue to the final confirmation"
     while questions.choose(question, ("go", "see"), default="go") == "see":
         draw(screen, plan_page(plan, in_full=True), "")
     _title(screen, 4, "Confirmation")

@@ -450,16 +450,15 @@ def _urgent(members: Sequence[MemberAssessment]) -> Iterator[str]:
         if member.cause is not Cause.FILES_GONE:
             continue
         advice = hint(
-            f"Save the data of {member.name} now. Its data files were deleted and exist only while etcd keeps them "
-            "open.",
+            f"Save the data of {member.name} now. Its data files were deleted and will be lost when etcd closes them.",
             f"Copy the open database by running this command on {member.node}:",
             ShellCommand(COPY_HELD_OPEN),
         )
         if member.verdict.answers:
             advice = hint(
                 advice,
-                "Do not request a snapshot until the copy has finished, because the request can crash older etcd "
-                "releases whose data files were deleted. After the copy has finished, also take a snapshot:",
+                "Do not take a snapshot until the copy has finished. Older etcd releases can crash on a snapshot "
+                "request if their data files were deleted. After the copy has finished, also take a snapshot:",
                 ShellCommand(f"etcd-dr snapshot save --endpoint {member.endpoint} {member.name}.db"),
             )
         yield advice
@@ -574,8 +573,8 @@ def _disputed(view: ClusterView, table: MemberTable, members: Sequence[MemberAss
         )
         listed, really = ("a voting member", "a learner") if each.never_votes else ("a learner", "a voting member")
         yield (
-            f"the member list incorrectly shows {each.member.label} as {listed}. According to {witness}, the "
-            f"member is {really}, so the quorum calculation counts it as {really}"
+            f"the member list incorrectly shows {each.member.label} as {listed}. The member is {really} "
+            f"according to {witness}, and quorum is calculated accordingly"
         )
     version = EtcdVersion.parse(next((member.version for member in members if member.version), None) or "")
     for advice in advise(table.removed, owner="a member", version=version):

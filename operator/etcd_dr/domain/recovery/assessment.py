@@ -330,8 +330,8 @@ class Assessment:
             return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
         if self.setback is not None:
             return (
-                "DATA LOSS: quorum is lost. Starting the members would bring the cluster back without some of its "
-                "earlier data"
+                "DATA LOSS: quorum is lost. If you start the members, the cluster will be missing data that it "
+                "previously stored"
             )
         if not self.is_held:
             return ""
@@ -381,11 +381,7 @@ class Assessment:
     @property
     def identity_label(self) -> str:
         """What `cluster_id` is, for a person: Talos has no call for etcd's, so one is derived from its own."""
-        return (
-            "cluster ID (computed from the Talos CA, not comparable with etcd's cluster ID)"
-            if self.is_talos
-            else "etcd cluster ID"
-        )
+        return "cluster ID (derived from the Talos CA; not the etcd cluster ID)" if self.is_talos else "etcd cluster ID"
 
     @property
     def voters(self) -> tuple[MemberAssessment, ...]:
@@ -575,7 +571,7 @@ def judge_voters(
 def _not_seen(blinded: str) -> QuorumFinding:
     return QuorumFinding(
         QuorumStatus.CANNOT_TELL,
-        f"the cluster may have quorum, but it cannot be checked from this machine. Cause: {problem_summary(blinded)}",
+        f"cannot check from this machine whether the cluster has quorum: {problem_summary(blinded)}",
         (
             hint(
                 problem_advice(blinded),

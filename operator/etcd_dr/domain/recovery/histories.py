@@ -137,14 +137,14 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
     if own := revisions_of_its_own(assessment, member):
         others = _highest(_own(assessment))
         return Loss(
-            text=f"at least {count(own, 'revision')} stored only on {member.name}. That member is at revision "
-            f"{member.revision}, and the other members are at revision {others}. {_KEPT}"
+            text=f"at least {count(own, 'revision')} stored only on {member.name} (at revision {member.revision}; "
+            f"the other members are at revision {others}). {_KEPT}"
         )
     if member not in assessment.rivals:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
         text = (
-            f"only data that exists on {member.name} and on no other member. The member's data directory is moved "
-            "aside, so you can still inspect it"
+            f"any data that exists only on {member.name}. The member's data directory is moved aside, so you can "
+            "still inspect it"
         )
         return Loss(seconds=0.0, revisions=0, text=text) if differs else NO_LOSS
     revision = f" (revision {member.revision})" if member.revision is not None else ""
@@ -162,7 +162,7 @@ def loss_of_going_back(assessment: Assessment, rival: MemberAssessment) -> Loss:
     names, revision = ", ".join(m.name for m in own), _highest(own)
     if revision == UNWRITTEN:
         return Loss(
-            text=f"possibly the most recent writes. {unapplied}. The data being replaced on {names} contains no keys"
+            text=f"possibly the most recent writes. {unapplied}. The current database on {names} contains no keys"
         )
     at = f" (revision {revision})" if revision is not None else ""
     return Loss(text=f"all data that exists only on {names}{at}. {unapplied}. {_KEPT}")

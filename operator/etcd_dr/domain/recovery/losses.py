@@ -93,7 +93,7 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
         text += f". The last write was at {moment(last_write)}"
     elif not assessment.is_held:
         text += ". The time of the last write is unknown, so the age of the snapshot is used as the upper limit"
-    estimate = f". At the highest observed write rate, that is about {pace * seconds:,.0f} revisions" if pace else ""
+    estimate = f". This is about {pace * seconds:,.0f} revisions at the highest observed write rate" if pace else ""
     return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.clause or estimate))
 
 
@@ -103,8 +103,8 @@ def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at
     so_far = f" (up to {count(setback.new_revisions, 'revision')} so far)" if setback.new_revisions else ""
     return Loss(
         seconds=seconds,
-        text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). This includes everything "
-        f"written since the cluster lost its data{so_far}, and an unknown number of earlier writes",
+        text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). This includes all writes "
+        f"since the data loss{so_far} and an unknown number of writes before it",
     )
 
 
@@ -161,8 +161,8 @@ def loss_behind_log(assessment: Assessment, later: LaterWrites, *, at: datetime,
         )
     usual = (
         (
-            f". The loss is at most {duration_text(pause.total_seconds())} of writes, unless change log "
-            "recording stopped before the failure"
+            ". If change log recording was running until the failure, the loss is at most "
+            f"{duration_text(pause.total_seconds())} of writes"
         )
         if pause
         else ""

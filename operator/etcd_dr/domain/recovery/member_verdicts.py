@@ -126,8 +126,7 @@ class ClusterEvidence:
             return ""
         return (
             f"This member may have the only copy of the cluster's original data. Other members ({', '.join(young)}) "
-            "later restarted on empty PVCs and may have bootstrapped an empty cluster that reuses their old member "
-            "IDs"
+            "restarted on empty PVCs. They may have bootstrapped an empty cluster with the same member IDs"
         )
 
     def is_accused(self, member_id: int | None) -> bool:
@@ -163,7 +162,7 @@ class ClusterEvidence:
         if self.predates_recovery(cluster_id, revision):
             note = " (this cluster's ID before an earlier recovery)"
         elif cluster_id in self.known_ids:
-            note = " (another ID recorded for this cluster, so this member's data may be the newest)"
+            note = " (also a known ID of this cluster, so this member may have the newest data)"
         return (
             f"{subject} etcd cluster {id_text(cluster_id)}{note}, but the expected cluster ID is "
             f"{id_text(self.cluster_id or 0)}"
@@ -275,8 +274,8 @@ class _Case:
             self._note(noted(Cause.FALSE_CORRUPT))
         elif "CORRUPT" in kinds:
             self._damaged(
-                "the member has a CORRUPT alarm. No hash comparison with the other members shows that the alarm is "
-                "false, so the member's data is treated as corrupt"
+                "the member has a CORRUPT alarm. Its data is treated as corrupt, because it could not be verified "
+                "against the hashes of the other members"
             )
         if "NOSPACE" in kinds:
             self._note(noted(Cause.NO_SPACE))
@@ -298,9 +297,9 @@ class _Case:
         self._found |= {"is_live": True, "began_anew": began_anew}
         if began_anew:
             self._foreign(
-                f"the member has split off and is running its own cluster at revision {status.revision}. It still "
-                "uses the same cluster ID, but lists none of the other members. It was either bootstrapped again "
-                "with empty data or started with --force-new-cluster"
+                f"the member is running as a separate cluster at revision {status.revision}. The cluster ID is the "
+                "same, but its member list contains none of the other members. The member was either bootstrapped "
+                "again with empty data or started with --force-new-cluster"
             )
         else:
             self._of_another_cluster(status.cluster_id, "the member belongs to")
@@ -554,8 +553,8 @@ class _Case:
             return None
         own = ",".join(state.etcd.peer_urls)
         way_out = (
-            "replace the member. Do not use `etcdctl member update` instead. On etcd 3.4 and 3.5, that command "
-            "permanently prevents a learner from becoming a voting member"
+            "replace the member. Do not use `etcdctl member update`. On etcd 3.4 and 3.5, a learner can never be "
+            "promoted after that command"
         )
         if row.is_voter:
             member = id_text(row.id) if row.id is not None else "ID"

@@ -431,8 +431,8 @@ def raise_quota(
         f"{megabytes(use.quota_bytes)}, so the new cluster may reject all writes.",
         f"Set --quota-backend-bytes={enough} in {platform.settings}.",
         then,
-        "Skip the quota increase only if you know that old revisions take up most of the database. In that case, "
-        "the recovery frees enough space when it compacts them.",
+        "Skip this step only if you know that the database consists mostly of old revisions. In that case, "
+        "compaction during the recovery frees enough space.",
     )
     return (told,)
 

@@ -57,8 +57,8 @@ from etcd_dr.hints import ShellCommand, hint
 
 _WOULD_THROW_AWAY = "this method would discard the current data of a cluster that still has quorum"
 _WOULD_GIVE_UP_THE_REST = (
-    "this method would discard the data that a majority of the members have now. That data is incomplete, but it "
-    "may include writes that exist nowhere else"
+    "this method would discard the current data on a majority of the members. That data is incomplete, but it may "
+    "include writes that exist nowhere else"
 )
 _WOULD_NOT_BE_STARTED = (
     "this method would discard all writes after the restore point. A majority of the members still have their data "
@@ -359,8 +359,8 @@ def _other_readings(assessment: Assessment) -> Iterator[str]:
     empty = [m.node for m in assessment.members if m.is_empty]
     if empty and not assessment.is_talos:
         yield (
-            f"check that the data disk is mounted on {', '.join(empty)}. If the disk is only unmounted, mount it "
-            "instead of restoring a snapshot, and no data is lost"
+            f"check that the data disk is mounted on {', '.join(empty)}. If the disk is not mounted, mount it "
+            "instead of restoring a snapshot to avoid data loss"
         )
 
 
@@ -430,8 +430,8 @@ def _against_stored(
     if ahead is None:
         return (
             (
-                f"cannot compare {choice.words} with the data on {survivor.name}. An earlier recovery bumped the "
-                "cluster's revision, but that member's data does not include the bump"
+                f"cannot compare {choice.words} with the data on {survivor.name}. The member's data does not "
+                "include the revision bump from an earlier recovery"
             ),
         )
     if assessment.setback is not None or not shares_history(assessment, survivor, snapshot):
@@ -456,9 +456,9 @@ def _right_store(assessment: Assessment) -> tuple[str, ...]:
     return tuple(
         hint(
             m.evidence[-1],
-            "The store may be configured for a different cluster, because it does not match the remaining member "
-            "data. Check the store location and the cluster name in the configuration. If both are correct, specify "
-            "--method restore to restore from the store.",
+            "The store does not match the data on the members and may belong to a different cluster. Check the "
+            "store location and the cluster name in the configuration. If both are correct, specify --method "
+            "restore to restore from the store.",
         )
         for m in assessment.rivals
     )

@@ -44,8 +44,8 @@ RENEW_KUBELET = hint(
 """Its own lies in /var/lib/kubelet, which no snapshot has, and is of the authority that the node had until now."""
 WHY_NO_PAUSE = "after an outage, the kubelet waits up to 5 minutes before it restarts kube-apiserver"
 _WHY_ASK_AGAIN = (
-    "the kubelet has cached the state from before the recovery. Without a restart, it tries to reconnect only every "
-    "30 s"
+    "the kubelet's cache predates the recovery. Unless it is restarted, the kubelet retries the connection only "
+    "every 30 s"
 )
 _AHEAD_SECONDS = 30.0
 _READY_SECONDS = 240.0
@@ -152,12 +152,12 @@ class Plan(KeptRecord):
     surroundings: tuple[Difference, ...] = Field(
         default=(),
         exclude_if=lambda found: not found,  # so that plans of earlier versions keep their digests
-        description="the environment differences between the snapshot and the current nodes and credentials",
+        description="the differences between the snapshot's environment and the current nodes and credentials",
     )
     trusted_unsigned: tuple[str, ...] = Field(
         default=(),
         exclude_if=lambda found: not found,
-        description="the snapshots that the user accepted without a trusted signature",
+        description="the snapshots without a trusted signature that the user accepted",
     )
     pause_first: tuple[str, ...] = Field(
         default=(),

@@ -169,13 +169,13 @@ def refusal_of(
         problem = combine_problems(map(_why_not_ready, candidates))
     elif not any(c.command for c in candidates):
         problem = (
-            f"no recovery method is possible with the available information: {_why_nothing(assessment, candidates)}"
+            f"no recovery method can be used with the available information: {_why_nothing(assessment, candidates)}"
         )
     else:
         problem = f"cannot choose a recovery method automatically: {_why_nothing(assessment, candidates)}"
     possible = [_offer(c, stated=problem) for c in candidates if c.command]
     closed = dict.fromkeys(
-        f"The {c.way} method is not possible: {c.obstacle}"
+        f"The {c.way} method cannot be used: {c.obstacle}"
         for c in candidates
         if c.obstacle and c.way is not Way.NOTHING and c.obstacle not in problem and assessment.reason not in c.obstacle
     )
@@ -205,7 +205,7 @@ def refusal_of(
 
 def _why_not_ready(candidate: Candidate) -> str:
     if candidate.obstacle:
-        return f"the {_name(candidate)} is not possible: {candidate.obstacle}"
+        return f"the {_name(candidate)} cannot be used: {candidate.obstacle}"
     return f"the {_name(candidate)} requires confirmation: {combine_problems(candidate.because)}"
 
 
@@ -245,7 +245,7 @@ def _refuse_unfit_member(candidates: Sequence[Candidate], way: Way | None, membe
     if way is None or (fitting and way not in (Way.REPLACE, Way.REBUILD)):
         return
     names = "; ".join(
-        f"{c.target}{f' (not possible: {problem_summary(c.obstacle)})' if c.obstacle else ''}" for c in fitting
+        f"{c.target}{f' (cannot be used: {problem_summary(c.obstacle)})' if c.obstacle else ''}" for c in fitting
     )
     raise NothingPossible(
         f"cannot use the {way} method with member {member} (eligible members: {names or 'none'})",
@@ -272,7 +272,7 @@ def make_plan(
     assessment, knows_store = case.assessment, case.catalogue.value is not None
     if not candidate.is_possible:
         raise NothingPossible(
-            f"the {candidate.way} method is not possible: {problem_summary(candidate.obstacle)}",
+            f"the {candidate.way} method cannot be used: {problem_summary(candidate.obstacle)}",
             subject=assessment.cluster,
             next_step=hint(
                 problem_advice(candidate.obstacle),
@@ -369,9 +369,9 @@ def _restarts(steps: StepList, recovery_id: str) -> Iterator[str]:
     if joined and steps.assessment.platform == "systemd":
         yield (
             hint(
-                f"The recovery adds a systemd drop-in on {', '.join(joined)} so that etcd can join the cluster. The "
-                "drop-in overrides any later change to the command line in the etcd unit. After etcd has been "
-                "stable for a few days, remove the drop-in:",
+                f"The recovery adds a systemd drop-in on {', '.join(joined)} so that etcd can join the cluster. "
+                "While the drop-in exists, changes to the command line in the etcd unit have no effect. After etcd "
+                "has been stable for a few days, remove the drop-in:",
                 ShellCommand(f"rm /etc/systemd/system/*.d/zy-etcd-dr-join-{recovery_id}.conf"),
                 ShellCommand("systemctl daemon-reload"),
             )

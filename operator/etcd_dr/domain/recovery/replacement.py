@@ -222,8 +222,8 @@ def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment
         because=tuple(
             hint(
                 f"etcd does not allow adding a member while voting member {m.name} is unreachable",
-                f"Start {m.name} if you can. If it is permanently lost, specify --lost {m.name}. The plan then "
-                f"removes it from the cluster (member ID {id_text(m.id or 0)}).",
+                f"Start {m.name} if possible. If it is permanently lost, specify --lost {m.name} to remove it from "
+                f"the cluster during the recovery (member ID {id_text(m.id or 0)}).",
             )
             for m in unseen
         ),
@@ -314,7 +314,7 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
         if node in nodes:
             why = (
                 "kube-apiserver on this node must be stopped first. Otherwise, it hangs while the local etcd is "
-                "down and blocks the kubelet from starting etcd. API servers on other nodes keep running"
+                "down, which prevents the kubelet from starting etcd. API servers on other nodes keep running"
             )
             plan.add_on_nodes(steps.FenceWriters, [node], why=why)
         _remove(plan, member, through=others)

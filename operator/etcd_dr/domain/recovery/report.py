@@ -468,9 +468,8 @@ def afterwards(
     if new is not None and not is_talos and not knows_store:
         found.append(
             hint(
-                "The store was unavailable when this plan was created, so the recovery may not record the new "
-                "cluster ID in the store. If later snapshots are rejected because the cluster ID has changed, "
-                "accept the new ID:",
+                "The store was unavailable when this plan was created, so the new cluster ID may not be registered. "
+                "If new snapshots are rejected because the cluster ID has changed, accept the new ID:",
                 ShellCommand(f"etcd-dr snapshot save --cluster {cluster} --accept-new-cluster-id"),
             )
         )
@@ -519,8 +518,8 @@ def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
     if not new.bump_revision:
         found.insert(
             0,
-            "Restart every etcd client. The revision was not bumped (--no-bump), so the cluster reuses revision "
-            "numbers that clients have already seen.",
+            "Restart every etcd client. The revision was not bumped (--no-bump), so clients may see the same "
+            "revision numbers again.",
         )
     lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
     # A member without a name never started: there is none to keep stopped, and its address may have been a slip.
@@ -539,16 +538,16 @@ def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
         if lost:
             found.append(
                 hint(
-                    f"If a member that was declared lost ({lost}) comes back, it could join the new cluster with "
-                    "outdated data and make the cluster inconsistent.",
-                    "If that node belongs to another running cluster, do not wipe it. In all other cases, wipe the "
-                    "node when it comes back, before it can reach the other nodes:",
+                    f"If a member that was declared lost ({lost}) comes back online, it could join the new cluster "
+                    "with outdated data and cause data inconsistency.",
+                    "If the member's node belongs to another running cluster, do not wipe it. Otherwise, wipe the "
+                    "node before it can reconnect to the other nodes:",
                     ShellCommand(wipe_etcd("NODE", labels_anywhere(assessment))),
                 )
             )
         found.append(
-            "A copy of the etcd data from before the wipe is on this machine, in a `copies` directory under "
-            f"`{assessment.cluster}/recoveries` in the etcd-dr state directory. Delete the copy when you no longer "
+            "The etcd data was copied to this machine before the wipe. The copy is in the etcd-dr state directory, "
+            f"in a `copies` directory under `{assessment.cluster}/recoveries`. Delete the copy when you no longer "
             "need it."
         )
     return found

@@ -220,7 +220,7 @@ def why_outdated(request: Request, plan: Plan | None, *, now: datetime) -> str:
     if (spec.choice, spec.approved) != (seen.choice, seen.approved):
         return "the spec was changed after the plan was approved"
     return (
-        "the plan is more than an hour old, so its data loss estimate may be too low"
+        "the plan is more than an hour old and may underestimate the data loss"
         if now - plan.made_at > _PLAN_LIFE
         else ""
     )

@@ -104,9 +104,9 @@ def _behind_the_store(
 ) -> Setback:
     """Return the setback of a cluster that lacks the data in `stored`. `flags` select the newest restore point."""
     advice = (
-        "Check whether any member still has the missing data, starting with the revision of each member. Only if "
-        "you find such a member, stop etcd on all other members, move their data directories aside, and create a "
-        "new plan."
+        "Check whether any member still has the missing data. Start by comparing the members' revisions. If no "
+        "member has the data, skip the following steps. If a member has the data, stop etcd on all other members, "
+        "move their data directories aside, and create a new plan."
     )
     if platform_named(found.platform).makes_members_anew:
         advice = (
@@ -114,9 +114,9 @@ def _behind_the_store(
             "still on a member, rebuild the cluster from that member (--method rebuild)."
         )
     return Setback(
-        f"the cluster is at revision {leading.revision} and is missing the data in {stored} (revision {revision})",
-        lost=f"the data in {stored} (revision {revision}) that the cluster is already missing. This method does not "
-        "restore that data",
+        f"the cluster (revision {leading.revision}) is missing the data in {stored} (revision {revision})",
+        lost=f"the data in {stored} (revision {revision}), which is already missing from the cluster. This method "
+        "does not restore that data",
         new_revisions=_written_since_start(leading),
         advice=hint("The cluster was bootstrapped again with empty data, or restored outside etcd-dr.", advice),
         command=f"etcd-dr recover plan --roll-back {flags}",
@@ -133,8 +133,8 @@ def _behind_a_member(leading: MemberAssessment, behind: Sequence[MemberAssessmen
         advice=hint(
             "Those members were bootstrapped again with empty data, or restored outside etcd-dr.",
             f"If you start them, the cluster continues without the data on {leading.name}.",
-            f"To keep the data on {leading.name}, stop etcd on {', '.join(member.name for member in behind)} and "
-            "move the data directories there aside. Then create a new plan.",
+            f"To keep the data on {leading.name}, stop etcd and move the data directory aside on "
+            f"{', '.join(member.name for member in behind)}. Then create a new plan.",
         ),
     )
 
@@ -158,8 +158,8 @@ def find_other_history(gathered: Gathered, found: Assessment) -> str:
     if begun is not None and sources:
         return hint(
             begun.words,
-            f"The data on {sources[0].name} (revision {sources[0].revision}) may have been written before or after "
-            "the cluster lost its data, so etcd-dr cannot determine which source is the newest.",
+            "etcd-dr cannot determine which source has the newest data. It is unknown whether the data on "
+            f"{sources[0].name} (revision {sources[0].revision}) predates the data loss.",
         )
     for member in sources:
         is_raised = found.revisions_between(member.revision, stored) is None
@@ -255,8 +255,8 @@ def _ways_to_look_again(found: Assessment) -> Iterator[str]:
         if found.last_alive_at is None or found.last_alive_at <= moved_at:
             yield (
                 hint(
-                    f"recovery {last[1]} moved member data aside and was probably interrupted, because there is no "
-                    "sign that the cluster has run since",
+                    f"recovery {last[1]} moved member data aside and was probably interrupted. The cluster does not "
+                    "appear to have run since that recovery",
                     "To continue that recovery, run:",
                     ShellCommand(f"etcd-dr recover resume {last[1]}"),
                     "To move the old data back instead, run:",

@@ -60,8 +60,9 @@ from etcd_dr.hints import ShellCommand, hint
 _RECENT = 5
 _MOST_NAMED = 3
 _NOBODY_ASKED = (
-    "cannot check the snapshot's signature, because no trusted signer is configured. The snapshot could be forged. "
-    "Specify the signer's public key with --signer FILE"
+    "cannot verify the snapshot's signature, because no trusted signer is configured. The snapshot "
+    "could have been "
+    "forged. Specify the signer's public key with --signer FILE"
 )
 
 
@@ -367,7 +368,7 @@ def _choose_snapshot(
         )
     if catalogue.hidden:
         obstacle = hint(
-            "the snapshots of this cluster are hidden by delete markers",
+            "this cluster's snapshots are hidden by delete markers",
             "Undelete the snapshots first:",
             ShellCommand("etcd-dr snapshot undelete"),
         )

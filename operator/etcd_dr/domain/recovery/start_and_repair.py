@@ -49,8 +49,8 @@ _ONLY_HISTORY = Loss(
     seconds=0.0,
     revisions=0,
     keys=0,
-    text="only old revisions, which compaction removes. Current values are kept. Clients that watch from a removed "
-    "revision must restart their watches",
+    text="only old revisions, which compaction removes. Current values are kept. Clients must restart any watch on "
+    "a compacted revision",
 )
 
 
@@ -90,7 +90,7 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
     summary = "wait for the members to reconnect"
     if terms.needs:  # what it needs is a word about those that cannot be seen
         unseen = [m for m in assessment.voters if f"--intact {m.name}" in terms.needs]
-        summary = f"start {_names([*members, *by_hand, *unseen])}, provided that the data is intact"
+        summary = f"start {_names([*members, *by_hand, *unseen])} if the data is intact"
     elif members or by_hand:
         only_logs = [m for m in members if has_only_its_log(m.data)]
         known = [m for m in (*members, *by_hand) if m not in added and m not in only_logs]
@@ -153,8 +153,8 @@ def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_on
         left = [m for m in voters if m is not member and not m.verdict.is_lost_for_good]
         outcome = (
             (
-                "The cluster cannot reach quorum without this member, so the following command plans a rebuild "
-                "from a surviving member"
+                "The cluster cannot reach quorum without this member. The following command creates a plan to "
+                "rebuild the cluster from a surviving member"
             )
             if len(left) < quorum_size(len(voters))
             else "The following command plans a recovery that does not wait for this member"
@@ -251,7 +251,7 @@ def _start_terms(
     once_seen = Terms(
         needs=tuple(f"--intact {m.name}" for m in unseen),
         because=(
-            f"cannot inspect {_names(unseen)}. If the data there is intact, you can start etcd without data loss",
+            f"cannot inspect {_names(unseen)}. If the member data is intact, you can start etcd without data loss",
         ),
     )
     if assessment.is_held:
@@ -336,8 +336,8 @@ def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
         needed_seconds = cautious_defragmentation_seconds(member.database_bytes or 0)
         if allowed_seconds is not None and needed_seconds > allowed_seconds:
             warning = (
-                f"the kubelet may restart {member.name} during defragmentation, which can take up to "
-                f"{needed_seconds} s (the liveness probe allows only {allowed_seconds} s). If that restart happens, "
+                f"defragmentation can take up to {needed_seconds} s, but the liveness probe allows only "
+                f"{allowed_seconds} s, so the kubelet may restart {member.name}. If the member is restarted, "
                 "increase the probe's failureThreshold and resume the recovery"
             )
             return (warning,)

@@ -183,14 +183,14 @@ class CopyData(NodeStep):
 
     kind: Literal["copy-data"] = "copy-data"
     title: str = "copy the data directory of {node} to this machine"
-    why: str = "the copy is a backup of the member's data from before the recovery"
+    why: str = "the member's data is backed up before the recovery changes it"
     check: str = "the archive is complete, and its checksum is recorded in the journal"
 
 
 class SetDataAside(NodeStep):
     kind: Literal["set-data-aside"] = "set-data-aside"
     title: str = "move the old data directory aside on {node}"
-    why: str = "the old data is preserved by renaming its directory on the same file system"
+    why: str = "renaming the directory preserves the old data on the same file system"
     check: str = "the data directory has been renamed, and nothing exists at its original path"
     undo: str = "rename the old data directory back"
 
@@ -200,7 +200,7 @@ class PlaceData(NodeStep):
     title: str = "upload the new data directory to {node}"
     why: str = "member {member} starts with this data"
     check: str = "the data directory is complete and has the same owner and mode as the old one"
-    undo: str = 'move the new data directory aside, to a name that ends in "-abandoned". Nothing is deleted'
+    undo: str = 'rename the new data directory with the suffix "-abandoned". Nothing is deleted'
     member: str
 
 
@@ -210,7 +210,7 @@ class PutCompanions(NodeStep):
     kind: Literal["put-companions"] = "put-companions"
     title: str = "restore {files} on {node}"
     why: str = "these companion files are in the snapshot but missing on the node"
-    check: str = "every file exists. Existing files are not overwritten"
+    check: str = "all files exist. Existing files are not overwritten"
     paths: tuple[str, ...]
 
     def text_values(self) -> dict[str, Any]:
@@ -223,8 +223,8 @@ class ReplaceFiles(NodeStep):
     kind: Literal["replace-files"] = "replace-files"
     title: str = "replace {names} on {node} with the snapshot's version"
     why: str = (
-        "you specified --put-back to restore these files from the snapshot. The restored data was signed or "
-        "encrypted with the keys in the snapshot's version"
+        "you specified --put-back for these files. The snapshot's files contain the keys that signed or encrypted "
+        "the restored data"
     )
     check: str = "every file matches the snapshot, and the original files are kept in the same directory"
     undo: str = "move the node's original files back"
@@ -243,7 +243,7 @@ class ReserveVolume(PlanStep):
     named_after = "volume"
     kind: Literal["reserve-volume"] = "reserve-volume"
     title: str = "prepare to reattach volume {volume} to PVC {claim}"
-    why: str = "when the PVC is recreated, it must get this volume instead of a new, empty volume"
+    why: str = "the recreated PVC must bind to this volume instead of a new, empty volume"
     check: str = (
         "the volume's claimRef has the PVC name and no UID, so a recreated PVC with that name can use the volume"
     )
@@ -258,8 +258,8 @@ class BindVolume(NodeStep):
     kind: Literal["bind-volume"] = "bind-volume"
     title: str = "reattach volume {volume} to PVC {claim}"
     why: str = (
-        "a PVC cannot switch volumes, so the PVC is recreated with volume {volume}. If the PVC has another volume "
-        "now, that volume is kept (reclaim policy Retain)"
+        "the volume of a PVC cannot be changed, so the PVC is recreated with volume {volume}. Any volume that is "
+        "currently bound to the PVC is kept (reclaim policy Retain)"
     )
     check: str = "the PVC is bound to the volume"
     undo: str = "release volume {volume}. If PVC {claim} had another volume before this step, reattach that volume"
@@ -278,8 +278,8 @@ class CheckVolumes(PlanStep):
     title: str = "inspect the data on the volumes"
     why: str = "a volume may be from an earlier installation, or from a member that has since been replaced"
     check: str = (
-        "the data is intact and belongs to a current member of this cluster. The data must not be older than the "
-        "backups in the store. A revision higher than the running cluster's also fails, because it means that the "
+        "the data is intact, belongs to a current member of this cluster, and is not older than the backups in the "
+        "store. The check fails if a volume has a higher revision than the running cluster, which means that the "
         "data has diverged"
     )
     volumes: dict[str, tuple[str, ...]]
@@ -287,8 +287,8 @@ class CheckVolumes(PlanStep):
     member_ids: tuple[str, ...] = ()
     lowest_revision: int = Field(
         default=0,
-        description="the highest backed-up revision from before the PVCs were lost. At least one volume must have "
-        "reached it",
+        description="the highest revision that was backed up before the PVCs were lost. At least one volume must be "
+        "at this revision or higher",
     )
     serving_revision: int | None = Field(
         default=None, description="the revision of the running cluster, if it has quorum"
@@ -299,8 +299,8 @@ class GiveUpVolumes(PlanStep):
     kind: Literal["give-up-volumes"] = "give-up-volumes"
     title: str = "mark {volumes} as abandoned"
     why: str = (
-        "the cluster no longer uses these Released volumes. Marking them prevents etcd-dr from suggesting their "
-        "outdated data in a later recovery"
+        "the cluster no longer uses these Released volumes, and their data is outdated. etcd-dr does not suggest "
+        "abandoned volumes in future recoveries"
     )
     check: str = "every volume is marked as abandoned (annotation etcd-dr.io/given-up). No data is deleted"
     undo: str = "remove the annotation"
@@ -409,7 +409,7 @@ class PromoteLearner(MemberStep):
     title: str = "promote {member} to a voting member after it catches up"
     why: str = "the promotion restores the cluster's fault tolerance"
     check: str = "the member list shows {member} as a voting member"
-    undo: str = "remove the member from the cluster. The old data on its node stays moved aside"
+    undo: str = "remove the member from the cluster. The node's old data is not moved back"
     member: str
     peer_urls: tuple[str, ...]
     deadline_seconds: float
@@ -466,7 +466,7 @@ class CompactHistory(MemberStep):
     kind: Literal["compact-history", "talos-compact"] = "compact-history"
     title: str = "compact the keyspace up to the current revision"
     why: str = "old revisions must be compacted before their space can be freed. Current values are kept"
-    check: str = "old revisions are compacted up to the revision at which this step started"
+    check: str = "the keyspace is compacted up to the revision that was current when this step started"
     undo: str = "compaction cannot be undone, because it deletes old revisions. Current values are not affected"
     talos_texts: ClassVar = {
         "title": "compact old revisions if etcd client certificates are configured",
@@ -520,8 +520,8 @@ class DisarmAlarms(MemberStep):
     check: str = "the alarm is cleared, and no member raises it again"
     talos_texts: ClassVar = {
         "check": (
-            "no alarm remains active. The alarm is disarmed only if every database is below its quota and no "
-            "other type of alarm is active"
+            "no alarm is active. The alarm is disarmed only if all databases are below their quota and there "
+            "are no other types of alarm"
         )
     }
     alarms: tuple[str, ...] | None = _OF_ONE_KIND
@@ -546,7 +546,7 @@ class VerifyCluster(MemberStep):
     of_etcd = ("endpoints",)
     of_talos = ("nodes",)
     title: str = "verify the cluster"
-    why: str = "a running cluster does not necessarily have the correct data"
+    why: str = "the cluster could be running with incorrect data"
     check: str = (
         "all members have the same hash, the revision is at least {lowest_revision}, and a test write and a "
         "linearizable read succeed"
@@ -591,7 +591,9 @@ class TalosCopyData(NodeStep):
 
     kind: Literal["talos-copy-data"] = "talos-copy-data"
     title: str = "copy /var/lib/etcd from {node} to this machine"
-    why: str = "the wipe deletes the data on the node, and Talos cannot move it aside. This copy will be the only one"
+    why: str = (
+        "the wipe deletes the data on the node, and Talos cannot move it aside. After the wipe, this is the only copy"
+    )
     check: str = "every file has the expected size, and the database checksum is recorded in the journal"
 
 
@@ -611,12 +613,12 @@ class TalosAwaitReady(PlanStep):
     kind: Literal["talos-await-ready"] = "talos-await-ready"
     title: str = "wait for all nodes to be ready for bootstrap"
     why: str = (
-        "every node must be empty before the bootstrap. Otherwise, a member could join the new cluster with "
-        "outdated data"
+        "all data directories must be empty before the bootstrap. Otherwise, a member could join the new cluster "
+        "with outdated data"
     )
     check: str = (
-        "every node has finished booting and has a synchronized clock and an empty data directory. Its etcd service "
-        "is waiting for the bootstrap (state Preparing). A service that timed out while waiting also counts as ready"
+        "every node has booted, its clock is synchronized, and its data directory is empty. The etcd service is "
+        "waiting for the bootstrap (state Preparing) or has timed out while waiting"
     )
     nodes: tuple[str, ...]
     deadline_seconds: float
@@ -637,7 +639,7 @@ class TalosBootstrap(PlanStep):
     )
     member: str
     labels: tuple[str, ...] = Field(
-        min_length=1, description="the partitions to wipe again if a failed restore leaves data behind"
+        min_length=1, description="the partitions to wipe again if the restore fails and leaves data behind"
     )
     others: tuple[str, ...] = ()
     deadline_seconds: float
@@ -689,7 +691,7 @@ class StartAhead(PlanStep):
     kind: Literal["start-ahead"] = "start-ahead"
     title: str = "start kube-apiserver on {node} before the other API servers, and test Kubernetes"
     why: str = (
-        "Kubernetes needs only one API server to work, and a single API server starts faster than several at once"
+        "Kubernetes needs only one API server, which starts faster if the others are not starting at the same time"
     )
     check: str = (
         "a test pod runs. If no test pod has run after {deadline_seconds:.0f} s, the recovery still continues and "
@@ -744,7 +746,7 @@ class AcceptClusterId(PlanStep):
     title: str = "register the new cluster ID {cluster_id} in the store"
     why: str = "new snapshots must be stored with the cluster's earlier snapshots"
     check: str = "the store lists the new cluster ID"
-    undo: str = "no undo is needed. The cluster ID stays registered, which is harmless"
+    undo: str = "not needed. The cluster ID can safely stay registered"
     cluster_id: str
 
 

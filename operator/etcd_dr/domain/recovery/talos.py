@@ -388,8 +388,8 @@ def _wrong_machines(assessment: Assessment) -> Iterator[str]:
         if machine_type == "init":
             yield (
                 hint(
-                    f"{member.node} has machine type init, so Talos would ignore the recovery and bootstrap an empty "
-                    "cluster",
+                    f"{member.node} has machine type init, so Talos would bootstrap an empty cluster instead of "
+                    "restoring the data",
                     "Set machine.type to controlplane with this command, then reboot the node:",
                     ShellCommand(f"talosctl edit machineconfig --mode=staged --nodes {member.node}"),
                 )
@@ -455,7 +455,7 @@ def _why_not_target(member: MemberAssessment, *, source_bytes: int) -> str:
     when = " after the wipe" if member.has_data else ""
     return "; ".join(
         (
-            f"not enough disk space on {short.mounted_on} of {member.node} ({megabytes(short.free_bytes)} "
+            f"not enough disk space in {short.mounted_on} on {member.node} ({megabytes(short.free_bytes)} "
             f"free{when}, {megabytes(short.needed_bytes)} required)"
         )
         for short in shortages(talos, source_bytes=source_bytes, is_wiped=member.has_data)

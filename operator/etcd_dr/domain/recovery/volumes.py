@@ -205,12 +205,12 @@ class Reservation:
         report, at = self._report, old.released_at
         if others := [each for each in self._usable if each.claim == old.claim and each != old]:
             yield (
-                f"PVC {old.claim} has had several volumes over time: {old}, {', '.join(map(str, others))}. "
-                "etcd-dr cannot determine which one has the latest data, because a newer volume may be empty. "
-                "Select the correct volume with --volume"
+                f"PVC {old.claim} has been bound to several volumes: {old}, {', '.join(map(str, others))}. "
+                "etcd-dr cannot determine which volume has the latest data, because a newer volume may be "
+                "empty. Select the correct volume with --volume"
             )
         if (member := self._members[old.pod]) not in self.anew and not _has_nothing(member):
-            yield (f"the current volume of {member.name} may have newer data than its previous volume {old}")
+            yield (f"{member.name} may have newer data on its current volume than on its previous volume {old}")
         if at is None:
             yield (
                 f"cannot determine when {old} was released. The volume may contain the data of {old.pod}, or "
@@ -226,14 +226,14 @@ class Reservation:
         if begun is not None and at < begun:
             what = f"the PVCs of {_names(self.kept)} were" if oldest else f"{report} was"
             yield (
-                f"{old.name} may contain data from an earlier installation, because it was released before "
-                f"{what} created (released at {moment(at)})"
+                f"{old.name} may contain data from an earlier installation. It was released at {moment(at)}, "
+                f"before {what} created"
             )
         elif later - at > _MADE_ANEW_WITHIN and not old.was_bound_again:
             what = f"the current PVC of {old.pod} was created" if claimed_at else "the other volumes were released"
             yield (
-                f"the data on {old.name} may be outdated, because the member may have used another volume since. "
-                f"{old.name} was released at {moment(at)}, long before {what}"
+                f"the data on {old.name} may be outdated. The volume was released at {moment(at)}, long before "
+                f"{what}. The member may have used another volume in the meantime"
             )
 
     @property
@@ -354,8 +354,8 @@ class Reservation:
             )
         if self._has_set and not self._can_serve:
             yield (
-                "etcd-dr does not start etcd, because too few members have a volume to form a quorum. After "
-                "this recovery, create a new plan to rebuild the cluster from the newest data"
+                "etcd-dr does not start etcd, because the members that have a volume cannot form a quorum. "
+                "After this recovery, create a new plan to rebuild the cluster from the newest data"
             )
         if self.anew and self._assessment.setback is None:
             yield (
@@ -498,14 +498,14 @@ class Reservation:
         if self.anew:
             yield (
                 "Restart all etcd clients to clear their caches and watches. After the PVCs were lost, the "
-                "clients were connected to a newly bootstrapped cluster, whose data this recovery discards."
+                "clients connected to a newly bootstrapped cluster. This recovery discards that cluster's data."
             )
         if left := [name for old in self.taken if (name := _bound_to(self._report, old.claim))]:
             yield (
                 hint(
-                    f"The reattached volumes replace {', '.join(left)}, which {for_count(len(left), 'is', 'are')} "
-                    "kept in the Released state. After the cluster has been stable for a few days, delete only the "
-                    "replaced volumes and their disks:",
+                    f"The replaced {for_count(len(left), 'volume', 'volumes')} ({', '.join(left)}) "
+                    f"{for_count(len(left), 'is', 'are')} kept in the Released state. After the cluster has been "
+                    "stable for a few days, delete only the replaced volumes and their disks:",
                     ShellCommand(f"kubectl delete persistentvolume {' '.join(left)}"),
                 )
             )
