@@ -99,7 +99,7 @@ class FakeDecoder:
         if "zstd" in names:
             body = _unpacked(body, subject)
         if len(body) > limit_bytes:
-            raise SnapshotDamaged(f"the decoded data exceeds the size limit of {limit_bytes} bytes", subject=subject)
+            raise SnapshotDamaged(f"the decoded data exceeds the {limit_bytes}-byte limit", subject=subject)
         if body:
             write(body)
 

@@ -35,7 +35,7 @@ class FakeRestorer:
     def restore(self, order: RestoreOrder, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
         self.version_for(server, must_bump=order.bump_revision > 0)
         if not order.source.is_file():
-            raise FileUnreadable("the snapshot is not a readable file", subject=str(order.source))
+            raise FileUnreadable("cannot read the snapshot file", subject=str(order.source))
         if order.data_dir.is_dir() and any(order.data_dir.iterdir()):
             raise UsageError("the data directory already exists", subject=str(order.data_dir))
         if cancellation.is_cancelled:

@@ -174,7 +174,7 @@ class FakeNode:
         if not set(allowed) & set(self.roles):
             needed = str(missing_role(name, self.roles, is_sensitive=is_sensitive))
             raise AccessDenied(
-                f"{name} request is not authorized: it requires the role {needed}",
+                f"permission denied: {name} requires the role {needed}",
                 subject=self.address,
                 context={"needed_role": needed},
             )

@@ -347,7 +347,7 @@ def test_full_database_gets_room_as_far_as_role_and_certificates_reach(
 
     site.act_as(READER, ETCD_BACKUP)
     site.plan()
-    assert "EtcdDefragment request is not authorized: it requires the role os:operator" in site.run().err
+    assert "permission denied: EtcdDefragment requires the role os:operator" in site.run().err
 
     site.act_as(OPERATOR, READER, ETCD_BACKUP)
     refused = site.resume()

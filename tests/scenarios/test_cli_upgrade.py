@@ -228,7 +228,7 @@ def test_database_without_room_here_is_not_fetched(shell: Shell) -> None:
     done = shell("check", "--to", "3.6", "-o", "json", has_store=False)
 
     [why] = {each["reason"] for each in done.document["not_looked_at"] if each["what"] == "database"}
-    assert "exceeds the in-memory limit" in why
+    assert "too large to keep in memory" in why
 
 
 @pytest.fixture
