@@ -119,7 +119,7 @@ def test_configured_cluster_keeps_its_proofs(place: Place) -> None:
 
 
 MISTAKES = {
-    "no store for proofs": ("watch: {store: theirs}", "and set the cluster's `store` to its name"),
+    "no store for proofs": ("watch: {store: theirs}", "and set `store: proofs` for the cluster"),
     "proofs among theirs": ("store: theirs, watch: {store: theirs}", "`store` must differ from `watch.store`"),
     "an unknown store": ("watch: {store: nowhere}", "store 'nowhere' is not defined in stores (defined: theirs)"),
     "no store at all": ("etcd: {endpoints: ['http://h:2379']}", "store is required"),
