@@ -145,5 +145,5 @@ def test_ports_that_others_take_say_nothing_of_the_data(etcd_rig: Rig, tmp_path:
     program.chmod(0o755)
     rig = replace(etcd_rig, host=throwaway_members(InstalledPrograms([tools])))
 
-    with pytest.raises(ToolFailed, match=r"each port .* was already in use"), rig.run(rig.restored()):
+    with pytest.raises(ToolFailed, match=r"selected ports .* were already in use"), rig.run(rig.restored()):
         pass

@@ -157,7 +157,7 @@ def test_thread_leads_soon_after_its_start_and_ends(is_clean: bool, holder: str)
     leadership.start()
     assert looked.wait(timeout=60)
     assert leadership_lines(leadership) == (
-        "lease mode: this replica is the leader for 1 of 1 cluster",
+        "lease mode: leader for 1 of 1 cluster",
         "prod: this replica is the leader (term 1)",
     )
 
