@@ -78,7 +78,7 @@ def test_gaps_are_known_from_end_to_end_and_counted_for_what_lies_in_the_month()
         31,
     )
     [removed] = report.removed
-    assert (removed.by, removed.reason, removed.count) == ("retention", "daily: another covers the same period", 700)
+    assert (removed.by, removed.reason, removed.count) == ("retention", "daily: period already covered by another", 700)
     assert report.summary == (
         "Backups were taken, verified and restored: 731 taken, 731 verified, 1 of 1 drill passed. There were 3 "
         "gaps in coverage. The longest lasted 6 h."

@@ -253,7 +253,7 @@ def test_rotated_key_is_named_where_it_is_not_at_hand_and_never_called_lost_othe
         assert f"the private key for {of_old} is required to decrypt" in alone
         assert "That key is not available" in alone
         assert "not available" not in cli(*command.split(), "--identity", new, "--identity", old).out
-    assert "the key of the newest snapshot" in cli("snapshot", "list").out
+    assert "the key used for the newest snapshot" in cli("snapshot", "list").out
     assert of_old not in cli("snapshot", "show").out
     for command in ("snapshot list", "snapshot show"):
         document = cli(*command.split(), "--identity", old, "-o", "json").document
