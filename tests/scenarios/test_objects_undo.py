@@ -80,7 +80,12 @@ def test_undo_looks_back_until_something_is_missing(member: str, opened: list[st
 
 DELETED = {"member": "deleted"}
 REFUSED = {
-    "it is nowhere": ({"member": "missing", "newer": "missing"}, "", SnapshotNotFound, "history of member or newer"),
+    "it is nowhere": (
+        {"member": "missing", "newer": "missing"},
+        "",
+        SnapshotNotFound,
+        "recent deletions found in member or newer",
+    ),
     "no place is not an empty one": ({}, "", NoUsableMember, "no etcd endpoints or snapshot store configured"),
     "the kubeconfig is another cluster's": (
         DELETED,

@@ -152,7 +152,10 @@ EMPTY_DISKS = {
     "a member that kept its data is not started with two that did not": Row(
         "begin_anew cp1 cp2 revision=400; stop cp3",
         DOWN_IN_DOUBT,
-        {"refusal.next_step": "...stop etcd on cp1, cp2...", "offered": "--method start"},
+        {
+            "refusal.next_step": "...stop etcd and move the data directory aside on cp1, cp2...",
+            "offered": "--method start",
+        },
     ),
     "one that merely lags is no sign of that": Row(
         "save revision=1000; stop all; data cp3 revision=90", "may-return, all down: start all"

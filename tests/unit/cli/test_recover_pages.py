@@ -232,7 +232,10 @@ def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
                 "previously stored"
             ),
         ),
-        ("stop cp2; data cp2 revision=5000", "POSSIBLE DATA LOSS: the running cluster may be missing the data on cp2"),
+        (
+            "stop cp2; data cp2 revision=5000",
+            "POSSIBLE DATA LOSS: the running cluster may be missing data that is stored on cp2",
+        ),
         ("wipe cp1 cp2", "quorum is permanently lost"),
     ],
 )

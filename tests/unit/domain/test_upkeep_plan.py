@@ -45,7 +45,7 @@ def test_alarm_advice_starts_with_compaction_if_the_file_stays_full(used_mib: in
 
     assert plan.alarm is not None
     assert plan.alarm.members == ("m2",)
-    assert ("Compact" in plan.alarm.next_step) is must_compact
+    assert ("compact the history" in plan.alarm.next_step) is must_compact
 
 
 @pytest.mark.parametrize(

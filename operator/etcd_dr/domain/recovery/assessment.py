@@ -337,7 +337,7 @@ class Assessment:
             return ""
         own_revision = self.own_revision or 0
         if ahead := [m.name for m in self.rivals if m.is_outlived or (m.revision or 0) > own_revision]:
-            return f"POSSIBLE DATA LOSS: the running cluster may be missing the data on {', '.join(ahead)}"
+            return f"POSSIBLE DATA LOSS: the running cluster may be missing data that is stored on {', '.join(ahead)}"
         return "the members have conflicting data" if self.dispute else ""
 
     @property
@@ -381,7 +381,7 @@ class Assessment:
     @property
     def identity_label(self) -> str:
         """What `cluster_id` is, for a person: Talos has no call for etcd's, so one is derived from its own."""
-        return "cluster ID (derived from the Talos CA; not the etcd cluster ID)" if self.is_talos else "etcd cluster ID"
+        return "cluster ID (derived from the Talos CA, not reported by etcd)" if self.is_talos else "etcd cluster ID"
 
     @property
     def voters(self) -> tuple[MemberAssessment, ...]:

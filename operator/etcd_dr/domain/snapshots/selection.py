@@ -181,13 +181,13 @@ def parse_moment(text: str, *, now: datetime | None = None) -> AtTime:
         return AtTime(parse_time_text(text))
     except ValueError:
         pass
-    assumptions = ["the start of the day"] if _DATE.fullmatch(text) else []
+    assumptions = ["midnight"] if _DATE.fullmatch(text) else []
     try:
         parsed = datetime.fromisoformat(re.sub(r"\s+(?=[+-]\d\d:?\d\d$)", "", text))  # as stat prints it
         if parsed.tzinfo is None:
             parsed = parsed.replace(tzinfo=UTC)
             assumptions.append("UTC")
-        return AtTime(parsed.astimezone(UTC), " and ".join(assumptions))
+        return AtTime(parsed.astimezone(UTC), " ".join(assumptions))
     except (ValueError, OverflowError) as error:
         if (found := _as_date_prints(text)) is not None:
             return found

@@ -82,7 +82,7 @@ _STAYS = {
     ("accept-cluster-id",): "The old and new cluster IDs both remain registered in the store. No action is needed.",
     ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
     ("put-companions",): "Companion files that the recovery restored remain on the nodes.",
-    ("reserve-volume",): "Reserved PersistentVolumes remain reserved for their original PVCs.",
+    ("reserve-volume",): "The reattached PersistentVolumes remain reserved for their original PVCs.",
     ("bind-volume",): "Volumes whose reclaim policy was set to Retain keep that policy.",
     ("talos-wipe",): "Aborting does not restore wiped nodes. This recovery saved copies of their previous data.",
     (

@@ -139,7 +139,7 @@ def test_end_of_a_log_is_the_lines_that_tell_why() -> None:
 
 def test_summaries_go_on_after_the_words_before_them() -> None:
     """Each summary follows "the etcd log shows that", so it starts with its own subject."""
-    subjects = {"a", "an", "the", "this", "disk", "permission", "--initial-cluster"}
+    subjects = {"a", "an", "the", "this", "disk", "access", "--initial-cluster"}
     assert {cause.summary.split()[0] for cause in CAUSES} <= subjects
     assert not [cause.name for cause in CAUSES if re.search("etcd log|says|shows|reports", cause.summary)]
 

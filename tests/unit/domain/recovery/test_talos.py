@@ -148,7 +148,7 @@ OBSTACLES: dict[str, tuple[Assessment, Way, tuple[str, ...]]] = {
     "etcd's own partition the rest": (
         seen(node(1, free=1 << 30, etcd_free=LITTLE)),
         Way.RESTORE,
-        ("on /var/lib/etcd",),
+        ("in /var/lib/etcd",),
     ),
     "several addresses on 1.9.6": (seen(node(1, tag="v1.9.6", advertised=2)), Way.RESTORE, ("talos#11257",)),
     "on 1.9.7": (seen(node(1, tag="v1.9.7", advertised=2)), Way.RESTORE, ()),
