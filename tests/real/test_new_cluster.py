@@ -79,7 +79,7 @@ def test_copy_on_machines_without_etcd_asks_about_the_original(old: Nodes, fresh
     child.answer("", "l")
     child.expect("Choose a method")
     child.sendline("")
-    child.expect(r"do\s+not\s+change\s+it")
+    child.expect(r"do\s+not\s+change\s+that\s+member")
     child.answer("", "q")
     child.expect(pexpect.EOF)
 

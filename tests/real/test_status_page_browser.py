@@ -143,7 +143,7 @@ def test_what_happens_is_on_the_page_without_a_reload_and_so_is_a_lost_connectio
     for _ in range(2):
         tab.value("document.dispatchEvent(new Event('visibilitychange'))")
     tab.wait_for("!document.getElementById('lost').hidden && document.body.classList.contains('stopped')")
-    assert "Connection lost. What you see is as of 03:12:40 UTC" in tab.value(
+    assert "Connection lost. This page was last updated at 03:12:40 UTC" in tab.value(
         "document.getElementById('lost').innerText"
     )
 
@@ -183,7 +183,8 @@ def test_the_keyboard_reaches_what_can_be_followed(browser: Chromium, client: Pa
 
     tab.press("Tab")
     first = tab.value("document.activeElement.textContent")
-    for _ in range(3):
+    copy_buttons = tab.value("document.querySelectorAll('#tally .copy').length")
+    for _ in range(copy_buttons + 2):  # The link in the header, each command of the alarm, and the first cluster.
         tab.press("Tab")
     reached = tab.value("document.activeElement.id")
     client.board.update("prod", store_failure=Failure("store.unreachable", "connection refused"))
