@@ -128,6 +128,14 @@ class EtcdGateway:
         """Whether the member reads with quorum and has no alarm."""
         return self._answers_well("/health")
 
+    def has_cluster_version(self) -> bool:
+        """Return whether the member reports a cluster version. A new cluster reports `not_decided` at first."""
+        try:
+            status, content = self._request("GET", "/version", None)
+        except EtcdError:
+            return False
+        return status == 200 and json.loads(content)["etcdcluster"] != "not_decided"
+
     def call(self, path: str, body: Mapping[str, object]) -> dict[str, Any]:
         """POST to the gateway, as in `call("/v3/kv/put", {...})`, and return the answer.
 
@@ -325,6 +333,17 @@ class LocalCluster(local_cluster.LocalCluster):
             names=[f"{self.settings.name_prefix}{number}" for number in range(1, self.settings.size + 1)],
             valid_for=self.settings.certificates_valid_for,
         )
+
+    def form(self, *, deadline_seconds: float = 60.0) -> None:
+        """Start all members for the first time, and wait until each is healthy and reports a cluster version.
+
+        A new cluster can be healthy for several seconds before its leader sets the cluster version. A member that
+        joins during that time exits with "incompatible with current running cluster".
+        """
+        super().form(deadline_seconds=deadline_seconds)
+        for member in self.members:
+            with member.gateway(timeout_seconds=1.0) as gateway:
+                member.wait_until(gateway.has_cluster_version, deadline_seconds=deadline_seconds)
 
     def gateway(self) -> EtcdGateway:
         """Return a way to speak to the first member that runs; the caller closes it. MemberUnreachable if none runs."""
