@@ -262,7 +262,7 @@ def test_plan_is_carried_out_only_as_it_was_made(alone: Nodes, tmp_path: Path) -
     elsewhere = alone.cli("recover", "run", "--plan", plan, "--yes")
 
     assert [done.status for done in (with_a_wish, by_hand, stale, elsewhere)] == [64, 65, 65, 64]
-    assert "cannot be combined with options that select a plan" in with_a_wish.err
+    assert "cannot be combined with options that create a new plan" in with_a_wish.err
     assert (by_hand.error["code"], stale.error["code"]) == ("recovery.journal_damaged", "recovery.plan_stale")
     assert "m1" in stale.error["message"]
     assert "is for cluster prod, but the selected cluster is other" in elsewhere.err

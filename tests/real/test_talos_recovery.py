@@ -163,7 +163,7 @@ def test_cluster_that_serves_is_never_wiped_and_a_restore_outlasts_what_goes_wro
     assert site.resume().error["context"]["error_code"] in ("etcd.unreachable", "etcd.stream_broken")
     aborted = site("recover", "abort", "--yes", "-o", "json")
     assert aborted.status == 0, aborted.err
-    assert "Aborting does not change Talos nodes" in aborted.out
+    assert "Aborting does not undo changes on Talos nodes" in aborted.out
 
     machine.faults.recover_breaks_at, machine.faults.restore_fails_with = None, "no space left on device"
     site.plan()

@@ -208,7 +208,7 @@ EMPTY_DISKS = {
     "a snapshot of seconds ago says so too": Row(
         "save revision=5000 hours_ago=0.001",
         DISPUTE,
-        {"seen.setback.lost": "...S1 (revision 5000), which is already missing from the cluster..."},
+        {"seen.setback.lost": "...already missing the data in snapshot S1 (revision 5000)..."},
     ),
     "a snapshot of meanwhile, or of another id, is no sign of loss": Row(
         f"save revision=5000 hours_ago=0; {OF_ANOTHER_ID}; write_meanwhile up_to=5001", "held: nothing"
@@ -397,7 +397,7 @@ LOG_OF_CHANGES = {
         "record",
         DISPUTE,
         {
-            "seen.setback.lost": "...(revision 1500), which is already missing from the cluster...",
+            "seen.setback.lost": "...already missing the data in...(revision 1500)...",
             "seen.dispute": "...--roll-back --at...",
         },
     ),

@@ -165,7 +165,7 @@ def test_journal_says_which_way_the_data_went_and_why(tmp_path: Path) -> None:
     assert ways == {
         ("job", 7),
         ("exec", "no such URLs"),
-        ("exec", "the database is below the minimum size for a download Job (see control_plane.pods.job_from_bytes)"),
+        ("exec", "a Job is not needed because the database is smaller than control_plane.pods.job_from_bytes"),
     }
     assert [(bool(each.file_key), [stage.name for stage in each.stages]) for each in downloads] == [(True, ["zstd"])]
     assert world.is_recovered()

@@ -150,7 +150,7 @@ REPAIR = {
     "a full cluster that is started again gets room": Row(
         "stop all; log nospace all",
         "may-return, all down (no-space): start all",
-        {"defragment-member.member": ALL, "loss.text": "only old revisions..."},
+        {"defragment-member.member": ALL, "loss.text": "compaction removes only old revisions..."},
     ),
     "an alarm waits for the quorum": Row(
         "alarm cp2 NOSPACE; stop cp1 cp3", "may-return, cp1 cp3 down, cp2 answers (no-space): start cp1,cp3"
@@ -256,7 +256,7 @@ REPLACE = {
         {
             "replace.target": "cp4",
             "replace.needs": ("--lost cp3",),
-            "replace.because.0": "...remove it from the cluster during the recovery (member ID <cp3>).",
+            "replace.because.0": "...cp3 (member ID <cp3>)...remove it from the cluster during the recovery.",
         },
     ),
     "the dead one is removed before the new machine joins": Row(

@@ -227,10 +227,7 @@ def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
         ("save revision=5000", "DATA LOSS: the cluster is running, but data that it previously stored is missing"),
         (
             "save revision=5000; stop all",
-            (
-                "DATA LOSS: quorum is lost. If you start the members, the cluster will be missing data that it "
-                "previously stored"
-            ),
+            "DATA LOSS: quorum is lost, and starting the members will not recover all of the cluster's data",
         ),
         (
             "stop cp2; data cp2 revision=5000",

@@ -199,4 +199,4 @@ def _on_host(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:
             if source is None:
                 raise ManifestUnreadable(f"the pod manifest stores {path} on a volume that is not a hostPath volume")
             return str(PurePosixPath(source) / below / inside.relative_to(at))
-    raise ManifestUnreadable(f"the pod manifest stores {path} in the container's ephemeral file system")
+    raise ManifestUnreadable(f"{path} is not on a volume, so it is in the container's ephemeral file system")

@@ -248,9 +248,7 @@ class PodService(EtcdService):
         for name, claim in self._claims.items():
             if claim is None or not claim["spec"].get("volumeName"):
                 return (
-                    ""
-                    if self.is_empty
-                    else f"only some of the pod's PVCs are bound: PVC {name} is not bound to a volume"
+                    "" if self.is_empty else f"PVC {name} is not bound to a volume, although other PVCs of the pod are"
                 )
             if "deletionTimestamp" in claim["metadata"]:
                 return (

@@ -22,8 +22,8 @@ from etcd_dr.workflows.recovery.run import end_hold
 Agreement = TypeVar("Agreement", bound=tuple[Session, Plan] | None)
 _SECONDS = 120.0
 _HELD = (
-    "Pods in which etcd is running are not affected. A scheduling gate keeps new pods Pending. Pods in which etcd "
-    "is crashing are recreated and stay Pending."
+    "Pods in which etcd is running are not affected. New pods stay Pending because of a scheduling gate. If etcd is "
+    "crashing in a pod, that pod is recreated and also stays Pending."
 )
 
 

@@ -91,7 +91,7 @@ def _confirm(
     """Return after the user has allowed ssh connections to the addresses that came from the store."""
     if os.geteuid() != 0 and not is_container() and any(is_own_address(node.address) for node in from_store):
         raise NodeDenied(
-            "root privileges are required to read the etcd configuration on this host, which is one of the nodes",
+            "this host is one of the etcd nodes, and reading its etcd configuration requires root privileges",
             next_step="Run the command again with sudo -E.",
         )
     flags = ssh_node_flags(nodes)

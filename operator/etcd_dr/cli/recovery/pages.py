@@ -630,7 +630,7 @@ def _recovery_time(report: RecoveryReport) -> str:
     if report.kubernetes_seconds is None:
         return until_etcd
     until_kubernetes = duration(timedelta(seconds=report.kubernetes_seconds))
-    return f"{until_etcd} to recover and verify etcd, {until_kubernetes} until a test pod ran"
+    return f"etcd was recovered and verified after {until_etcd}, and a test pod ran after {until_kubernetes}"
 
 
 def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
@@ -712,7 +712,10 @@ def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, s
             f"held by {status.lock.by} (state directory {status.lock.place}), acquired "
             f"{ago(status.lock.since, now=now)}"
         )
-        yield "lock", held if status.lock.recovery_id == status.recovery_id else f"{held} for another recovery"
+        yield (
+            "lock",
+            held if status.lock.recovery_id == status.recovery_id else f"{held}. The lock belongs to another recovery",
+        )
     if status.lag:
         yield "journal", f"{count(status.lag, 'entry', 'entries')} not yet copied to the store"
 

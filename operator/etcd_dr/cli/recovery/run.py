@@ -139,7 +139,7 @@ def run_recovery(run: Run, options: RecoverRun) -> None:
     made = _read_plan(options.plan) if options.plan is not None else None
     if made is not None and choice != NO_CHOICE:
         raise UsageError(
-            "--plan cannot be combined with options that select a plan",
+            "--plan cannot be combined with options that create a new plan",
             next_step="Remove those options, or pass them to `etcd-dr recover plan` when you create the plan.",
         )
     if made is None and options.yes:
@@ -270,9 +270,8 @@ def abort(run: Run, options: RecoverAbort) -> int:
         lock = unused_lock(recovery_id, ports)
         if lock is not None:
             told = (
-                f"recovery {recovery_id} was interrupted before its first step, but still holds the recovery lock. "
-                f"Aborting the recovery releases the lock, which was acquired by {lock.by} (state directory "
-                f"{lock.place})"
+                f"recovery {recovery_id} was interrupted before its first step. Aborting only releases its recovery "
+                f"lock, which is held by {lock.by} (state directory {lock.place})"
             )
             confirm(run, told, cluster=cluster, yes=options.yes, look_first=look_first)
             release_unused_lock(recovery_id, ports)
@@ -286,8 +285,9 @@ def abort(run: Run, options: RecoverAbort) -> int:
         made = known_plan(recovery_id, ports.journal)
         session.need_nodes(made)
         told = (
-            f"aborting recovery {recovery_id} moves the old data back into place and discards all writes made since "
-            "the recovery started. The new data directories contain those writes and are moved aside, not deleted"
+            f"aborting recovery {recovery_id} moves the old data back into place, so the cluster loses all writes "
+            "made since the recovery started. A copy of those writes remains in the recovery's data directories, "
+            "which are moved aside instead of deleted"
         )
         if platform_named(made.platform).has_machine_api:
             told = (

@@ -226,9 +226,9 @@ def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice
         if not member.node:
             draw(
                 questions.screen,
-                "If you are restoring into a different cluster and this member belongs to the original cluster, "
-                "answer 'l' (lost), even if the member is running. etcd-dr excludes the member from the recovery "
-                "and does not modify it.",
+                "If this member belongs to another cluster (for example, the one that the snapshot came from), "
+                "answer 'l'. etcd-dr then excludes the member from the recovery and does not modify it, so the "
+                "member can keep running.",
             )
         question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
         answer = questions.choose(question, ("l", "i", "u"), default="u")
@@ -305,7 +305,7 @@ def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) ->
     for said in candidate.needs:
         if questions.choose(f"Continue with {said}?", ("yes", "no")) == "no":
             raise Cancelled(
-                f"you declined to continue with {said}, so nothing was changed",
+                f"{said} was not confirmed, so nothing was changed",
                 subject=said,
                 next_step=questions.retry_hint,
             )

@@ -109,8 +109,8 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("etcd-dr recover plan"),
         ),
         evidence="{lost} deleted from {directory} while etcd was running. Do not stop or restart etcd, because it "
-        "still has the deleted files open. The data will be lost when etcd exits{soon} or creates a new "
-        "file. An automatic restart{probe} also destroys the data",
+        "still has the deleted files open. The data will be lost when etcd exits or creates a new "
+        "file{soon}. An automatic restart{probe} also destroys the data",
     ),
     Cause.DISK_FULL: Fault(
         codes=(

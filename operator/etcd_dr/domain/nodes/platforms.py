@@ -32,7 +32,7 @@ ETCD_UNITS = ("etcd.service", "etcd-member.service")
 
 _RENEW: Mapping[str, str] = {
     "server": "Renew the certificate. Do not restart anything else until it is renewed.",
-    "peer": "Renew the certificate before the next peer reconnection.",
+    "peer": "Renew the certificate before the members need to reconnect to each other.",
     "client": (
         "Issue a new client certificate and save it in the same location. etcd-dr rereads the certificate each time "
         "it is used."

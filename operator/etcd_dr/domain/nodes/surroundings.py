@@ -103,8 +103,8 @@ def compare_by_hand(expected: Expectations | None, unseen: Sequence[str], *, sna
     if not paths or not unseen:
         return ()
     told = (
-        f"Could not inspect {', '.join(unseen)}. The unchecked service account keys ({', '.join(paths)}) may not "
-        "match the recovered data."
+        f"Could not inspect {', '.join(unseen)}, so the service account keys ({', '.join(paths)}) were not checked. "
+        "They may not match the recovered data."
     )
     fetch = f"etcd-dr snapshot fetch {snapshot_id} --companions NEW-DIRECTORY"
     return (
@@ -129,8 +129,8 @@ def _tokens(then: Sequence[NodeFiles], now: Sequence[NodeFiles], snapshot_id: st
             summary=(
                 (
                     f"the service account key on {_names(others)} ({', '.join(paths)}) has changed since the "
-                    "snapshot was taken, so API servers with the new key reject existing tokens in pods and "
-                    "Secrets (401)"
+                    "snapshot was taken. API servers with the new key reject the existing tokens of pods and "
+                    "Secrets with HTTP 401"
                 )
                 + (f" (the key on {_names(same)} is unchanged)" if same else "")
             ),

@@ -179,7 +179,8 @@ def _check_statements(gathered: Gathered, table: MemberTable) -> None:
             f"unknown member or node (known names: {', '.join(sorted(names)) or 'none'})",
             subject=", ".join(unknown),
             next_step=hint(
-                "Specify a name from the member table of this command:", ShellCommand("etcd-dr recover assess")
+                "Specify the name of a member or node. To list the members, run:",
+                ShellCommand("etcd-dr recover assess"),
             ),
         )
 
@@ -533,7 +534,8 @@ def _blinded(gathered: Gathered, *, is_held: bool) -> str:
         return ""
     if unasked:
         return hint(
-            f"the members were not queried and may be serving other clients: {unasked[0].message}", unasked[0].next_step
+            f"the members were not queried, so the cluster may still be working: {unasked[0].message}",
+            unasked[0].next_step,
         )
     untrusted = [failure for _, failure in failures if failure.code == TlsRefused.code]
     if untrusted and (expired := next(_expired_own(gathered), "")):
@@ -550,7 +552,7 @@ def _blinded(gathered: Gathered, *, is_held: bool) -> str:
         is_learner = endpoint.http.metrics.value is not None and endpoint.http.metrics.value.is_learner
         if failure.code == AccessDenied.code and not waits_for_majority(endpoint) and (may_hold_it or not is_learner):
             return hint(
-                f"{endpoint.endpoint} rejected the login and may be serving other clients: {failure.message}",
+                f"the cluster may still be working, but {endpoint.endpoint} rejected the login: {failure.message}",
                 failure.next_step,
             )
     # One that has expired is renewed, whatever we are set to trust; and fewer than a majority serve nobody.
@@ -559,8 +561,8 @@ def _blinded(gathered: Gathered, *, is_held: bool) -> str:
         return ""
     return hint(
         f"the members are running, but the TLS handshake failed: {doubtful.message}",
-        "The members may be serving other clients. The TLS settings are wrong either on the members or on this "
-        "machine.",
+        "The cluster may still be working for other clients. Check the TLS settings on this machine and on the "
+        "members.",
         doubtful.next_step,
     )
 
@@ -573,8 +575,8 @@ def _disputed(view: ClusterView, table: MemberTable, members: Sequence[MemberAss
         )
         listed, really = ("a voting member", "a learner") if each.never_votes else ("a learner", "a voting member")
         yield (
-            f"the member list incorrectly shows {each.member.label} as {listed}. The member is {really} "
-            f"according to {witness}, and quorum is calculated accordingly"
+            f"{each.member.label} is {really} according to {witness}, although the member list shows it as "
+            f"{listed}. The quorum calculation counts it as {really}"
         )
     version = EtcdVersion.parse(next((member.version for member in members if member.version), None) or "")
     for advice in advise(table.removed, owner="a member", version=version):

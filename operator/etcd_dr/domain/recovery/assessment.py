@@ -329,10 +329,7 @@ class Assessment:
         if self.setback is not None and self.is_held:
             return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
         if self.setback is not None:
-            return (
-                "DATA LOSS: quorum is lost. If you start the members, the cluster will be missing data that it "
-                "previously stored"
-            )
+            return "DATA LOSS: quorum is lost, and starting the members will not recover all of the cluster's data"
         if not self.is_held:
             return ""
         own_revision = self.own_revision or 0

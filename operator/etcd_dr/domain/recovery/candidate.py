@@ -32,7 +32,7 @@ class LogMoment(BaseModel):
 
     revision: int = Field(description="the last revision that is included")
     at: AwareDatetime = Field(description="all writes up to this time are included")
-    stretch: str = Field(description="the ID of the snapshot at which this continuous recording starts")
+    stretch: str = Field(description="the ID of the snapshot at which this part of the change log starts")
     changes: int = Field(ge=0, description="the number of changes after the snapshot; 0 if there were no writes")
     size_bytes: int = Field(ge=0, description="the size of these changes in etcd's database")
     digest: Digest = Field(description="the SHA-256 digest of the changes that are replayed on top of the snapshot")

@@ -42,7 +42,7 @@ class LaterWrites:
         if self.unknown_because:
             return f". The number of lost revisions is unknown, because {self.unknown_because}"
         if self.is_exact:
-            return f". So far, the loss is {count(self.at_least, 'revision')}"
+            return f". The loss is currently {count(self.at_least, 'revision')}"
         return f". The loss is at least {count(self.at_least, 'revision')}" if self.at_least else ""
 
 

@@ -93,7 +93,9 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
         text += f". The last write was at {moment(last_write)}"
     elif not assessment.is_held:
         text += ". The time of the last write is unknown, so the age of the snapshot is used as the upper limit"
-    estimate = f". This is about {pace * seconds:,.0f} revisions at the highest observed write rate" if pace else ""
+    estimate = (
+        f". At the highest observed write rate, the estimated loss is {pace * seconds:,.0f} revisions" if pace else ""
+    )
     return Loss(seconds=seconds, revisions=later.revisions, text=text + (later.clause or estimate))
 
 
@@ -104,7 +106,8 @@ def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at
     return Loss(
         seconds=seconds,
         text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). This includes all writes "
-        f"since the data loss{so_far} and an unknown number of writes before it",
+        f"that the cluster has accepted while running without its earlier data{so_far}. The number of older "
+        "writes that are lost is unknown",
     )
 
 
@@ -122,8 +125,7 @@ def rebuild_loss(assessment: Assessment, survivor: MemberAssessment, later: Late
     """
     if survivor.revision is None:
         return Loss(
-            text="not yet known. etcd-dr reads the member's revision after it downloads the data, before it changes "
-            "any node"
+            text="not yet known. etcd-dr downloads the member's data and reads its revision before changing any node"
         )
     if later.unknown_because:
         return Loss(text=f"all writes that are missing from {survivor.name}{later.clause}")

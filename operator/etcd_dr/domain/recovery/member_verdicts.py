@@ -162,7 +162,7 @@ class ClusterEvidence:
         if self.predates_recovery(cluster_id, revision):
             note = " (this cluster's ID before an earlier recovery)"
         elif cluster_id in self.known_ids:
-            note = " (also a known ID of this cluster, so this member may have the newest data)"
+            note = " (this cluster has also used that ID, and the data may be its newest)"
         return (
             f"{subject} etcd cluster {id_text(cluster_id)}{note}, but the expected cluster ID is "
             f"{id_text(self.cluster_id or 0)}"
@@ -409,7 +409,7 @@ class _Case:
         )
         if listed is None:
             return f"{data_of}, which was removed from the cluster"
-        return f"{data_of} ({listed.label}) and was copied from that member"
+        return f"{data_of} ({listed.label}). The directory is a copy of that member's data"
 
     def _judge_database(self, data: DataState, *, is_spoilt: bool) -> None:
         """A member that cannot start may have a sound database all the same: it holds all that was applied."""
@@ -553,8 +553,8 @@ class _Case:
             return None
         own = ",".join(state.etcd.peer_urls)
         way_out = (
-            "replace the member. Do not use `etcdctl member update`. On etcd 3.4 and 3.5, a learner can never be "
-            "promoted after that command"
+            "replace the member. Do not use `etcdctl member update` on a learner. On etcd 3.4 and 3.5, the learner "
+            "could then never be promoted"
         )
         if row.is_voter:
             member = id_text(row.id) if row.id is not None else "ID"
@@ -581,7 +581,7 @@ def _deleted_files(state: NodeReport | None) -> Noted | None:
         Cause.FILES_GONE,
         lost="all files were" if data.is_empty else "the WAL was" if data.database_bytes else "the database was",
         directory=data.directory,
-        soon=" (within 30 s, because the directory was also deleted)" if data.ends_soon else "",
+        soon=". Because the data directory itself was deleted, etcd will exit within 30 s" if data.ends_soon else "",
         probe=f" (after its liveness probe has failed for {probe_seconds} s)" if probe_seconds else "",
     )
 

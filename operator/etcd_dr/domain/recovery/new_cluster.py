@@ -451,7 +451,7 @@ def end_alarms(plan: StepList, new: NewCluster) -> None:
         why = "the database has reached its quota, so the first write would raise the NOSPACE alarm again"
         plan.free_space(members, why=why)
     elif survivor is not None and not survivor.is_live:
-        why = "the member's data may contain a NOSPACE alarm. This step runs only if the new cluster reports that alarm"
+        why = "the member may have had a NOSPACE alarm. This step runs only if the new cluster reports that alarm"
         plan.free_space(members, why=why)
     elif behind is not None and outgrows_default_quota(size, snapshot_bytes=size - behind.size_bytes):
         plan.free_space(

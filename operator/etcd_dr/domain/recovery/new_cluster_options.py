@@ -359,8 +359,8 @@ def _other_readings(assessment: Assessment) -> Iterator[str]:
     empty = [m.node for m in assessment.members if m.is_empty]
     if empty and not assessment.is_talos:
         yield (
-            f"check that the data disk is mounted on {', '.join(empty)}. If the disk is not mounted, mount it "
-            "instead of restoring a snapshot to avoid data loss"
+            f"check that the data disk is mounted on {', '.join(empty)}. If it is not, mount the disk instead of "
+            "restoring a snapshot. A restore would lose data"
         )
 
 
@@ -423,9 +423,7 @@ def _against_stored(
     if survivor is None or survivor.revision is None or stored is None or snapshot is None:
         return ()
     if follows_recovery(assessment, survivor, snapshot):
-        return (
-            (f"the data on {survivor.name} is newer than {choice.words}, because the cluster was recovered in between"),
-        )
+        return ((f"the data on {survivor.name} is newer than {choice.words}, which predates an earlier recovery"),)
     ahead = assessment.revisions_between(*sorted((survivor.revision, stored)))
     if ahead is None:
         return (

@@ -44,8 +44,7 @@ RENEW_KUBELET = hint(
 """Its own lies in /var/lib/kubelet, which no snapshot has, and is of the authority that the node had until now."""
 WHY_NO_PAUSE = "after an outage, the kubelet waits up to 5 minutes before it restarts kube-apiserver"
 _WHY_ASK_AGAIN = (
-    "the kubelet's cache predates the recovery. Unless it is restarted, the kubelet retries the connection only "
-    "every 30 s"
+    "the kubelet's cache predates the recovery. Without a restart, the kubelet retries the connection only every 30 s"
 )
 _AHEAD_SECONDS = 30.0
 _READY_SECONDS = 240.0
@@ -157,7 +156,7 @@ class Plan(KeptRecord):
     trusted_unsigned: tuple[str, ...] = Field(
         default=(),
         exclude_if=lambda found: not found,
-        description="the snapshots without a trusted signature that the user accepted",
+        description="the snapshots that the user accepted even though they have no trusted signature",
     )
     pause_first: tuple[str, ...] = Field(
         default=(),

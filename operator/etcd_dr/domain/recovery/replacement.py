@@ -222,8 +222,8 @@ def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment
         because=tuple(
             hint(
                 f"etcd does not allow adding a member while voting member {m.name} is unreachable",
-                f"Start {m.name} if possible. If it is permanently lost, specify --lost {m.name} to remove it from "
-                f"the cluster during the recovery (member ID {id_text(m.id or 0)}).",
+                f"Start {m.name} (member ID {id_text(m.id or 0)}) if possible. If it is permanently lost, specify "
+                f"--lost {m.name} to remove it from the cluster during the recovery.",
             )
             for m in unseen
         ),
@@ -313,8 +313,8 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
         node, name, joins = member.node, member.launched_name, joined_members(assessment, member, without=along)
         if node in nodes:
             why = (
-                "kube-apiserver on this node must be stopped first. Otherwise, it hangs while the local etcd is "
-                "down, which prevents the kubelet from starting etcd. API servers on other nodes keep running"
+                "kube-apiserver hangs while the local etcd is down, and a hanging kube-apiserver prevents the "
+                "kubelet from starting etcd. API servers on other nodes keep running"
             )
             plan.add_on_nodes(steps.FenceWriters, [node], why=why)
         _remove(plan, member, through=others)

@@ -546,8 +546,8 @@ def _after_new_cluster(assessment: Assessment, new: NewCluster) -> list[str]:
                 )
             )
         found.append(
-            "The etcd data was copied to this machine before the wipe. The copy is in the etcd-dr state directory, "
-            f"in a `copies` directory under `{assessment.cluster}/recoveries`. Delete the copy when you no longer "
-            "need it."
+            "The etcd data was copied to this machine before the wipe. To find the copy, look for a `copies` "
+            f"directory under `{assessment.cluster}/recoveries` in the etcd-dr state directory. Delete the copy when "
+            "you no longer need it."
         )
     return found

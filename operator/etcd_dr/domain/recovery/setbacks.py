@@ -110,13 +110,13 @@ def _behind_the_store(
     )
     if platform_named(found.platform).makes_members_anew:
         advice = (
-            "If the missing data is still on a Released volume, reattach the volume (--method reserve). If it is "
-            "still on a member, rebuild the cluster from that member (--method rebuild)."
+            "If a Released volume still has the data, reattach the volume (--method reserve). If a member still has "
+            "the data, rebuild the cluster from that member (--method rebuild)."
         )
     return Setback(
         f"the cluster (revision {leading.revision}) is missing the data in {stored} (revision {revision})",
-        lost=f"the data in {stored} (revision {revision}), which is already missing from the cluster. This method "
-        "does not restore that data",
+        lost=f"the cluster is already missing the data in {stored} (revision {revision}), and this method does not "
+        "restore it",
         new_revisions=_written_since_start(leading),
         advice=hint("The cluster was bootstrapped again with empty data, or restored outside etcd-dr.", advice),
         command=f"etcd-dr recover plan --roll-back {flags}",

@@ -49,8 +49,8 @@ _ONLY_HISTORY = Loss(
     seconds=0.0,
     revisions=0,
     keys=0,
-    text="only old revisions, which compaction removes. Current values are kept. Clients must restart any watch on "
-    "a compacted revision",
+    text="compaction removes only old revisions. Current values are kept. Clients must restart any watch on a "
+    "compacted revision",
 )
 
 

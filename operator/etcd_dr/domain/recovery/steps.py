@@ -22,7 +22,7 @@ _OF_ONE_KIND = Field(default=None, exclude_if=lambda value: value is None)
 _FITS_LOGIN = Field(
     default=False,
     exclude_if=lambda found: not found,  # so that plans of earlier versions keep their digests
-    description="whether to set the etcd user's password in the downloaded data to the configured password",
+    description="whether to reset the etcd user's password in the downloaded data, so that the configured login works",
 )
 
 
@@ -223,8 +223,8 @@ class ReplaceFiles(NodeStep):
     kind: Literal["replace-files"] = "replace-files"
     title: str = "replace {names} on {node} with the snapshot's version"
     why: str = (
-        "you specified --put-back for these files. The snapshot's files contain the keys that signed or encrypted "
-        "the restored data"
+        "you specified --put-back for these files. The restored data was signed or encrypted with the snapshot's "
+        "version of these files"
     )
     check: str = "every file matches the snapshot, and the original files are kept in the same directory"
     undo: str = "move the node's original files back"
@@ -278,17 +278,16 @@ class CheckVolumes(PlanStep):
     title: str = "inspect the data on the volumes"
     why: str = "a volume may be from an earlier installation, or from a member that has since been replaced"
     check: str = (
-        "the data is intact, belongs to a current member of this cluster, and is not older than the backups in the "
-        "store. The check fails if a volume has a higher revision than the running cluster, which means that the "
-        "data has diverged"
+        "the data is intact and belongs to a current member of this cluster. It is not older than the backups in "
+        "the store. If the cluster is running, no volume has writes that the cluster is missing"
     )
     volumes: dict[str, tuple[str, ...]]
     cluster_id: str | None = None
     member_ids: tuple[str, ...] = ()
     lowest_revision: int = Field(
         default=0,
-        description="the highest revision that was backed up before the PVCs were lost. At least one volume must be "
-        "at this revision or higher",
+        description="the minimum revision that at least one volume must have. This is the last revision that was "
+        "backed up before the PVCs were lost",
     )
     serving_revision: int | None = Field(
         default=None, description="the revision of the running cluster, if it has quorum"
@@ -299,8 +298,8 @@ class GiveUpVolumes(PlanStep):
     kind: Literal["give-up-volumes"] = "give-up-volumes"
     title: str = "mark {volumes} as abandoned"
     why: str = (
-        "the cluster no longer uses these Released volumes, and their data is outdated. etcd-dr does not suggest "
-        "abandoned volumes in future recoveries"
+        "the cluster no longer uses these Released volumes, and their data is outdated. After they are marked as "
+        "abandoned, future recoveries do not offer to reattach them"
     )
     check: str = "every volume is marked as abandoned (annotation etcd-dr.io/given-up). No data is deleted"
     undo: str = "remove the annotation"
@@ -409,7 +408,7 @@ class PromoteLearner(MemberStep):
     title: str = "promote {member} to a voting member after it catches up"
     why: str = "the promotion restores the cluster's fault tolerance"
     check: str = "the member list shows {member} as a voting member"
-    undo: str = "remove the member from the cluster. The node's old data is not moved back"
+    undo: str = "remove the member from the cluster. The node's old data directory is not restored"
     member: str
     peer_urls: tuple[str, ...]
     deadline_seconds: float
@@ -520,8 +519,8 @@ class DisarmAlarms(MemberStep):
     check: str = "the alarm is cleared, and no member raises it again"
     talos_texts: ClassVar = {
         "check": (
-            "no alarm is active. The alarm is disarmed only if all databases are below their quota and there "
-            "are no other types of alarm"
+            "no alarm is active afterward. This step disarms alarms only if all databases are below their quota "
+            "and no other type of alarm is active"
         )
     }
     alarms: tuple[str, ...] | None = _OF_ONE_KIND
@@ -573,7 +572,8 @@ class TalosPreflight(PlanStep):
     kind: Literal["talos-preflight"] = "talos-preflight"
     title: str = "run preflight checks"
     why: str = (
-        "the cluster may have changed since the plan was created, and the os:admin role is required on every node"
+        "the cluster may have changed since the plan was created. The recovery also requires the os:admin role on "
+        "every node"
     )
     check: str = (
         "every node is a control-plane node and accepts the os:admin role, and the required disk space and tools "
@@ -592,7 +592,8 @@ class TalosCopyData(NodeStep):
     kind: Literal["talos-copy-data"] = "talos-copy-data"
     title: str = "copy /var/lib/etcd from {node} to this machine"
     why: str = (
-        "the wipe deletes the data on the node, and Talos cannot move it aside. After the wipe, this is the only copy"
+        "the wipe deletes the data on the node, and Talos cannot keep a backup there. After the wipe, the only copy "
+        "is on this machine"
     )
     check: str = "every file has the expected size, and the database checksum is recorded in the journal"
 
@@ -694,8 +695,8 @@ class StartAhead(PlanStep):
         "Kubernetes needs only one API server, which starts faster if the others are not starting at the same time"
     )
     check: str = (
-        "a test pod runs. If no test pod has run after {deadline_seconds:.0f} s, the recovery still continues and "
-        "starts the other API servers"
+        "a test pod runs within {deadline_seconds:.0f} s. If it does not, the recovery starts the other API servers "
+        "anyway"
     )
     undo: str = "stop the components that this step started"
     deadline_seconds: float
@@ -746,7 +747,7 @@ class AcceptClusterId(PlanStep):
     title: str = "register the new cluster ID {cluster_id} in the store"
     why: str = "new snapshots must be stored with the cluster's earlier snapshots"
     check: str = "the store lists the new cluster ID"
-    undo: str = "not needed. The cluster ID can safely stay registered"
+    undo: str = "no action is needed. It is safe to leave the cluster ID registered"
     cluster_id: str
 
 

@@ -321,10 +321,10 @@ class Reservation:
             names = _names(self._given_up)
             reason = f"this method discards the current data of {names}"
             if self.anew:
-                began = "was" if assessment.setback else "may have been"
+                began = "bootstrapped" if assessment.setback else "may have bootstrapped"
                 reason = (
-                    f"this method discards all data on the new PVCs of {names}. The cluster {began} bootstrapped "
-                    "again while those PVCs were empty"
+                    f"this method discards all data on the new PVCs of {names}. Those PVCs started empty, and etcd "
+                    f"{began} a new cluster on them"
                 )
             terms += Terms.flag("--roll-back", reason)
         return terms
@@ -337,8 +337,8 @@ class Reservation:
         so_far = f" ({count(written, 'revision')} so far, up to revision {revision})" if written > 0 else ""
         return Loss(
             revisions=written if written > 0 else None,
-            text=f"all writes that {_names(self._given_up)} accepted on the new PVCs{so_far}. The volumes of those "
-            "PVCs are kept",
+            text=f"the cluster loses all writes that {_names(self._given_up)} accepted on the new PVCs{so_far}. The "
+            "underlying volumes are not deleted",
         )
 
     def _reasons(self) -> Iterator[str]:

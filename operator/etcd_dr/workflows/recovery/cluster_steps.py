@@ -449,8 +449,7 @@ def _ask_all(member_ids: Mapping[str, int], work: Work, *, revision: int | None)
         f"cannot compare the members' hashes because their compaction revisions did not match ({told})",
         subject=work.plan.cluster,
         next_step=hint(
-            "Compaction interrupted every attempt to verify that all members have the same data. To try again, "
-            "resume the recovery:",
+            "A compaction ran during every attempt to compare the members' data. To try again, resume the recovery:",
             ShellCommand(f"etcd-dr recover resume {work.recovery_id}"),
         ),
     )
@@ -520,8 +519,8 @@ def _hashes_of_copies(paths: Mapping[str, Path], statuses: Mapping[str, Database
     if predicted is not None and not facts["is_as_predicted"]:
         return facts | {
             "not_compared": (
-                "the members have identical data, but comparison with the restored data was prevented by new "
-                f"writes or a compaction; {_NO_WRITE}"
+                "the members have the same data as each other. They could not be compared with the restored "
+                f"data because of new writes or a compaction; {_NO_WRITE}"
             )
         }
     return facts | {"not_compared": _NO_WRITE}

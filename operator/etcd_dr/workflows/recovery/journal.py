@@ -280,7 +280,7 @@ class StoreJournal:
         what = f"journal entry {doubts[0]}" if doubts[0] else "the plan"
         resume = f"etcd-dr recover resume {recovery_id}"
         raise RecoveryNotVouched(
-            f"cannot verify who wrote {what} in the store, and this machine has no local copy: "
+            f"this machine has no local copy of {what}, and the copy in the store cannot be verified: "
             f"{self._doubts[recovery_id, doubts[0]].summary}",
             subject=f"recovery {recovery_id}",
             next_step=hint(

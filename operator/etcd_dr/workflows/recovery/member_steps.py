@@ -329,7 +329,7 @@ class _JoiningProcess:
         clock, deadline = work.context.clock, work.limits.node_deadline
         if clock.monotonic() >= self._next_start:
             if self._again == _STARTS_AGAIN:
-                message = f"etcd exited on each of {1 + self._again} attempts to join the cluster"
+                message = f"etcd failed to join the cluster after {1 + self._again} attempts, and exited each time"
                 raise has_ended(
                     message,
                     node_state,
@@ -455,8 +455,8 @@ def disarm_alarms(step: steps.DisarmAlarms, work: Work) -> Facts:
             others = sorted({alarm.kind for alarm in raised} - kinds)
             if others and member.disarms_all_at_once:
                 raise VerificationFailed(
-                    f"cannot disarm the alarms in the plan without also clearing the new {' and '.join(others)} "
-                    f"{for_count(len(others), 'alarm', 'alarms')} (Talos disarms all alarms at once)",
+                    f"cannot disarm the alarms because Talos would also disarm the new {' and '.join(others)} "
+                    f"{for_count(len(others), 'alarm', 'alarms')}, which the plan does not cover",
                     subject=work.plan.cluster,
                     next_step=hint(
                         "Abort this recovery, then create a new plan:",

@@ -403,8 +403,8 @@ class LogReader:
                     break
                 if span.first > later.revision + LEAST_BUMP:
                     notes.append(
-                        "some of the listed changes were already discarded by an earlier recovery (before "
-                        f"{moment(span.since)})"
+                        "an earlier recovery has already discarded some of the changes made before "
+                        f"{moment(span.since)}"
                     )
                 elif span.first > later.revision + 1:
                     notes.append(f"changes between {moment(until)} and {moment(span.since)} were not recorded")

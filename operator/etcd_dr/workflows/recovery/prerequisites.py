@@ -108,7 +108,7 @@ def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: Resto
         yield failed("bootstrap", problem, hint("Check the nodes:", ShellCommand("etcd-dr doctor")))
     else:
         yield passed("bootstrap", f"{member.node} can bootstrap etcd from the snapshot")
-    yield left_out("plan", "not applicable while the Talos cluster has quorum")
+    yield left_out("plan", "not applicable on Talos while etcd has quorum")
 
 
 def _check_local_disk(data_bytes: int, ports: RestoreCheckPorts) -> KitCheck:

@@ -88,7 +88,7 @@ _STAYS = {
     (
         "talos-bootstrap",
         "talos-await-members",
-    ): "If a new cluster was bootstrapped, it remains in place. Aborting does not change Talos nodes.",
+    ): "If a new cluster was bootstrapped, it remains in place. Aborting does not undo changes on Talos nodes.",
     ("remove-member", "talos-remove-member"): "Removed members do not rejoin the cluster automatically.",
 }
 

@@ -218,12 +218,12 @@ def place_from_store(step: PlaceData, node: FetchingNode, work: Work, *, size_by
     if fetch is None:
         return {
             "through": "exec",
-            "why_no_job": "a download Job cannot copy data from a surviving member",
+            "why_no_job": "a Job can only download from the store, but this data comes from a surviving member",
         }
     if size_bytes < node.fetches_from_bytes:
         return {
             "through": "exec",
-            "why_no_job": "the database is below the minimum size for a download Job (see control_plane.pods.job_from_bytes)",
+            "why_no_job": "a Job is not needed because the database is smaller than control_plane.pods.job_from_bytes",
         }
     built, deadline = built_directory(work, step.member), work.limits.copy_deadline(size_bytes)
     try:
@@ -619,6 +619,6 @@ def _whole(facts: Facts, name: str) -> int:
     value = facts.get(name)
     if not isinstance(value, int):
         raise RecoveryError(
-            f"cannot continue the recovery because {name} is missing from the journal entry for the download"
+            f"cannot continue the recovery because the journal entry of the download step has no {name}"
         )
     return value

@@ -118,8 +118,8 @@ def check_volumes(step: steps.CheckVolumes, work: Work) -> Facts:
             "; ".join(f"{_label(step, node)}: {why}" for node, why in unfit.items()),
             subject=work.plan.cluster,
             next_step=hint(
-                "etcd was not started on the volume. Abort the recovery, then create a new plan. The new plan will "
-                "not use this volume:",
+                "etcd was not started with this volume. Abort the recovery, then create a new plan. The new plan "
+                "will not use this volume:",
                 ShellCommand(f"etcd-dr recover abort {work.recovery_id}"),
                 ShellCommand("etcd-dr recover plan"),
             ),
