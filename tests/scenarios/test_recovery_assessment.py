@@ -235,7 +235,7 @@ LEARNERS = {
         "lost, cp2 wiped, cp3 learner: rebuild cp1",
         {
             "cp3.is_voter": False,
-            "seen.notes": "...cp3 is a learner according to its metrics...as a voting member...counts it as a learner",
+            "seen.notes": "...cp3...listed as a voting member, but is a learner according to its metrics...corrected role",
         },
     ),
     "a survivor's database tells who never voted": Row(

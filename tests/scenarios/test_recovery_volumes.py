@@ -220,7 +220,7 @@ ADVICE = {
     "one with a lost volume after it": Row(
         "lose 0 1 hours_ago=9; lose 0 1 to=newer; volume new-0; volume new-1",
         "lost, ...: no advice",
-        {"reserve.because": "...may have used another volume in the meantime..."},
+        {"reserve.because": "...may have used another volume after that release..."},
     ),
     "a set that is gone is left to a person": Row(
         "delete_namespace; name pv-0 pv-1 pv-2", more={"steps": "reserve-volume, give-up-volumes"}

@@ -330,7 +330,7 @@ class Session:
             raise UsageError(
                 "--put-back has no effect because the plan does not overwrite any companion files",
                 subject=f"--put-back {' --put-back '.join(options.put_back)}",
-                next_step="Remove --put-back. This option only overwrites files that differ from the snapshot. "
+                next_step="Remove --put-back. It is only needed to overwrite files that differ from the snapshot. "
                 "Missing files are restored automatically.",
             )
         self.check_encryption(made)

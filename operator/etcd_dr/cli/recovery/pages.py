@@ -630,7 +630,9 @@ def _recovery_time(report: RecoveryReport) -> str:
     if report.kubernetes_seconds is None:
         return until_etcd
     until_kubernetes = duration(timedelta(seconds=report.kubernetes_seconds))
-    return f"etcd was recovered and verified after {until_etcd}, and a test pod ran after {until_kubernetes}"
+    return (
+        f"{until_etcd} until etcd was recovered and verified, {until_kubernetes} until Kubernetes could run a test pod"
+    )
 
 
 def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:

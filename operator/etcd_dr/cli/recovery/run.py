@@ -285,9 +285,9 @@ def abort(run: Run, options: RecoverAbort) -> int:
         made = known_plan(recovery_id, ports.journal)
         session.need_nodes(made)
         told = (
-            f"aborting recovery {recovery_id} moves the old data back into place, so the cluster loses all writes "
-            "made since the recovery started. A copy of those writes remains in the recovery's data directories, "
-            "which are moved aside instead of deleted"
+            f"aborting recovery {recovery_id} moves the old data back into place. The cluster loses all writes made "
+            "since the recovery started. Those writes are not deleted from disk, because the current data "
+            "directories are only moved aside"
         )
         if platform_named(made.platform).has_machine_api:
             told = (

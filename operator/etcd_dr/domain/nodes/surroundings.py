@@ -432,8 +432,8 @@ def compare_login(
         code="login.changed" if was_changed else "login.of_then",
         summary=told,
         after=hint(
-            f"User {login.user} can still log in with the password configured in etcd-dr. The recovery sets this "
-            "password in the restored database before stopping any node.",
+            f"User {login.user} keeps the password that is configured in etcd-dr. The recovery writes this password "
+            "to the restored data before it stops any node.",
             reset_passwords(others) if others else None,
         ),
         hinders=False,
@@ -446,9 +446,9 @@ def closed_door(login: LoginInUse, users: KnownUsers | None) -> tuple[str, str]:
         return "", ""
     names = ", ".join(map(plain, users.names)) if users is not None else ""
     way_out = (
-        f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}). Set etcd.password_file to a "
-        "file that contains a new password. The recovery sets this password in the restored database, so you do not "
-        "need the old password."
+        f"Set etcd.username to a user that exists in the snapshot ({names or 'root'}). Choose a new password, save "
+        "it in a file, and set etcd.password_file to that file. You do not need the old password, because the "
+        "recovery replaces it in the restored database."
     )
     if not login.user:
         return "etcd authentication is enabled in the snapshot, but no user is configured", way_out

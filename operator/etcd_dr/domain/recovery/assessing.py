@@ -575,8 +575,8 @@ def _disputed(view: ClusterView, table: MemberTable, members: Sequence[MemberAss
         )
         listed, really = ("a voting member", "a learner") if each.never_votes else ("a learner", "a voting member")
         yield (
-            f"{each.member.label} is {really} according to {witness}, although the member list shows it as "
-            f"{listed}. The quorum calculation counts it as {really}"
+            f"the member list is wrong about {each.member.label}. The member is listed as {listed}, but is "
+            f"{really} according to {witness}. The quorum calculation uses the corrected role"
         )
     version = EtcdVersion.parse(next((member.version for member in members if member.version), None) or "")
     for advice in advise(table.removed, owner="a member", version=version):

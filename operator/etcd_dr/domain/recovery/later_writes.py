@@ -74,8 +74,8 @@ def writes_after_restore_point(
         return LaterWrites(unknown_because="the members' data has diverged from the snapshot")
     if may_have_been_bootstrapped_since(assessment, base):
         return LaterWrites(
-            unknown_because="the cluster may have been bootstrapped again since the snapshot (the data directories "
-            "may be newer than the snapshot)"
+            unknown_because="the data directories may have been created after the snapshot, so this may be a newly "
+            "bootstrapped cluster"
         )
     highest = _highest_revision(assessment, snapshots, members, [base, *later])
     lower_bound = assessment.revisions_between(revision, highest)

@@ -105,9 +105,8 @@ def restore_loss_after_data_loss(assessment: Assessment, setback: Setback, *, at
     so_far = f" (up to {count(setback.new_revisions, 'revision')} so far)" if setback.new_revisions else ""
     return Loss(
         seconds=seconds,
-        text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). This includes all writes "
-        f"that the cluster has accepted while running without its earlier data{so_far}. The number of older "
-        "writes that are lost is unknown",
+        text=f"up to {duration_text(seconds)} of writes (all writes after {moment(at)}). The restore discards all "
+        f"writes made since the cluster lost its data{so_far}. An unknown number of earlier writes are also lost",
     )
 
 

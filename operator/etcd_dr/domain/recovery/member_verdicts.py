@@ -162,7 +162,7 @@ class ClusterEvidence:
         if self.predates_recovery(cluster_id, revision):
             note = " (this cluster's ID before an earlier recovery)"
         elif cluster_id in self.known_ids:
-            note = " (this cluster has also used that ID, and the data may be its newest)"
+            note = " (another ID that this cluster has used, so this could be the newest data)"
         return (
             f"{subject} etcd cluster {id_text(cluster_id)}{note}, but the expected cluster ID is "
             f"{id_text(self.cluster_id or 0)}"

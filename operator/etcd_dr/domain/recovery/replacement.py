@@ -313,8 +313,8 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
         node, name, joins = member.node, member.launched_name, joined_members(assessment, member, without=along)
         if node in nodes:
             why = (
-                "kube-apiserver hangs while the local etcd is down, and a hanging kube-apiserver prevents the "
-                "kubelet from starting etcd. API servers on other nodes keep running"
+                "if kube-apiserver keeps running while the local etcd is down, it hangs and prevents the kubelet "
+                "from starting etcd again. API servers on other nodes are not stopped"
             )
             plan.add_on_nodes(steps.FenceWriters, [node], why=why)
         _remove(plan, member, through=others)

@@ -110,8 +110,8 @@ def _behind_the_store(
     )
     if platform_named(found.platform).makes_members_anew:
         advice = (
-            "If a Released volume still has the data, reattach the volume (--method reserve). If a member still has "
-            "the data, rebuild the cluster from that member (--method rebuild)."
+            "If a Released volume still has the data, use --method reserve to reserve that volume for its original "
+            "PVC. If a member still has the data, use --method rebuild to rebuild the cluster from that member."
         )
     return Setback(
         f"the cluster (revision {leading.revision}) is missing the data in {stored} (revision {revision})",
@@ -215,7 +215,7 @@ def find_cluster_beside_its_data(found: Assessment) -> Setback | None:
         return None
     back = [_put_back(member.node, data) for member, data in moved]
     return Setback(
-        "the cluster has no keys, and member data was moved out of the data directory outside etcd-dr",
+        "the cluster has no keys, and someone moved member data out of the data directory without using etcd-dr",
         advice=hint(
             "The cluster may have been bootstrapped again without that data.",
             "To recover the data, stop etcd on all nodes and move the data back.",

@@ -22,7 +22,8 @@ _OF_ONE_KIND = Field(default=None, exclude_if=lambda value: value is None)
 _FITS_LOGIN = Field(
     default=False,
     exclude_if=lambda found: not found,  # so that plans of earlier versions keep their digests
-    description="whether to reset the etcd user's password in the downloaded data, so that the configured login works",
+    description="if true, the etcd user's password in the downloaded data is replaced with the password from the "
+    "configuration",
 )
 
 
@@ -286,8 +287,8 @@ class CheckVolumes(PlanStep):
     member_ids: tuple[str, ...] = ()
     lowest_revision: int = Field(
         default=0,
-        description="the minimum revision that at least one volume must have. This is the last revision that was "
-        "backed up before the PVCs were lost",
+        description="the last revision that was backed up before the PVCs were lost. The check fails if every "
+        "volume is older than this revision",
     )
     serving_revision: int | None = Field(
         default=None, description="the revision of the running cluster, if it has quorum"

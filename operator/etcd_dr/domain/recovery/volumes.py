@@ -233,7 +233,7 @@ class Reservation:
             what = f"the current PVC of {old.pod} was created" if claimed_at else "the other volumes were released"
             yield (
                 f"the data on {old.name} may be outdated. The volume was released at {moment(at)}, long before "
-                f"{what}. The member may have used another volume in the meantime"
+                f"{what}. The member may have used another volume after that release"
             )
 
     @property
@@ -321,11 +321,12 @@ class Reservation:
             names = _names(self._given_up)
             reason = f"this method discards the current data of {names}"
             if self.anew:
-                began = "bootstrapped" if assessment.setback else "may have bootstrapped"
-                reason = (
-                    f"this method discards all data on the new PVCs of {names}. Those PVCs started empty, and etcd "
-                    f"{began} a new cluster on them"
+                origin = (
+                    "etcd bootstrapped a new, empty cluster on those PVCs"
+                    if assessment.setback
+                    else "etcd may have bootstrapped a new, empty cluster on those PVCs"
                 )
+                reason = f"this method discards all data on the new PVCs of {names}. {origin}"
             terms += Terms.flag("--roll-back", reason)
         return terms
 

@@ -190,8 +190,8 @@ class MirroredJournal:
 
 def _parted(recovery_id: str, *, here: str, there: JournalEntry, number: int) -> JournalDamaged:
     return JournalDamaged(
-        f"the local journal in {here} has diverged from the journal in the store because the recovery was resumed "
-        f"elsewhere (entry {number} was written by {there.by or 'another run'} at {there.at})",
+        f"the local journal in {here} does not match the journal in the store. Entry {number} in the store was "
+        f"written by {there.by or 'another run'} at {there.at}",
         subject=f"recovery {recovery_id}",
         next_step=hint(
             "The recovery was resumed on another machine or with another state directory. To use the journal in the "

@@ -403,8 +403,8 @@ class LogReader:
                     break
                 if span.first > later.revision + LEAST_BUMP:
                     notes.append(
-                        "an earlier recovery has already discarded some of the changes made before "
-                        f"{moment(span.since)}"
+                        f"some of the changes recorded before {moment(span.since)} are no longer in the cluster, "
+                        "because an earlier recovery discarded them"
                     )
                 elif span.first > later.revision + 1:
                     notes.append(f"changes between {moment(until)} and {moment(span.since)} were not recorded")

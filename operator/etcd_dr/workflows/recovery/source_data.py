@@ -218,7 +218,7 @@ def place_from_store(step: PlaceData, node: FetchingNode, work: Work, *, size_by
     if fetch is None:
         return {
             "through": "exec",
-            "why_no_job": "a Job can only download from the store, but this data comes from a surviving member",
+            "why_no_job": "a Job cannot be used because the data comes from a surviving member, not from the store",
         }
     if size_bytes < node.fetches_from_bytes:
         return {

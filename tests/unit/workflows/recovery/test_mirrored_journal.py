@@ -69,7 +69,7 @@ def test_two_stories_of_one_recovery_are_never_mixed() -> None:
 
     with pytest.raises(Busy):
         both.journal.append(entry(2))
-    with pytest.raises(JournalDamaged, match="entry 2") as raised:
+    with pytest.raises(JournalDamaged, match="Entry 2") as raised:
         both.journal.entries(ID)
 
     assert raised.value.context["by"] == "bob"
