@@ -151,7 +151,7 @@ def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> Lif
         when = f"from {action.from_date:%Y-%m-%d} onward, regardless of age"
     next_step = f"Change the rule so that it does not match {retained.folder}"
     if retained.max_age is not None:
-        next_step += f", or so that it applies after more than {_format_days(retained.max_age)}"
+        next_step += f", or set its age threshold to more than {_format_days(retained.max_age)}"
     if action.archive_class is None:
         summary = f"{rule} of the bucket deletes {objects} {when}, but {retained.reason}"
         return LifecycleProblem(EXPIRES, summary, f"{next_step}.", action.rule_id)
