@@ -18,7 +18,9 @@ from tools.node_disk import REGISTRY
 pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
 
 
-def test_kubeadm_upgrades_etcd_as_the_check_foretold(protected_cluster: Callable[..., ProtectedCluster]) -> None:
+def test_kubeadm_upgrades_etcd_as_the_check_foretold(
+    protected_cluster: Callable[..., ProtectedCluster], kube_etcd: EtcdBinaries
+) -> None:
     """Everything that a start of the next release goes by is seen on the node; then `kubeadm upgrade apply` brings that release."""
     new = etcd("3.6")
     protected = protected_cluster(1, cron="@yearly")
@@ -27,7 +29,9 @@ def test_kubeadm_upgrades_etcd_as_the_check_foretold(protected_cluster: Callable
     before = answer(protected, "check", "--to", "3.6", "--keep")
 
     assert before["not_looked_at"] == []
-    assert [each["code"] for each in before["findings"]] == ["upgrade.cluster_unwell"], "one node cannot be spared"
+    # A single node has no fault tolerance, and etcd's upgrade guide requires 3.5.32 or later before 3.6.
+    expected = ["upgrade.cluster_unwell"] + (["upgrade.patch"] if kube_etcd.release < (3, 5, 32) else [])
+    assert [each["code"] for each in before["findings"]] == expected
     assert before["members"][0]["program"].startswith(f"{REGISTRY}/etcd:3.5")
 
     upgrade_etcd(protected, new)

@@ -253,7 +253,8 @@ def test_kubelet_says_it_and_the_advice_mends_it(kubeadm_cluster: Callable[[int]
     with pytest.raises(CommandFailed, match="tls: internal error"):
         cluster.kubectl(*read_log)
     cluster.kubectl("certificate", "approve", str(waits.evidence["requests"]))
-    assert node.found("kubernetes.request_waits") is None
+    assert node.found("kubernetes.request_waits", signer=SERVING) is None
+    node.wait_until_gone("kubernetes.request_waits")  # The kubelet may also be renewing its client certificate.
     wait_for("kubectl logs", lambda: succeeds(lambda: cluster.kubectl(*read_log)), seconds=60, every=1)
 
     # The first certificate of a new node waits for kube-controller-manager.

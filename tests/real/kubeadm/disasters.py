@@ -50,8 +50,9 @@ def free_disk(machine: Machine) -> None:
 
 
 def end_container(machine: Machine, name: str) -> None:
-    """End a container of a static pod; the kubelet starts it anew."""
-    machine.run("sh", "-c", f"crictl --timeout 60s stop --timeout 2 $(crictl ps -q --name {name})")
+    """Stop a container of a static pod, unless it has already exited. The kubelet restarts it."""
+    if running := machine.run("crictl", "ps", "-q", "--name", name).split():
+        machine.run("crictl", "--timeout", "60s", "stop", "--timeout", "2", *running)
 
 
 @contextlib.contextmanager
