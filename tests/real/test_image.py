@@ -97,7 +97,7 @@ def test_tree_tells_what_it_is_made_of(tree: Path) -> None:
     assert ("etcd-dr", __version__) in there
     assert there - locked == {("etcd-dr", __version__)}
     assert not list(tree.glob("**/direct_url.json"))
-    with pytest.raises(AssertionError, match="already there"):  # no other is laid over it
+    with pytest.raises(AssertionError, match="already exists"):  # no other is laid over it
         _made("python-tree.sh", tree)
 
 
