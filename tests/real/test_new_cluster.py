@@ -75,7 +75,7 @@ def test_copy_on_machines_without_etcd_asks_about_the_original(old: Nodes, fresh
     new.wipe("new1")
 
     child = new.spawn("recover", "run", "--snapshot", "latest")
-    child.expect(r"belongs\s+to\s+the\s+original")
+    child.expect(r"running\s+in\s+another\s+cluster")
     child.answer("", "l")
     child.expect("Choose a method")
     child.sendline("")
