@@ -76,12 +76,13 @@ def test_member_that_cannot_start_says_why(fresh_cluster: FreshCluster) -> None:
 
 
 OWNER = """
-import sys, signal
+import sys, time
 from pathlib import Path
 from etcd_dr.adapters.local_cluster import LocalCluster
 with LocalCluster(Path(sys.argv[1]), etcd=Path(sys.argv[2]), flags=(), names=["m1"]) as cluster:
     print(cluster.members[0].pid, flush=True)
-    signal.pause()
+    while True:  # signal.pause() would miss a signal that arrives just before it blocks.
+        time.sleep(0.05)
 """
 
 
