@@ -226,8 +226,8 @@ def ask_about_unseen(look: Look, questions: Questions, choice: Choice) -> Choice
         if not member.node:
             draw(
                 questions.screen,
-                "Also answer 'l' if this member is running in another cluster, such as the one that the snapshot "
-                "came from. That answer only excludes the member from the recovery. It does not modify the member.",
+                "If this member is running in another cluster, such as the snapshot's source cluster, enter 'l'. "
+                "etcd-dr then excludes the member from the recovery and does not modify it.",
             )
         question = f"Is the data of {member.name} permanently lost (l), intact (i) or unknown (u)?"
         answer = questions.choose(question, ("l", "i", "u"), default="u")
