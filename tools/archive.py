@@ -83,7 +83,8 @@ def build(
     with tempfile.TemporaryDirectory(prefix=".archive-", dir=dist) as scratch:
         root = Path(scratch) / NAME
         _lay_out(root, Path(scratch), environ, etcd=etcd)
-        needed, needed_by_etcd = glibc_of(root / "python"), glibc_of(root / "etcd")
+        needed = glibc_of(root / "python")
+        needed_by_etcd = glibc_of(root / "etcd")
         if newest_glibc and needed > _version(newest_glibc):
             raise NotServed(f"the archive requires glibc {_written(needed)}, but the maximum is {newest_glibc}")
         readme = (_PARTS / "README").read_text()

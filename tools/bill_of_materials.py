@@ -105,7 +105,8 @@ def _program(program: Path) -> tuple[Component, list[Component]]:
 def modules_of(listed: str) -> dict[str, str]:
     """Return the versions of all modules in a program, from what `go version -m` printed."""
     first, *lines = listed.splitlines()
-    modules, last = {"stdlib": first.rpartition(": go")[2].split()[0]}, ""
+    modules = {"stdlib": first.rpartition(": go")[2].split()[0]}
+    last = ""
     for line in lines:
         word, name, *rest = line.strip("\t").split("\t")
         if word not in ("mod", "dep", "=>") or not rest:

@@ -134,7 +134,8 @@ def _rows(table: str, path: str, model: type[BaseModel]) -> Iterator[str]:
     """Yield the rows of a section; `path` leads to it within its table."""
     described = descriptions(model)
     for name, field in model.model_fields.items():
-        key, meaning = _below(path, name, field), one_line(described.get(name, ""))
+        key = _below(path, name, field)
+        meaning = one_line(described.get(name, ""))
         inner = inner_model(field.annotation)
         kind = _kind(field)
         is_apart = inner is not None and _has_own_table(inner)

@@ -140,7 +140,8 @@ def source_of_suite(archive: str, suite: str) -> str:
 
 def download(scratch: Path, private: dict[str, str], *, packages: list[str]) -> Path:
     """Return a directory with the packages' files."""
-    fetched, unpacked = scratch / "packages", scratch / "unpacked"
+    fetched = scratch / "packages"
+    unpacked = scratch / "unpacked"
     fetched.mkdir()
     run("apt-get", "download", *packages, cwd=fetched, env=private, seconds=300)
     for package in fetched.glob("*.deb"):

@@ -52,7 +52,8 @@ def find_clusters(environ: Mapping[str, str]) -> Iterator[Path]:
     for directory in (Path(assets) if assets else None, shared_cache(environ) / "envtest"):
         if directory is not None and (directory / PROGRAM).exists() and (directory / CONTROLLERS).exists():
             yield directory
-    server, controllers = _unpacked(environ), _unpacked(environ, CONTROLLERS)
+    server = _unpacked(environ)
+    controllers = _unpacked(environ, CONTROLLERS)
     if server is not None and controllers is not None:
         yield server.parent
 
@@ -84,7 +85,8 @@ def _unpacked(environ: Mapping[str, str], name: str = PROGRAM) -> Path | None:
 
 def main() -> int:
     """Say what is at hand; build what is not, or a current release of both where `--build` asks for it."""
-    found, cluster = find(os.environ), next(find_clusters(os.environ), None)
+    found = find(os.environ)
+    cluster = next(find_clusters(os.environ), None)
     if found is not None and cluster is not None and "--build" not in sys.argv[1:]:
         for program in (found, cluster / CONTROLLERS):
             say(f"{program.name}: {run(program, '--version', seconds=60).strip()} at {program}")

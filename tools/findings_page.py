@@ -58,7 +58,9 @@ def codes_table(codes: Iterable[Code]) -> str:
 
 def page() -> str:
     """Return the whole page."""
-    cluster, hosts, talos = codes_of(ClusterRound), codes_of(HostsObservation), codes_of(TalosObservation)
+    cluster = codes_of(ClusterRound)
+    hosts = codes_of(HostsObservation)
+    talos = codes_of(TalosObservation)
     both = hosts.keys() & talos.keys()
     former = {code.name for code in FORMER}
     sections = {

@@ -17,7 +17,9 @@ from pathlib import Path
 from .place import NotServed, Place, run, say
 
 ETCD_MINORS = ("3.6", "3.7")
-_SERVER, _CTL, _UTL = "go.etcd.io/etcd/server/v3", "go.etcd.io/etcd/etcdctl/v3", "go.etcd.io/etcd/etcdutl/v3"
+_SERVER = "go.etcd.io/etcd/server/v3"
+_CTL = "go.etcd.io/etcd/etcdctl/v3"
+_UTL = "go.etcd.io/etcd/etcdutl/v3"
 _AGE = "filippo.io/age"
 _KUBERNETES = "k8s.io/kubernetes"
 _BUILD_SECONDS = 1800

@@ -35,7 +35,8 @@ def copy_python(python: str, root: Path, *, packages: Path) -> None:
     """
     original = Path(run(python, "-c", "import os, sys; print(os.path.realpath(sys.executable))").strip())
     prefix, stdlib, site = map(Path, json.loads(run(original, "-I", "-c", _FACTS)))
-    program, library = root / "bin" / "python3", root / "lib" / stdlib.name
+    program = root / "bin" / "python3"
+    library = root / "lib" / stdlib.name
     program.parent.mkdir(parents=True)
     shutil.copy(original, program)
     shutil.copytree(stdlib, library, ignore=_NOT_NEEDED)
@@ -68,7 +69,8 @@ def _forget(prefix: Path, root: Path) -> None:
     OpenSSL would read its configuration there: on a node, that may be a directory that anybody can make. The last part
     stays, because linkers let strings share their ends: the version of Python may be the end of this path.
     """
-    old, parent = os.fsencode(prefix), os.fsencode(prefix.parent)
+    old = os.fsencode(prefix)
+    parent = os.fsencode(prefix.parent)
     if len(parent) < len(b"/usr"):
         return  # beside the root, where nobody but root makes directories
     new = b"/usr".ljust(len(parent), b"/") + old[len(parent) :]

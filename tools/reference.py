@@ -49,7 +49,8 @@ def descriptions(model: type[Model]) -> dict[str, str]:
 
 def without_none(annotation: Any) -> Any:
     """Return the type itself: not that it may be absent, nor what else is said of it."""
-    kind, inner = typing.get_origin(annotation), typing.get_args(annotation)
+    kind = typing.get_origin(annotation)
+    inner = typing.get_args(annotation)
     if kind is typing.Annotated:
         return without_none(inner[0])
     if kind in (Union, types.UnionType):

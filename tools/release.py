@@ -29,7 +29,8 @@ from .container_image import ARCHITECTURE
 from .place import NotServed, run, say
 
 _PROJECT = Path(__file__).resolve().parents[1]
-SUMS, PUBLISHING = "SHA256SUMS", "publish.sh"
+SUMS = "SHA256SUMS"
+PUBLISHING = "publish.sh"
 _SIGNER = "releases@etcd-dr"
 _VERSIONS = {
     "the package": ("operator/etcd_dr/__init__.py", r'^__version__ = "(.+)"$'),
@@ -157,7 +158,8 @@ def lay_out(release: Release, dist: Path, *, scratch: Path, parts: Sequence[Part
         part(release, scratch)
     files = sorted(scratch.iterdir())
     (scratch / SUMS).write_text("".join(f"{_digest(file)}  {file.name}\n" for file in files))
-    host, image_files = release.registry.partition("/")[0], [file.name for file in files if "-image-" in file.name]
+    host = release.registry.partition("/")[0]
+    image_files = [file.name for file in files if "-image-" in file.name]
     filled_in = _PUBLISHING.format(
         release=release, host=host, image_file=" ".join(image_files), files=" ".join(file.name for file in files)
     )

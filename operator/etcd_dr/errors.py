@@ -98,7 +98,8 @@ class EtcdDrError(Exception):
 class UsageError(EtcdDrError):
     """The command line is invalid, or it combines options that conflict."""
 
-    code, exit_status = "usage", 64
+    code = "usage"
+    exit_status = 64
 
 
 class TimeUnknown(UsageError):
@@ -110,43 +111,50 @@ class TimeUnknown(UsageError):
 class ConfigError(EtcdDrError):
     """The configuration is invalid. The cause can be the file, the environment or a referenced secret file."""
 
-    code, exit_status = "config", 78
+    code = "config"
+    exit_status = 78
 
 
 class FileUnreadable(EtcdDrError):
     """A specified local file cannot be read."""
 
-    code, exit_status = "file.unreadable", 66
+    code = "file.unreadable"
+    exit_status = 66
 
 
 class FileExists(EtcdDrError):
     """The output file already exists, and overwriting it was not requested."""
 
-    code, exit_status = "file.exists", 73
+    code = "file.exists"
+    exit_status = 73
 
 
 class LocalStorageFull(EtcdDrError):
     """There is not enough disk space for a temporary copy or for a directory store."""
 
-    code, exit_status = "local.full", 74
+    code = "local.full"
+    exit_status = 74
 
 
 class ToolMissing(EtcdDrError):
     """A required program, such as etcd or etcdutl, is not installed."""
 
-    code, exit_status = "tool.missing", 69
+    code = "tool.missing"
+    exit_status = 69
 
 
 class ToolFailed(EtcdDrError):
     """An external program failed for a reason other than a damaged file or a full disk."""
 
-    code, exit_status = "tool.failed", 70
+    code = "tool.failed"
+    exit_status = 70
 
 
 class SnapshotNotFound(EtcdDrError):
     """No committed snapshot matches the selector."""
 
-    code, exit_status = "snapshot.not_found", 66
+    code = "snapshot.not_found"
+    exit_status = 66
 
 
 class SnapshotAmbiguous(SnapshotNotFound):
@@ -178,25 +186,29 @@ class RevisionAmbiguous(SnapshotAmbiguous):
 class SnapshotNotVouched(EtcdDrError):
     """The snapshot has no trusted signature."""
 
-    code, exit_status = "snapshot.not_vouched", 77
+    code = "snapshot.not_vouched"
+    exit_status = 77
 
 
 class SnapshotDamaged(EtcdDrError):
     """The snapshot is damaged. Its digest, checksum, encoding or database structure is invalid."""
 
-    code, exit_status = "snapshot.damaged", 65
+    code = "snapshot.damaged"
+    exit_status = 65
 
 
 class UnsupportedFormat(EtcdDrError):
     """The file is intact, but this release cannot read its format."""
 
-    code, exit_status = "snapshot.unsupported_format", 65
+    code = "snapshot.unsupported_format"
+    exit_status = 65
 
 
 class ManifestInvalid(EtcdDrError):
     """A record in the store cannot be parsed, or does not match its location."""
 
-    code, exit_status = "manifest.invalid", 65
+    code = "manifest.invalid"
+    exit_status = 65
 
 
 class ManifestVersionUnknown(ManifestInvalid):
@@ -208,19 +220,22 @@ class ManifestVersionUnknown(ManifestInvalid):
 class ProofFailed(EtcdDrError):
     """A verification ran and failed."""
 
-    code, exit_status = "proof.failed", 1
+    code = "proof.failed"
+    exit_status = 1
 
 
 class DecryptionFailed(EtcdDrError):
     """None of the available age identities can decrypt the object."""
 
-    code, exit_status = "codec.wrong_identity", 77
+    code = "codec.wrong_identity"
+    exit_status = 77
 
 
 class IdentityMissing(EtcdDrError):
     """The object is encrypted, and no age identity was specified."""
 
-    code, exit_status = "codec.identity_missing", 77
+    code = "codec.identity_missing"
+    exit_status = 77
 
 
 class RecipientInvalid(ConfigError):
@@ -232,37 +247,43 @@ class RecipientInvalid(ConfigError):
 class EtcdError(EtcdDrError):
     """A request to an etcd member failed. `subject` is the endpoint."""
 
-    code, exit_status = "etcd", 69
+    code = "etcd"
+    exit_status = 69
 
 
 class MemberUnreachable(EtcdError):
     """The connection was refused, the host is unreachable, or its name cannot be resolved."""
 
-    code, retryable = "etcd.unreachable", True
+    code = "etcd.unreachable"
+    retryable = True
 
 
 class MemberTimeout(EtcdError):
     """The member did not respond before the deadline, or a stream stalled."""
 
-    code, retryable = "etcd.timeout", True
+    code = "etcd.timeout"
+    retryable = True
 
 
 class MemberNotAsked(EtcdError):
     """The Kubernetes API is unavailable or denies access to the member's pod. The member may be healthy."""
 
-    code, retryable = "etcd.not_asked", True
+    code = "etcd.not_asked"
+    retryable = True
 
 
 class AccessDenied(EtcdError):
     """etcd denied the request because authentication failed or a role is missing."""
 
-    code, exit_status = "etcd.denied", 77
+    code = "etcd.denied"
+    exit_status = 77
 
 
 class TlsRefused(EtcdError):
     """The TLS handshake failed. The CA is wrong, a certificate is expired or unsuitable, or one side does not use TLS."""
 
-    code, exit_status = "etcd.tls", 77
+    code = "etcd.tls"
+    exit_status = 77
 
 
 class RevisionUnavailable(EtcdError):
@@ -274,43 +295,52 @@ class RevisionUnavailable(EtcdError):
 class StreamBroken(EtcdError):
     """A snapshot stream was truncated, exceeded its size or had a wrong checksum. No snapshot was saved."""
 
-    code, exit_status, retryable = "etcd.stream_broken", 65, True
+    code = "etcd.stream_broken"
+    exit_status = 65
+    retryable = True
 
 
 class ForeignCluster(EtcdError):
     """The etcd cluster ID does not match the ID recorded for this store prefix or configuration."""
 
-    code, exit_status = "etcd.foreign_cluster", 78
+    code = "etcd.foreign_cluster"
+    exit_status = 78
 
 
 class NoUsableMember(EtcdError):
     """No member can serve a snapshot. `context` contains the reason for each member."""
 
-    code, retryable = "etcd.no_usable_member", True
+    code = "etcd.no_usable_member"
+    retryable = True
 
 
 class StoreError(EtcdDrError):
     """A request to the store failed. `subject` is the URL of the object or the store."""
 
-    code, exit_status = "store", 74
+    code = "store"
+    exit_status = 74
 
 
 class StoreUnreachable(StoreError):
     """The connection to the store failed or timed out, or a server error persisted after retries."""
 
-    code, exit_status, retryable = "store.unreachable", 69, True
+    code = "store.unreachable"
+    exit_status = 69
+    retryable = True
 
 
 class StoreDenied(StoreError):
     """The credentials are missing, invalid or expired, or do not grant the permission in `context['action']`."""
 
-    code, exit_status = "store.denied", 77
+    code = "store.denied"
+    exit_status = 77
 
 
 class StoreMisconfigured(StoreError):
     """The bucket does not exist, the region or endpoint is wrong, or the clock skew is too large."""
 
-    code, exit_status = "store.misconfigured", 78
+    code = "store.misconfigured"
+    exit_status = 78
 
 
 class StoreFull(StoreError):
@@ -322,19 +352,22 @@ class StoreFull(StoreError):
 class ObjectMissing(StoreError):
     """The object does not exist."""
 
-    code, exit_status = "store.object_missing", 66
+    code = "store.object_missing"
+    exit_status = 66
 
 
 class ObjectExists(StoreError):
     """A conditional write failed because the object already exists."""
 
-    code, exit_status = "store.object_exists", 73
+    code = "store.object_exists"
+    exit_status = 73
 
 
 class ObjectLocked(StoreError):
     """The object cannot be deleted or replaced because of a retention period, legal hold or bucket lock."""
 
-    code, exit_status = "store.object_locked", 77
+    code = "store.object_locked"
+    exit_status = 77
 
     @property
     def until(self) -> datetime | None:
@@ -346,19 +379,22 @@ class ObjectLocked(StoreError):
 class NodeError(EtcdDrError):
     """An operation on a control-plane node failed. `subject` is the node name."""
 
-    code, exit_status = "node", 69
+    code = "node"
+    exit_status = 69
 
 
 class NodeUnreachable(NodeError):
     """The connection to the node failed or was interrupted, or no login shell is available."""
 
-    code, retryable = "node.unreachable", True
+    code = "node.unreachable"
+    retryable = True
 
 
 class NodeDenied(NodeError):
     """The node denied the login, sudo, or access to a file."""
 
-    code, exit_status = "node.denied", 77
+    code = "node.denied"
+    exit_status = 77
 
 
 class NodeFault(NodeError):
@@ -370,13 +406,15 @@ class NodeFault(NodeError):
 class KubernetesError(EtcdDrError):
     """A request to the Kubernetes API failed. `subject` is the address of the API server."""
 
-    code, exit_status = "kubernetes", 69
+    code = "kubernetes"
+    exit_status = 69
 
 
 class ApiUnreachable(KubernetesError):
     """The API server is unreachable, timed out or returned a server error. Scheduled snapshots continue."""
 
-    code, retryable = "kubernetes.unreachable", True
+    code = "kubernetes.unreachable"
+    retryable = True
 
     @property
     def is_gone(self) -> bool:
@@ -397,43 +435,51 @@ class ApiSlow(ApiUnreachable):
 class ApiDenied(KubernetesError):
     """Authentication to the API server failed, or RBAC denied the request."""
 
-    code, exit_status = "kubernetes.denied", 77
+    code = "kubernetes.denied"
+    exit_status = 77
 
 
 class ResourceMissing(KubernetesError):
     """The object, its namespace or its resource type does not exist."""
 
-    code, exit_status = "kubernetes.missing", 66
+    code = "kubernetes.missing"
+    exit_status = 66
 
 
 class ResourceConflict(KubernetesError):
     """Another client created or modified the object after it was read. `context['reason']` is the API's reason."""
 
-    code, exit_status, retryable = "kubernetes.conflict", 75, True
+    code = "kubernetes.conflict"
+    exit_status = 75
+    retryable = True
 
 
 class ResourceInvalid(KubernetesError):
     """The API server rejected the object because of its schema or an admission rule."""
 
-    code, exit_status = "kubernetes.invalid", 65
+    code = "kubernetes.invalid"
+    exit_status = 65
 
 
 class HistoryExpired(KubernetesError):
     """The resource version of a watch is too old. The objects must be listed again."""
 
-    code, retryable = "kubernetes.history_expired", True
+    code = "kubernetes.history_expired"
+    retryable = True
 
 
 class RequestFailed(KubernetesError):
     """The operator rejected the request or failed to complete it. `context['code']` is the operator's error code."""
 
-    code, exit_status = "kubernetes.request_failed", 1
+    code = "kubernetes.request_failed"
+    exit_status = 1
 
 
 class RecoveryError(EtcdDrError):
     """The recovery cannot start or continue as planned. `subject` is the recovery ID or the cluster."""
 
-    code, exit_status = "recovery", 65
+    code = "recovery"
+    exit_status = 65
 
 
 class PlanStale(RecoveryError):
@@ -445,7 +491,8 @@ class PlanStale(RecoveryError):
 class NothingPossible(RecoveryError):
     """No recovery method is possible with the available information. The message gives the reason for each."""
 
-    code, exit_status = "recovery.nothing_possible", 69
+    code = "recovery.nothing_possible"
+    exit_status = 69
     ways: Sequence[Mapping[str, str]] = ()
     """What each way back lacks, and the command of each that only needs a word."""
 
@@ -453,7 +500,8 @@ class NothingPossible(RecoveryError):
 class VerificationFailed(RecoveryError):
     """The recovered cluster does not match the state that the plan predicted."""
 
-    code, exit_status = "recovery.verification_failed", 1
+    code = "recovery.verification_failed"
+    exit_status = 1
 
 
 class JournalDamaged(RecoveryError):
@@ -465,55 +513,66 @@ class JournalDamaged(RecoveryError):
 class RecoveryNotVouched(RecoveryError):
     """A plan or journal entry exists only in the store and has no trusted signature."""
 
-    code, exit_status = "recovery.not_vouched", 77
+    code = "recovery.not_vouched"
+    exit_status = 77
 
 
 class RecoveryLocked(RecoveryError):
     """Another recovery of this cluster is in progress. `context` shows who started it, where and when."""
 
-    code, exit_status = "recovery.locked", 75
+    code = "recovery.locked"
+    exit_status = 75
 
 
 class OwnerActive(RecoveryError):
     """An operator, GitOps tool or startup script that would undo the recovery of a StatefulSet is not paused."""
 
-    code, exit_status = "recovery.owner_active", 75
+    code = "recovery.owner_active"
+    exit_status = 75
 
 
 class StepFailed(RecoveryError):
     """A step of the plan failed. The recovery can be resumed or aborted."""
 
-    code, exit_status = "recovery.step_failed", 74
+    code = "recovery.step_failed"
+    exit_status = 74
 
 
 class HandsNeeded(RecoveryError):
     """The recovery requires a manual step. The message describes the step and how to resume."""
 
-    code, exit_status = "recovery.hands_needed", 75
+    code = "recovery.hands_needed"
+    exit_status = 75
 
 
 class NotificationFailed(EtcdDrError):
     """A notification receiver is unreachable or timed out. `subject` is its name."""
 
-    code, exit_status, retryable = "notification.failed", 69, True
+    code = "notification.failed"
+    exit_status = 69
+    retryable = True
 
 
 class NotificationRefused(EtcdDrError):
     """A receiver rejected the notification because its URL, token or format is wrong."""
 
-    code, exit_status = "notification.refused", 77
+    code = "notification.refused"
+    exit_status = 77
 
 
 class Busy(EtcdDrError):
     """The same operation is already in progress."""
 
-    code, exit_status, retryable = "busy", 75, True
+    code = "busy"
+    exit_status = 75
+    retryable = True
 
 
 class Cancelled(EtcdDrError):
     """The operation was canceled by a signal or a shutdown, and left no partial results."""
 
-    code, exit_status = "cancelled", 130
+    code = "cancelled"
+    exit_status = 130
 
 
 @dataclass(frozen=True, slots=True)

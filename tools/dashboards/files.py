@@ -72,10 +72,13 @@ def _laid_out(content: Sequence[Row | Panel]) -> Iterator[dict[str, Any]]:
     x = y = line_height = 0
     for number, entry in enumerate(content, start=1):
         if isinstance(entry, Row) or x + entry.width > 24:
-            x, y, line_height = 0, y + line_height, 0
+            x = 0
+            y = y + line_height
+            line_height = 0
         if isinstance(entry, Row):
             yield row_json(entry, number=number, y=y)
             y += 1
             continue
         yield panel_json(entry, number=number, x=x, y=y)
-        x, line_height = x + entry.width, max(line_height, entry.height)
+        x = x + entry.width
+        line_height = max(line_height, entry.height)

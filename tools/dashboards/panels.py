@@ -11,7 +11,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 DATASOURCE = {"type": "prometheus", "uid": "${datasource}"}
-GREEN, ORANGE, RED, BLUE = "green", "orange", "red", "blue"
+GREEN = "green"
+ORANGE = "orange"
+RED = "red"
+BLUE = "blue"
 Steps = Sequence[tuple[float | None, str]]
 
 

@@ -98,8 +98,11 @@ def proxy_for(url: str) -> str | None:
 
     Raises ValueError for what is no URL.
     """
-    parts, found = urlsplit(url), getproxies()
-    host, port, proxy = parts.hostname or "", parts.port, found.get(parts.scheme)
+    parts = urlsplit(url)
+    found = getproxies()
+    host = parts.hostname or ""
+    port = parts.port
+    proxy = found.get(parts.scheme)
     exceptions = found.get("no", "").replace(",", " ").split()
     if not proxy or proxy_bypass(parts.netloc.rpartition("@")[2]):
         return None
@@ -198,7 +201,8 @@ def as_now(section: EtcdSection) -> EtcdSection:
 
 def locate(section: EtcdSection, url: str) -> Endpoint:
     """Return a member's URL with the way there. Raises ConfigError."""
-    pods, endpoint = members_in_pods(section), parse_endpoint(url)
+    pods = members_in_pods(section)
+    endpoint = parse_endpoint(url)
     if isinstance(section, TunneledEtcd):
         return replace(endpoint, tunnel=section.tunnel_to(endpoint))
     return endpoint if pods is None else pods.locate(endpoint)

@@ -58,7 +58,8 @@ class ServiceClock(SystemClock):
     """
 
     def __init__(self, machine: Clock | None = None, *, steady: Callable[[], float] = steady_seconds) -> None:
-        self._machine, self._steady = machine or SystemClock(), steady
+        self._machine = machine or SystemClock()
+        self._steady = steady
         self._mutex = threading.Lock()
         self._offset = self._machine.now().timestamp() - steady()
         self._stepped_at: float | None = None
@@ -72,7 +73,8 @@ class ServiceClock(SystemClock):
                 self._stepped_at = steady if self._stepped_at is None else self._stepped_at
                 if steady - self._stepped_at < _LASTING_SECONDS:
                     return datetime.fromtimestamp(steady + self._offset, UTC)
-            self._offset, self._stepped_at = offset, None
+            self._offset = offset
+            self._stepped_at = None
             return datetime.fromtimestamp(steady + offset, UTC)
 
 

@@ -60,7 +60,8 @@ def _follow(source: int, copy: Path, is_over: Event) -> None:
     """Copy and flush what a file has and gets, one more piece after `is_over`; close it."""
     try:
         with os.fdopen(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as target:
-            is_last, count_bytes = False, 0
+            is_last = False
+            count_bytes = 0
             while not is_last:
                 is_last = is_over.wait(0 if count_bytes == _FLUSHED_AT_ONCE else _LOOK_EVERY_SECONDS)
                 if count_bytes := copy_file_range(source, target.fileno(), _FLUSHED_AT_ONCE):

@@ -64,8 +64,12 @@ _FLUSH_EVERY_SECONDS = 0.05
 _VERSION_LINE = re.compile(r"^\w+ version: *(\S+)", re.IGNORECASE)
 _ARGUMENT: Mapping[ProgramName, str] = {"etcd": "--version", "etcdctl": "version", "etcdutl": "version"}
 _PAGE_BYTES = 4096
-_LEAF, _META, _FREELIST = 0x02, 0x04, 0x10
-_FREELIST_PAGE, _ROOT_PAGE, _PAGE_COUNT = 2, 3, 4
+_LEAF = 0x02
+_META = 0x04
+_FREELIST = 0x10
+_FREELIST_PAGE = 2
+_ROOT_PAGE = 3
+_PAGE_COUNT = 4
 _META_HEAD = struct.Struct("<IIIIQQQQQ")  # magic, version, page size, flags, root, sequence, freelist, pages, txid
 _ELEMENT = struct.Struct("<IIII")  # flags, where the key begins, sizes of key and value
 _NO_ROOM = ("no space left on device", "disk quota exceeded", "file too large")
@@ -176,7 +180,8 @@ def choose_program(
         return programs[chosen]
     line = f" {server.major}.{server.minor}" if server else ""
     ability = " with support for --bump-revision (3.4.27+, 3.5.10+, or 3.6 and later)" if must_bump else ""
-    listed, looked_in = ", ".join(map(str, sorted(programs))) or "none", ", ".join(places) or "nowhere"
+    listed = ", ".join(map(str, sorted(programs))) or "none"
+    looked_in = ", ".join(places) or "nowhere"
     raise ToolMissing(
         f"cannot find {name}{line}{ability} (versions found: {listed}; searched: {looked_in})",
         subject=name,
@@ -249,7 +254,8 @@ def _run_sharing(tool: EtcdProgram, order: RestoreOrder, *, into: Path, cancella
     """Let the tool make the log alone, and bring the other member's database; False where the tool is to make both."""
     if order.database is None or tool.version.minor_line > _SHARES_UP_TO:
         return False
-    empty, parent = into.with_name(f"{into.name}.empty"), order.data_dir.parent
+    empty = into.with_name(f"{into.name}.empty")
+    parent = order.data_dir.parent
     try:
         with translated(parent, next_step=_FREE_SPACE):
             empty.write_bytes(empty_snapshot())
@@ -336,7 +342,8 @@ def _run(tool: EtcdProgram, order: RestoreOrder, *, into: Path, cancellation: Ca
 def restore_command(tool: EtcdProgram, order: RestoreOrder, *, data_dir: Path) -> list[str]:
     """Return the program with its arguments. Raises UsageError for names and URLs that etcd would take apart."""
     members = [(name, url) for name, urls in order.initial_cluster.items() for url in urls]
-    names, urls = (order.name, *order.initial_cluster), (*order.peer_urls, *(url for _, url in members))
+    names = (order.name, *order.initial_cluster)
+    urls = (*order.peer_urls, *(url for _, url in members))
     wrong = [name for name in names if not name or "," in name or "=" in name] + [url for url in urls if "," in url]
     if wrong:
         raise UsageError(
@@ -371,7 +378,8 @@ def restore_command(tool: EtcdProgram, order: RestoreOrder, *, data_dir: Path) -
 def explain(done: Completed, *, order: RestoreOrder, tool: EtcdProgram, place: str) -> EtcdDrError:
     """Return the error for a run that failed; `place` is the directory that was written to."""
     output = done.output.decode(errors="replace")
-    printed, tail = output.lower(), output[-_TAIL_CHARACTERS:]
+    printed = output.lower()
+    tail = output[-_TAIL_CHARACTERS:]
     if any(words in printed for words in _NO_ROOM):
         return LocalStorageFull(
             "not enough disk space for the restored data directory",

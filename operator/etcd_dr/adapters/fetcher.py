@@ -119,7 +119,9 @@ def _downloaded(url: str, *, ca_bundle: str) -> Iterator[bytes]:
         timeout=urllib3.Timeout(connect=_CONNECT_SECONDS, read=_SILENCE_SECONDS),
         retries=False,  # its own errors would quote the URL
     )
-    server, position, tries = urllib3.util.parse_url(url).netloc, 0, 0
+    server = urllib3.util.parse_url(url).netloc
+    position = 0
+    tries = 0
     while True:
         tries += 1
         try:
@@ -130,7 +132,8 @@ def _downloaded(url: str, *, ca_bundle: str) -> Iterator[bytes]:
                     kind = StoreUnreachable if answer.status >= 500 else StoreError
                     raise kind(f"{server} returned HTTP {answer.status} {code[1] if code else answer.reason}")
                 for chunk in answer.stream(_READ_BYTES, decode_content=False):
-                    position, tries = position + len(chunk), 0
+                    position = position + len(chunk)
+                    tries = 0
                     yield chunk
         except (urllib3.exceptions.HTTPError, StoreUnreachable) as error:
             if tries >= _TRIES_WITHOUT_PROGRESS:

@@ -253,8 +253,10 @@ class OpenPart:
         self._descriptor: int | None
         with translated(destination.parent, next_step=_OTHER_PLACE):
             self._descriptor, self._part = _open_part(destination)
-        self._destination, self._overwrite = destination, overwrite
-        self._link, self._is_durable = link, is_durable
+        self._destination = destination
+        self._overwrite = overwrite
+        self._link = link
+        self._is_durable = is_durable
         self._unflushed_bytes = 0
 
     @property
@@ -499,7 +501,8 @@ class OpenScratch:
     def __init__(self, descriptor: int, path: Path, place: Path, *, when_full: str) -> None:
         self._descriptor = descriptor
         self.path = path
-        self._place, self._when_full = place, when_full
+        self._place = place
+        self._when_full = when_full
 
     def append(self, data: bytes | bytearray | memoryview) -> None:
         with translated(self._place, next_step=self._when_full):

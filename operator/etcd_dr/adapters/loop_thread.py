@@ -63,7 +63,8 @@ class LoopThread:
     def stop(self) -> None:
         """Cancel everything and end the thread. Safe to call twice, and from any thread but the loop's own."""
         with self._lock:
-            was_stopped, self._is_stopped = self._is_stopped, True
+            was_stopped = self._is_stopped
+            self._is_stopped = True
             if self._loop is None or was_stopped:
                 return
             self._loop.call_soon_threadsafe(self._loop.stop)

@@ -46,8 +46,10 @@ _NOT_ASKED = frozenset(
     """)
 )
 """Words that do not tell what a question is about."""
-_HEADING_WEIGHT, _PAGE_WEIGHT = 6.0, 2.5
-_LEAST_WEIGHT, _LEAST_SHARE = 1.0, 0.45
+_HEADING_WEIGHT = 6.0
+_PAGE_WEIGHT = 2.5
+_LEAST_WEIGHT = 1.0
+_LEAST_SHARE = 0.45
 _CLEARLY = 1.3
 """How much better than the next one a section must be to be shown alone."""
 _AT_ALL = 2.5
@@ -165,7 +167,8 @@ class Index:
 
 def _weights(section: Section) -> Iterator[tuple[str, float]]:
     """Yield each word of a section with its weight: in a short heading it says more than in a long one."""
-    text, heading = Counter(_words(section.text)), set(_words(section.title))
+    text = Counter(_words(section.text))
+    heading = set(_words(section.title))
     places = dict.fromkeys(_words(f"{section.name} {section.page_title}"), _PAGE_WEIGHT)
     places |= dict.fromkeys(heading, _HEADING_WEIGHT * (1 + 1 / (len(heading) or 1)) / 2)
     places |= dict.fromkeys(_words(section.also), _HEADING_WEIGHT)
@@ -318,7 +321,9 @@ class Manual:
         found = next((each for each in self.pages if page in (each.name, each.name.rpartition("/")[2])), None)
         if found is None:
             return None
-        level, kept, is_code = 0, [], False
+        level = 0
+        kept = []
+        is_code = False
         for line in found.text.splitlines():
             is_code ^= line.lstrip().startswith("```")
             marks, _, title = line.partition(" ")

@@ -345,7 +345,8 @@ class HttpMemberProbe:
         return replace(probe, clock=clock)
 
     def _connect(self, endpoint: Endpoint, deadline: float, *, trusts: bool = True) -> HttpConnection:
-        context, section = None, as_now(self._section)
+        context = None
+        section = as_now(self._section)
         if endpoint.uses_tls:
             material = read_tls_material(section)
             context = trusting_context(material) if trusts else accepting_context(material)

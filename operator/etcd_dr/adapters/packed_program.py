@@ -55,7 +55,9 @@ class ReleasedArchive:
                 next_step=_FETCH,
             )
         self._file = file
-        minors, has_command, unpacked_bytes = set(), False, 0
+        minors = set()
+        has_command = False
+        unpacked_bytes = 0
         with _opened(file) as packed:
             for member in packed:
                 unpacked_bytes += member.size

@@ -176,7 +176,9 @@ class _Feeder(threading.Thread):
     def __init__(self, process: subprocess.Popen[bytes], feed: Feed | None, *, kill: Callable[[], None]) -> None:
         super().__init__(name="program-input", daemon=True)
         self.error: BaseException | None = None
-        self._stdin, self._feed, self._kill = process.stdin, feed, kill
+        self._stdin = process.stdin
+        self._feed = feed
+        self._kill = kill
 
     def run(self) -> None:
         if self._stdin is None or self._feed is None:
@@ -226,7 +228,8 @@ def talk_through(
 
     Raises DeadlinePassed where nothing happens for so long, InputLeft, and what `stdin` or `write` raise.
     """
-    told, is_read = bytearray(), threading.Event()
+    told = bytearray()
+    is_read = threading.Event()
 
     def hear(data: bytes) -> None:
         told[:] = (told + data)[-_ERRORS_BYTES:]
@@ -395,7 +398,8 @@ def runs_etcd_with(setting: str) -> Matches:
 def command_line(pid: int) -> tuple[str, ...]:
     """Return the arguments of a process, empty when it is gone."""
     try:
-        file, raw = os.open(f"/proc/{pid}/cmdline", os.O_RDONLY | os.O_CLOEXEC), b""
+        file = os.open(f"/proc/{pid}/cmdline", os.O_RDONLY | os.O_CLOEXEC)
+        raw = b""
         try:  # without a file object it takes a third of the time, and every process is asked again and again
             while piece := os.read(file, _PIECE_BYTES):
                 raw += piece

@@ -199,7 +199,8 @@ class SshSignatures:
     """Raises ConfigError and FileUnreadable where the trusted signers cannot be read."""
 
     def __init__(self, section: TrustSection, events: EventSink) -> None:
-        self._section, self._events = section, events
+        self._section = section
+        self._events = events
         self._listed = {signer.key: signer.name for signer in listed_signers(section)}
         self.judged: dict[str, JudgedObject] = {}
         self._reading = Lock()

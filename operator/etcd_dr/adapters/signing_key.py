@@ -246,7 +246,9 @@ class KeyOfProgram:
 
     def __init__(self, public: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
         self.public = public
-        self._text, self._subject, self._program = text, subject, program
+        self._text = text
+        self._subject = subject
+        self._program = program
         self._one_at_a_time = Lock()  # nobody touches a key for two at once
 
     def sign(self, message: bytes, *, namespace: str) -> bytes:
@@ -278,7 +280,9 @@ class LockedKey:
 
     def __init__(self, public: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
         self.public = public
-        self._text, self._subject, self._program = text, subject, program
+        self._text = text
+        self._subject = subject
+        self._program = program
         self._agents = KeyOfProgram(public, public.encode() + b"\n", subject=subject, program=program)
         self._opened: SigningKey | None = None
         self._one_at_a_time = Lock()
@@ -342,11 +346,13 @@ def _private_key(text: bytes, *, subject: str, program: SshKeygen) -> SigningKey
     found = _PRIVATE.search(text)
     assert found is not None  # noqa: S101 - the callers saw to it
     pem = found[0] + b"\n"
-    public, is_locked = None, b"ENCRYPTED" in pem
+    public = None
+    is_locked = b"ENCRYPTED" in pem
     if found[1] == b"OPENSSH ":
         try:
             cipher, blob = public_half(base64.b64decode(b"".join(pem.splitlines()[1:-1])))
-            public, is_locked = key_text(blob), cipher != b"none"
+            public = key_text(blob)
+            is_locked = cipher != b"none"
         except (ValueError, binascii.Error) as error:
             raise _broken(subject) from error
         _refuse_kind(public.partition(" ")[0], subject)

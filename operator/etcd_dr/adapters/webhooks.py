@@ -86,7 +86,8 @@ def slack_body(notification: Notification) -> dict[str, Any]:
     """
     text = f"*{_plain(notification.title, at_most=_SLACK_TITLE_CHARACTERS)}*"
     for number, item in enumerate(notification.items):
-        told, others = f"{text}\n{_lines(item)}", len(notification.items) - number
+        told = f"{text}\n{_lines(item)}"
+        others = len(notification.items) - number
         room = len(_rest(others - 1)) if others > 1 else 0
         if len(told) + room > _SLACK_CHARACTERS:
             return {"text": text + _rest(others)}
@@ -99,7 +100,8 @@ def _rest(count: int) -> str:
 
 
 def _lines(item: Item) -> str:
-    condition, summary = item.condition, _plain(item.summary)
+    condition = item.condition
+    summary = _plain(item.summary)
     if item.change is ConditionChange.RESOLVED:
         return f":white_check_mark: {condition.code}: resolved ({summary})"
     still = " (still firing)" if item.change is ConditionChange.REMINDER else ""
@@ -225,7 +227,8 @@ def _message(blocks: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 def _condition(item: Item) -> list[dict[str, Any]]:
-    condition, summary = item.condition, item.summary
+    condition = item.condition
+    summary = item.summary
     if item.change is ConditionChange.RESOLVED:
         return [{**_text(_run(condition.code, color="good"), _run(f": resolved ({summary})")), "separator": True}]
     still = " (still firing)" if item.change is ConditionChange.REMINDER else ""
@@ -272,7 +275,9 @@ class Webhook:
         self._routing_key()
 
     def deliver(self, notification: Notification) -> None:
-        url, headers, key = self._url(), self._headers(), self._routing_key()
+        url = self._url()
+        headers = self._headers()
+        key = self._routing_key()
         bodies: Sequence[Mapping[str, Any]]
         if key is None:
             bodies = [_BODIES[self._section.format](notification)]
@@ -296,7 +301,8 @@ class Webhook:
             total=self._section.attempts - 1, backoff_factor=1, backoff_max=_LONGEST_PAUSE_SECONDS, allowed_methods=None
         )
         while True:
-            response, failure = None, None
+            response = None
+            failure = None
             try:
                 response = pool.request(
                     "POST", url, json=body, headers=headers, retries=False, redirect=False, preload_content=False

@@ -146,7 +146,8 @@ def leaves_of(pages: Pages, bucket: Bucket, *, order: type[K]) -> Leaves[K]:
     """Return the leaves of a bucket, wherever it is stored."""
     if bucket.root != 0:
         return walk(pages, bucket.root, order=order, where=bucket.where)
-    offset, size = bucket.offset + IN_BUCKET.size, bucket.size - IN_BUCKET.size
+    offset = bucket.offset + IN_BUCKET.size
+    size = bucket.size - IN_BUCKET.size
     count = _inline_count(pages, bucket, offset, size)
     lowest = order.lowest()
     if count is None:
@@ -164,7 +165,8 @@ def entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[E
     for begin in range(0, len(leaves), _LEAVES_AT_ONCE):
         image, part = pages.load(leaves.spans.part(begin, begin + _LEAVES_AT_ONCE))
         elements = read_elements(image, part, leaf=True, where=where, findings=pages.findings)
-        view, to_file = image.view, (leaves.spans.offset[begin : begin + len(part)] - part.offset).tolist()
+        view = image.view
+        to_file = (leaves.spans.offset[begin : begin + len(part)] - part.offset).tolist()
         leaf = -1
         for owner, start, key_size, end, flags in zip(
             elements.owner.tolist(),
@@ -183,7 +185,9 @@ def entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[E
                 place = f"{where}, page {leaves.page[leaf]}"
                 pages.findings.error("key.order", place, f"key {shown(key)} is out of order")
             last_key = key
-            page, value, at = int(leaves.page[leaf]), view[start + key_size : end], start + key_size + to_file[owner]
+            page = int(leaves.page[leaf])
+            value = view[start + key_size : end]
+            at = start + key_size + to_file[owner]
             yield _entry(pages, key, value, flags=flags, start=at, page=page, where=where)
 
 
@@ -246,7 +250,8 @@ def _claim_freelist(pages: Pages, meta: Meta) -> Words | None:
     """Read the list and mark its own pages as in use; None without a list, or when it cannot be read."""
     if not meta.freelist_synced:
         return None
-    place, findings = f"freelist, page {meta.freelist}", pages.findings
+    place = f"freelist, page {meta.freelist}"
+    findings = pages.findings
     if meta.freelist >= pages.limit:
         findings.error("page.missing", place, "the page is beyond the end of the file")
         return None
@@ -293,7 +298,8 @@ def _listed_free(pages: Pages, offset: int, count: int, span: int, place: str) -
     words = np.frombuffer(pages.image.view, dtype="<u8", count=room, offset=offset + HEADER_BYTES)
     begin = 0
     if count == _COUNT_IS_FIRST:
-        begin, count = 1, int(words[0])
+        begin = 1
+        count = int(words[0])
     if count > room - begin:
         pages.findings.error("freelist.count", place, f"the entry count ({count}) exceeds the capacity of the page")
         return None

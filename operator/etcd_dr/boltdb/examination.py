@@ -145,7 +145,8 @@ def examination(
 
 
 def _read_all_buckets(database: Database, reader: SharedReader, reading: _Reading, wanted: WantedResults) -> None:
-    findings, contents = database.pages.findings, reading.contents
+    findings = database.pages.findings
+    contents = reading.contents
     total = reading.sums[KEY_BUCKET] = _Sum()
     phase = CheckChunk(
         values=True,
@@ -160,7 +161,8 @@ def _read_all_buckets(database: Database, reader: SharedReader, reading: _Readin
     reading.revision = max((result.last_revision for result in results), default=0)
     if findings.error_count:
         return
-    current, finished = max(reading.revision, contents.compact_revision, 1), contents.finished_compact_revision
+    current = max(reading.revision, contents.compact_revision, 1)
+    finished = contents.finished_compact_revision
     if wanted.hash_kv:
         try:
             reading.hash_kv, reading.live_key_count = _hash_kv(reader, current, contents.compact_revision, finished)
@@ -187,7 +189,8 @@ def _read_small_buckets(database: Database, reading: _Reading) -> None:
 
 
 def _read_small_bucket(database: Database, bucket: Bucket, contents: Contents) -> _Sum:
-    total, pages = _Sum(), database.pages
+    total = _Sum()
+    pages = database.pages
     for entry in entries_of(pages, bucket):
         total.add(entry.key)
         total.add(entry.value)
@@ -200,7 +203,9 @@ def _read_small_bucket(database: Database, bucket: Bucket, contents: Contents) -
 
 
 def _status(database: Database, reading: _Reading, wanted: WantedResults) -> DatabaseStatus:
-    contents, meta, pages = reading.contents, database.meta, database.pages
+    contents = reading.contents
+    meta = database.meta
+    pages = database.pages
     total = _Sum()
     for bucket in database.buckets:
         part = reading.sums[bucket.name]
@@ -241,7 +246,8 @@ def _hash_kv(
     The keyspace must be undamaged, and the hashes of its keys kept. `before_bump` is as in `boltdb.hash_kv`: the record
     that will follow is of a key that is alive.
     """
-    end, compacted = reader.records_up_to(revision), reader.records_up_to(compact_revision)
+    end = reader.records_up_to(revision)
+    compacted = reader.records_up_to(compact_revision)
     live = None
     if compacted:
         live = sum(result.live_count for result in reader.perform(MarkDropped(end, before_bump)))
@@ -396,7 +402,8 @@ def find_records(
             found = _Found(source, words, WordStore(spill), stop, look_later=True)
         except UnevenTree:
             found = _Found(source, words, WordStore(spill), stop, look_later=False)
-        marks, parts = DropMarks(found.count), Partitioning.of(found.count, at_once=MARKED_AT_ONCE)
+        marks = DropMarks(found.count)
+        parts = Partitioning.of(found.count, at_once=MARKED_AT_ONCE)
         for partition in range(parts.count):
             hashes = (np.ascontiguousarray(rows[:, 0]) for rows in found.chunks())
             parts.mark_dropped(hashes, partition, record_count=found.count, marks=marks)
@@ -422,8 +429,12 @@ class _Found:
         *,
         look_later: bool,
     ) -> None:
-        self._words, self._store, self._stop, self._findings = words, store, stop, Findings()
-        self._segments, self.count = {}, 0
+        self._words = words
+        self._store = store
+        self._stop = stop
+        self._findings = Findings()
+        self._segments = {}
+        self.count = 0
         database = open_database(source, self._findings, in_place=False)
         bucket = database.bucket(KEY_BUCKET) if database is not None else None
         need_whole(source, self._findings)
@@ -449,7 +460,8 @@ class _Found:
         return np.concatenate([self._rows_of(records).reshape(-1) for records in parts]).view(np.uint64)
 
     def _rows_of(self, records: Records) -> Ints:
-        keys, view = self._keyspace.user_keys(records), records.image.view
+        keys = self._keyspace.user_keys(records)
+        view = records.image.view
         rows = _rows_with(records.image.pieces(keys.start, _HEAD_BYTES).tobytes(), self._words)
         hashes = {}
         for row, start, size in zip(rows, keys.start[rows].tolist(), keys.size[rows].tolist(), strict=True):
@@ -499,7 +511,8 @@ def later_records(
                 if stop is not None:
                     stop()
                 need_whole(source, findings)
-                main, view = records.keys.main, records.image.view
+                main = records.keys.main
+                view = records.image.view
                 if len(wanted := np.flatnonzero((main > np.uint64(after)) & (main <= np.uint64(up_to)))):
                     places = zip(records.value[wanted].tolist(), records.elements.end[wanted].tolist(), strict=True)
                     digests = np.array([hash(view[start:end]) for start, end in places], dtype=np.int64)

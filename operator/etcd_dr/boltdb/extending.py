@@ -83,7 +83,8 @@ class _NewLeaves:
 
 def _page_borders(filled: list[int], room: int) -> list[int]:
     """Return where pages begin and end, of rows that fill so many bytes each with all before it."""
-    borders, before = [0], 0
+    borders = [0]
+    before = 0
     while borders[-1] < len(filled):
         last = bisect_right(filled, before + room, lo=borders[-1])
         borders.append(min(max(last, borders[-1] + 1), borders[-1] + _MOST_ELEMENTS))
@@ -94,10 +95,13 @@ def _page_borders(filled: list[int], room: int) -> list[int]:
 def _image_of(leaves: _NewLeaves, *, page_size: int) -> memoryview:
     """Return the bytes of many leaves that lie behind one another."""
     borders = np.array(leaves.borders)
-    rows, count = leaves.rows.take(leaves.part).take(slice(leaves.borders[-1])), np.diff(borders)
+    rows = leaves.rows.take(leaves.part).take(slice(leaves.borders[-1]))
+    count = np.diff(borders)
     headers = np.zeros(len(leaves.pages), dtype=PAGE_HEADERS)
-    headers["id"], headers["flags"] = leaves.numbers, LEAF_FLAG
-    headers["count"], headers["overflow"] = count, leaves.pages - 1
+    headers["id"] = leaves.numbers
+    headers["flags"] = LEAF_FLAG
+    headers["count"] = count
+    headers["overflow"] = leaves.pages - 1
     page = (leaves.numbers - leaves.begin) * page_size
     # Behind the header of a page come its elements, then places and values in turn.
     behind_table = np.repeat(page + PAGE_HEADER.size + LEAF_ELEMENT.size * count, count)
@@ -105,13 +109,18 @@ def _image_of(leaves: _NewLeaves, *, page_size: int) -> memoryview:
     place = behind_table + before - np.repeat(before[borders[:-1]], count)
     element = behind_table - LEAF_ELEMENT.size * (np.repeat(borders[1:], count) - np.arange(len(rows)))
     elements = np.zeros((len(rows), 4), dtype="<u4")
-    elements[:, 1], elements[:, 2], elements[:, 3] = place - element, rows.key_size, rows.end - rows.value
+    elements[:, 1] = place - element
+    elements[:, 2] = rows.key_size
+    elements[:, 3] = rows.end - rows.value
     image = bytearray(int(leaves.pages.sum()) * page_size)
     _put(image, place, rows.places())  # that of a put is a byte shorter: what follows covers the last one
     _put(image, element, elements.view("V16").reshape(-1))
     _put(image, page, headers)
-    target, view = memoryview(image), rows.image.view
-    begins, starts, ends = (place + rows.key_size).tolist(), rows.value.tolist(), rows.end.tolist()
+    target = memoryview(image)
+    view = rows.image.view
+    begins = (place + rows.key_size).tolist()
+    starts = rows.value.tolist()
+    ends = rows.end.tolist()
     for at, start, end in zip(begins, starts, ends, strict=True):
         target[at : at + end - start] = view[start:end]
     return target
@@ -167,7 +176,8 @@ class _Extension:
     """One database that grows. Pages are written in order, from the old end on."""
 
     def __init__(self, descriptor: int, size: int, stop: Callable[[], object]) -> None:
-        self._descriptor, self._stop = descriptor, stop
+        self._descriptor = descriptor
+        self._stop = stop
         head = os.pread(descriptor, HEAD_BYTES, 0)
         meta = read_meta(memoryview(head), data_size=size, findings=Findings())
         if meta is None:
@@ -245,7 +255,8 @@ class _Extension:
         """Take the branch to the left of the edge's out of the tree, and return its children; nothing where there is none."""
         if not depth:
             return []
-        above, number = edge[depth - 1], 1 + leads_on[depth - 1]
+        above = edge[depth - 1]
+        number = 1 + leads_on[depth - 1]
         if len(above) < number:
             above[:0] = self._left_of(edge, leads_on, depth - 1)
         if len(above) < number:
@@ -278,7 +289,8 @@ class _Extension:
     def _new_leaves(self, rows: Rows, kept: Ints | None = None) -> Iterator[_Child]:
         """Give records places on leaves, all or those of these numbers, and yield these leaves; they are written last."""
         room = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
-        at, count = 0, len(rows) if kept is None else len(kept)
+        at = 0
+        count = len(rows) if kept is None else len(kept)
         while at < count:
             self._stop()
             part: Ints | slice = slice(at, at + _ROWS_AT_ONCE)
@@ -287,7 +299,8 @@ class _Extension:
             borders = _page_borders(np.cumsum(taken.size + LEAF_ELEMENT.size).tolist(), room)
             if at + len(taken) < count and len(borders) > 2:
                 borders.pop()  # what follows may fit on the last page, too
-            first, last = np.array(borders[:-1]), np.array(borders[1:])
+            first = np.array(borders[:-1])
+            last = np.array(borders[1:])
             filled = np.concatenate([[0], np.cumsum(taken.size)])
             size = PAGE_HEADER.size + LEAF_ELEMENT.size * (last - first) + filled[last] - filled[first]
             batch = _NewLeaves(rows, part, borders, -(-size // self._meta.page_size), self._next_page)
@@ -296,7 +309,9 @@ class _Extension:
             self._next_page += int(batch.pages.sum())
             self._waits_at = self._next_page * self._meta.page_size
             firsts = taken.take(first)
-            places, sizes, width = firsts.places().tobytes(), firsts.key_size.tolist(), TOMBSTONE_KEY
+            places = firsts.places().tobytes()
+            sizes = firsts.key_size.tolist()
+            width = TOMBSTONE_KEY
             for row, (key_size, number) in enumerate(zip(sizes, batch.numbers.tolist(), strict=True)):
                 yield places[width * row : width * row + key_size], number
             at += borders[-1]
@@ -306,12 +321,15 @@ class _Extension:
         room = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
         table: list[tuple[int, int, int]] = []
         data: list[bytes] = []
-        used, first = 0, b""
+        used = 0
+        first = b""
         for flags, key, value in rows:
             size = LEAF_ELEMENT.size + len(key) + len(value)
             if table and (used + size > room or len(table) == _MOST_ELEMENTS):
                 yield first, self._write_leaf(table, data)
-                table, data, used = [], [], 0
+                table = []
+                data = []
+                used = 0
             if not table:
                 first = key
             table.append((flags, len(key), len(value)))
@@ -335,13 +353,15 @@ class _Extension:
         etcd ends as soon as it deletes something below a branch with a single one (bbolt node.go, rebalance).
         """
         room = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
-        begin, used = 0, 0
+        begin = 0
+        used = 0
         for number, (key, _) in enumerate(children):
             size = BRANCH_ELEMENTS.itemsize + len(key)
             is_last = number == len(children) - 1  # it comes with those before it: a tenth of the page is left
             if number - begin >= 2 and used + size > room and not is_last:
                 yield children[begin][0], self._write_branch(children[begin:number])
-                begin, used = number, 0
+                begin = number
+                used = 0
             used += size
         yield children[begin][0], self._write_branch(children[begin:])
 
@@ -349,13 +369,15 @@ class _Extension:
         keys = [key for key, _ in children]
         size = np.fromiter(map(len, keys), dtype=np.int64, count=len(keys))
         elements = np.zeros(len(keys), dtype=BRANCH_ELEMENTS)
-        elements["key_size"], elements["child"] = size, [page for _, page in children]
+        elements["key_size"] = size
+        elements["child"] = [page for _, page in children]
         elements["pos"] = BRANCH_ELEMENTS.itemsize * np.arange(len(keys), 0, -1) + np.cumsum(size) - size
         return self._write_page(BRANCH_FLAG, len(keys), elements.tobytes(), b"".join(keys))
 
     def _write_page(self, flags: int, count: int, table: bytes, data: bytes) -> int:
         """Write one page, with overflow where it takes that, and return its number."""
-        size, number = self._meta.page_size, self._next_page
+        size = self._meta.page_size
+        number = self._next_page
         pages = -(-(PAGE_HEADER.size + len(table) + len(data)) // size)
         self._waiting += PAGE_HEADER.pack(number, flags, count, pages - 1) + table + data
         self._next_page += pages
@@ -365,7 +387,8 @@ class _Extension:
         return number
 
     def _flush(self) -> None:
-        waiting, self._waiting = self._waiting, bytearray()
+        waiting = self._waiting
+        self._waiting = bytearray()
         self._write(memoryview(waiting))
 
     def _write(self, image: memoryview) -> None:
@@ -376,7 +399,8 @@ class _Extension:
 
     def _write_metas(self, root: int) -> None:
         for txid in (self._meta.txid + 1, self._meta.txid + 2):
-            page, size = txid % 2, self._meta.page_size
+            page = txid % 2
+            size = self._meta.page_size
             head = _META_HEAD.pack(MAGIC, VERSION, size, 0, root, 0, NO_FREELIST, self._next_page, txid)
             os.pwrite(
                 self._descriptor,

@@ -83,7 +83,8 @@ def multiplied(left: int, right: int) -> int:
 
 def _shift(length_bytes: int) -> int:
     """Return x^(8 length) from one cached factor per byte of the length."""
-    factor, place = _ONE, 0
+    factor = _ONE
+    place = 0
     while length_bytes:
         if length_bytes & 0xFF:
             factor = multiplied(factor, _power(place, length_bytes & 0xFF))
@@ -114,7 +115,8 @@ class WordStore:
         """Keep some words and return where they are; None when there is no room for them."""
         if self._most_bytes is not None and self._end + words.nbytes > self._most_bytes:
             return None
-        rest, end = words.view(np.uint8).data, self._end
+        rest = words.view(np.uint8).data
+        end = self._end
         try:
             while rest:
                 written = os.pwrite(self._files[self._own], rest, end)
@@ -122,7 +124,8 @@ class WordStore:
                 rest = rest[written:]
         except OSError:  # the disk is full
             return None
-        segment, self._end = (self._own, self._end, len(words)), end
+        segment = (self._own, self._end, len(words))
+        self._end = end
         return segment
 
     def read(self, segment: Segment | None, *, otherwise: Callable[[], Words]) -> Words:
@@ -187,12 +190,14 @@ class Partitioning:
 
     def count_live(self, chunks: Iterable[Words], partition: int, *, record_count: int) -> int:
         """Count the keys of a partition whose last record is not a deletion; `chunks` are the hashes of all records."""
-        room, filled = np.empty(record_count // self.count * 9 // 8 + _SPARE_ROOM, dtype=np.uint64), 0
+        room = np.empty(record_count // self.count * 9 // 8 + _SPARE_ROOM, dtype=np.uint64)
+        filled = 0
         for every in chunks:
             hashes = every[self.has(every, partition)]
             if filled + len(hashes) > len(room):
                 last = room[:filled][~superseded_or_deleted(room[:filled])]
-                room, filled = np.resize(last, max(len(room), len(last) * 5 // 4 + len(hashes))), len(last)
+                room = np.resize(last, max(len(room), len(last) * 5 // 4 + len(hashes)))
+                filled = len(last)
             room[filled : filled + len(hashes)] = hashes
             filled += len(hashes)
         return _live_count(room[:filled])
@@ -201,7 +206,8 @@ class Partitioning:
         self, chunks: Iterable[Words], partition: int, *, record_count: int, marks: DropMarks, also: int | None = None
     ) -> int:
         """Return the same, and mark all other records of the partition; those with the hash `also` are not alive."""
-        ordinals, hashes = [np.zeros(0, dtype=np.int64)], [np.zeros(0, dtype=np.uint64)]
+        ordinals = [np.zeros(0, dtype=np.int64)]
+        hashes = [np.zeros(0, dtype=np.uint64)]
 
         def keep_the_last() -> int:
             ordinals[:], hashes[:] = [np.concatenate(ordinals)], [np.concatenate(hashes)]
@@ -213,12 +219,15 @@ class Partitioning:
                 ordinals[0], hashes[0] = ordinals[0][~gone], hashes[0][~gone]
             return len(hashes[0])
 
-        room, filled, base = record_count // self.count * 9 // 8 + _SPARE_ROOM, 0, 0
+        room = record_count // self.count * 9 // 8 + _SPARE_ROOM
+        filled = 0
+        base = 0
         for every in chunks:
             members = np.flatnonzero(self.has(every, partition))
             ordinals.append(base + members)
             hashes.append(every[members])
-            base, filled = base + len(every), filled + len(members)
+            base = base + len(every)
+            filled = filled + len(members)
             if filled > room:
                 filled = keep_the_last()
                 room = max(room, filled * 5 // 4)

@@ -192,10 +192,12 @@ class Keyspace:
 
     def sizes(self, chunk: int) -> PageSpans:
         """Return the leaves of a chunk for their sizes alone, unchecked: few headers are read. See `looked_at`."""
-        leaves, pages = self._leaves.part(self.first_leaf(chunk), self.first_leaf(chunk + 1)), self._pages
+        leaves = self._leaves.part(self.first_leaf(chunk), self.first_leaf(chunk + 1))
+        pages = self._pages
         if leaves.spans is not None:
             return leaves.spans
-        page, span = leaves.page, np.full_like(leaves.page, pages.page_size)
+        page = leaves.page
+        span = np.full_like(leaves.page, pages.page_size)
         may_overflow = ~pages.claimed[np.minimum(page + 1, pages.limit - 1)]
         span[may_overflow] *= 1 + np.minimum(
             pages.headers(page[may_overflow])["overflow"].astype(np.int64), pages.limit
@@ -261,15 +263,19 @@ class Keyspace:
 
     def checksum(self, records: Records, kept: Flags | None = None) -> tuple[int, int]:
         """Return CRC-32C and size of keys and values in order, those under the mask or all."""
-        start, end = records.elements.start, records.elements.end
+        start = records.elements.start
+        end = records.elements.end
         if kept is not None:
-            start, end = start[kept], end[kept]
+            start = start[kept]
+            end = end[kept]
         if len(start) == 0:
             return 0, 0
         is_break = np.flatnonzero(start[1:] != end[:-1])
         run_starts = start[np.concatenate([[0], is_break + 1])].tolist()
         run_ends = end[np.concatenate([is_break, [len(end) - 1]])].tolist()
-        view, extend, checksum = records.image.view, crc32c, 0
+        view = records.image.view
+        extend = crc32c
+        checksum = 0
         for run_start, run_end in zip(run_starts, run_ends, strict=True):
             checksum = extend(view[run_start:run_end], checksum)
         return checksum, sum(run_ends) - sum(run_starts)
@@ -285,13 +291,16 @@ def _part(pages: Pages, in_file: PageSpans, findings: Findings) -> Records:
     wrong = keys.malformed()
     if wrong.any():
         _report_malformed_keys(image, elements, wrong, spans, findings)
-        elements, heads, keys = elements.kept(~wrong), heads[~wrong], keys.take(~wrong)
+        elements = elements.kept(~wrong)
+        heads = heads[~wrong]
+        keys = keys.take(~wrong)
     return Records(elements, heads, keys, image, spans, in_file.offset - spans.offset)
 
 
 def _check_order(records: Records, leaves: Leaves[RevisionKeys], leaf: Ints, findings: Findings) -> None:
     """`leaf` is the index among `leaves`, by the elements' `owner`."""
-    main, marked_sub = records.keys.main, records.keys.marked_sub
+    main = records.keys.main
+    marked_sub = records.keys.marked_sub
     # A revision is stored once, deletion or not: the mark does not count here.
     falling = np.zeros(len(records), dtype=np.bool_)
     falling[1:] = ~(
@@ -325,7 +334,8 @@ def _report_malformed_keys(
     image: Image, elements: Elements, wrong: Flags, spans: PageSpans, findings: Findings
 ) -> None:
     for row in findings.sample(np.flatnonzero(wrong)):
-        start, size = int(elements.start[row]), int(elements.key_size[row])
+        start = int(elements.start[row])
+        size = int(elements.key_size[row])
         key = image.view[start : start + size]
         place = f"{WHERE}, page {spans.page[elements.owner[row]]}"
         findings.lost("key.malformed", place, f"key {shown(key)} is not a valid revision")

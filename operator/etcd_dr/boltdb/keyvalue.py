@@ -39,7 +39,11 @@ _LONG_KEY_BYTES = 1024
 """Longer keys are hashed one by one; etcd's users hardly have them."""
 _ROWS_AT_ONCE = 8192
 _LOW_BYTES = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64)
-_CREATE, _MOD, _VERSION, _VALUE, _LEASE = 0x10, 0x18, 0x20, 0x2A, 0x30
+_CREATE = 0x10
+_MOD = 0x18
+_VERSION = 0x20
+_VALUE = 0x2A
+_LEASE = 0x30
 _FIRST_BYTE = 0 if sys.byteorder == "little" else 7
 _INTEGER_FIELDS = (2, 3, 4, 6)
 
@@ -150,7 +154,8 @@ class KeyHasher:
         if not 0 < len(key) <= _LONG_KEY_BYTES:
             return int.from_bytes(hashlib.blake2b(key, digest_size=8, key=self._salt).digest(), "little")
         padded = Image(memoryview(key + bytes(8)), data_size=len(key))
-        at, size = np.zeros(1, dtype=np.int64), np.array([len(key)], dtype=np.int64)
+        at = np.zeros(1, dtype=np.int64)
+        size = np.array([len(key)], dtype=np.int64)
         return int(self._short(padded, at, size, (len(key) + 7) >> 3)[0])
 
 
@@ -223,7 +228,8 @@ def are_first_versions(image: Image, keys: UserKeys, end: Ints) -> Flags:
     for tag in (_CREATE, _MOD):
         _, bits, is_there = _groups(window[0], tag)
         first &= is_there
-        window, at = _shifted(window, bits), at + (bits >> np.uint64(3)).view(np.int64)
+        window = _shifted(window, bits)
+        at = at + (bits >> np.uint64(3)).view(np.int64)
     first &= (window[0] & np.uint64(0xFFFF)) == _VERSION | 1 << 8
     first &= at + 2 <= end
     return first

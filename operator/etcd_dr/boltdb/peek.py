@@ -169,7 +169,8 @@ def _chunks(read_at: ReadAt, start: int, end: int) -> Iterator[bytes]:
 
 def leaves_below(pages: PageReader, root: int) -> Iterator[Element]:
     """Yield the elements of all leaves below a page: for small buckets only."""
-    waiting, seen = [(root, 1)], 0
+    waiting = [(root, 1)]
+    seen = 0
     while waiting:
         number, depth = waiting.pop()
         seen += 1
@@ -302,7 +303,8 @@ class FileVersions:
         seen: set[int] = set()
         for place, record in records_backwards(self._read_at):
             key = key_of(record)
-            name, is_deletion = hash(key), len(place) == _TOMBSTONE_BYTES
+            name = hash(key)
+            is_deletion = len(place) == _TOMBSTONE_BYTES
             if not key or name in seen:
                 continue
             if is_deletion or revision_of(place) > self._single_up_to:
@@ -329,11 +331,13 @@ class FileVersions:
                 ),
                 context={"reason": "compacted", "revision": earliest, "compact_revision": self.compact_revision},
             )
-        missing, found = dict(wanted), {}
+        missing = dict(wanted)
+        found = {}
         for place, record in records_backwards(self._read_at):
             if not missing:
                 break
-            key, revision = key_of(record), revision_of(place)
+            key = key_of(record)
+            revision = revision_of(place)
             if key in missing and revision <= missing[key]:
                 del missing[key]
                 if len(place) != _TOMBSTONE_BYTES:

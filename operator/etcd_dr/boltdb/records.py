@@ -80,7 +80,8 @@ class Rows:
     @classmethod
     def none(cls) -> Rows:
         """Return no rows."""
-        places, numbers = np.zeros(0, dtype=np.int64), np.zeros(0, dtype=np.uint64)
+        places = np.zeros(0, dtype=np.int64)
+        numbers = np.zeros(0, dtype=np.uint64)
         return cls(Image(memoryview(b""), data_size=0), places, places, numbers, numbers, numbers)
 
     @property
@@ -123,7 +124,9 @@ class OldRecords:
     """An intact database that nothing writes to meanwhile; its keys are hashed as those of the new records. Raises SnapshotDamaged where it is none, and what `stop` raises."""
 
     def __init__(self, source: OpenedSource, hasher: KeyHasher, *, stop: Callable[[], object] = lambda: None) -> None:
-        self._source, self._stop, self._findings = source, stop, Findings()
+        self._source = source
+        self._stop = stop
+        self._findings = Findings()
         database, bucket = open_records(source, self._findings)
         self._database = database
         self._leaves = leaves_of(database.pages, bucket, order=RevisionKeys)
@@ -208,7 +211,8 @@ class NewRecords:
     def _add(self, changes: Changes) -> None:
         if self._sha256 is not None:
             self._sha256.update(b"".join(changes.pieces))
-        first, last = int(changes.start[0]), int(changes.end[-1])
+        first = int(changes.start[0])
+        last = int(changes.end[-1])
         _write(self._image, memoryview(changes.payload)[first:last])
         image = Image(memoryview(changes.payload), data_size=len(changes.payload))
         heads = image.pieces(changes.start, HEAD_BYTES)
@@ -345,7 +349,9 @@ def _last_rows(old: OldRecords, wanted: Words, finished: int) -> tuple[Rows, byt
     """Return all old records behind the last compaction, and before it those from the first one that is worth it; and with which
     place they begin. None: those behind the compaction are too many."""
     parts: list[Rows] = []
-    size, begin, missing = 0, b"", wanted
+    size = 0
+    begin = b""
+    missing = wanted
     for rows, place in old.last_rows():
         size += int(rows.size.sum())
         is_behind = int(rows.main[-1]) > finished
@@ -384,7 +390,8 @@ def _begin(rows: Ints, last: Rows, new: Rows, finished: int) -> Flags:
     is_old = rows < len(last)
     begin = np.zeros(len(rows), dtype=np.bool_)
     begin[is_old] = last.main[rows[is_old]] <= finished
-    old, behind = np.flatnonzero(is_old & ~begin), np.flatnonzero(~is_old)
+    old = np.flatnonzero(is_old & ~begin)
+    behind = np.flatnonzero(~is_old)
     begin[old] = _are_first_versions(last.take(rows[old]))
     begin[behind] = _are_first_versions(new.take(rows[behind] - len(last)))
     return begin

@@ -199,7 +199,9 @@ class Worker:
     def _check(self, phase: CheckChunk, chunk: int) -> Result:
         findings = Findings()
         checksum = byte_count = record_count = last_revision = 0
-        overflowing, hashes, usage = [_NO_WORDS], [_NO_WORDS], [_NO_WORDS]
+        overflowing = [_NO_WORDS]
+        hashes = [_NO_WORDS]
+        usage = [_NO_WORDS]
         try:
             for records in self._keyspace.records(chunk, findings):
                 if phase.sums:
@@ -247,7 +249,9 @@ class Worker:
 
     def _hash(self, phase: HashChunk, chunk: int) -> Result:
         findings = Findings()
-        base, checksum, byte_count = int(self.table.bases()[chunk]), 0, 0
+        base = int(self.table.bases()[chunk])
+        checksum = 0
+        byte_count = 0
         for records in self._keyspace.records(chunk, findings):
             kept = self._counts_in(phase, records, base)
             part, part_bytes = self._keyspace.checksum(records, None if kept.all() else kept)
@@ -358,10 +362,12 @@ class SharedReader:
         """
         phase = HashChunk(end=end, compacted=compacted, at_compaction=compact_revision)
         bases = self._table.bases()
-        first, last = bases[:-1], bases[1:]
+        first = bases[:-1]
+        last = bases[1:]
         is_whole = last <= end
         if compact_revision >= 0:
-            before, through = self.records_up_to(compact_revision - 1), self.records_up_to(compact_revision)
+            before = self.records_up_to(compact_revision - 1)
+            through = self.records_up_to(compact_revision)
             is_whole &= (last <= before) | (first >= through)
         if compacted:
             for chunk, (begin, behind) in enumerate(pairwise(np.minimum(bases, compacted).tolist())):
@@ -424,7 +430,8 @@ class SharedReader:
         self._walk_findings = Findings()
         pages = self._pages.noting(self._walk_findings)
         claimed_before = np.packbits(pages.claimed)
-        keyspace, hasher = keyspace_of(pages, self._bucket, look_later=look_later), KeyHasher(self._salt)
+        keyspace = keyspace_of(pages, self._bucket, look_later=look_later)
+        hasher = KeyHasher(self._salt)
         self._claimed_by_walk = np.packbits(pages.claimed) & ~claimed_before
         if self._walk_findings.is_incomplete:
             self._pool.stop()

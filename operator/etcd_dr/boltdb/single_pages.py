@@ -182,7 +182,8 @@ def read_meta(view: memoryview, *, data_size: int, findings: Findings) -> Meta |
         return None
     valid: list[Meta] = []
     for number in (0, 1):
-        place, offset = f"page {number}", number * page_size
+        place = f"page {number}"
+        offset = number * page_size
         try:
             valid.append(_meta_at(view, offset, page_size=page_size))
         except _Unfit as unfit:
@@ -265,7 +266,8 @@ class Page:
     """A branch or leaf page, with its overflow, as one run of bytes."""
 
     def __init__(self, raw: bytes | memoryview, *, number: int | None = None) -> None:
-        self._raw, self._number = raw, number
+        self._raw = raw
+        self._number = number
         if len(raw) < PAGE_HEADER.size:
             raise PeekFailed(f"{self._where} is truncated")
         _, flags, self.count, _ = PAGE_HEADER.unpack_from(raw)
@@ -285,7 +287,8 @@ class Page:
         at = PAGE_HEADER.size + 16 * number
         if self.is_branch:
             position, key_size, child = _BRANCH_ELEMENT.unpack_from(self._raw, at)
-            flags, value_size = 0, 0
+            flags = 0
+            value_size = 0
         else:
             flags, position, key_size, value_size = LEAF_ELEMENT.unpack_from(self._raw, at)
             child = 0
@@ -311,7 +314,9 @@ class Page:
 
     def records_backwards(self) -> list[tuple[bytes, memoryview]]:
         """Return key and value of a leaf's records, the last one first; values are parts of the page."""
-        raw, size, found = memoryview(self._raw), len(self._raw), []
+        raw = memoryview(self._raw)
+        size = len(self._raw)
+        found = []
         for at in range(PAGE_HEADER.size + 16 * (self.count - 1), 0, -16):
             _, position, key_size, value_size = LEAF_ELEMENT.unpack_from(raw, at)
             middle = at + position + key_size
@@ -326,7 +331,8 @@ class PageReader:
     """The pages of one file, read one at a time."""
 
     def __init__(self, read_at: ReadAt, meta: Meta) -> None:
-        self._read_at, self._meta = read_at, meta
+        self._read_at = read_at
+        self._meta = meta
 
     @property
     def txid(self) -> int:

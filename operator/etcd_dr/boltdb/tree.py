@@ -195,10 +195,12 @@ def _is_readable(
     pages: PageSpans, suspect: int, elements: Elements, first: int, *, where: str, findings: Findings
 ) -> bool:
     """Judge a page that is not laid out as bbolt lays it out."""
-    count, where = int(pages.count[suspect]), f"{where}, page {pages.page[suspect]}"
+    count = int(pages.count[suspect])
+    where = f"{where}, page {pages.page[suspect]}"
     begin = int(pages.offset[suspect]) + HEADER_BYTES + ELEMENT_BYTES * count
     page_end = int(pages.offset[suspect] + pages.span[suspect])
-    start, end = elements.start[first : first + count], elements.end[first : first + count]
+    start = elements.start[first : first + count]
+    end = elements.end[first : first + count]
     outside = np.flatnonzero((start < begin) | (end > page_end))
     if len(outside):
         findings.lost(
@@ -300,7 +302,8 @@ class Leaves(Generic[K]):
 
     def part(self, begin: int, end: int) -> Leaves[K]:
         """Return some of the leaves."""
-        some, spans = slice(begin, end), None if self.spans is None else self.spans.part(begin, end)
+        some = slice(begin, end)
+        spans = None if self.spans is None else self.spans.part(begin, end)
         return Leaves(self.page[some], self.lower.take(some), self.fence.take(some), spans)
 
     def count_up_to(self: Leaves[RevisionKeys], main: int) -> int:
@@ -320,7 +323,10 @@ class _Level(Generic[K]):
     fence: K
 
     def kept(self, mask: Flags | slice) -> _Level[K]:
-        page, branch, count, overflow = self.page[mask], self.branch[mask], self.count[mask], self.overflow[mask]
+        page = self.page[mask]
+        branch = self.branch[mask]
+        count = self.count[mask]
+        overflow = self.overflow[mask]
         return _Level(page, branch, count, overflow, self.lower.take(mask), self.fence.take(mask))
 
     def spans(self, page_size: int) -> PageSpans:
@@ -331,11 +337,14 @@ class LeavesBelow:
     """The leaves below the last branches of the bucket `key`, claimed and not looked at. Only the branches are kept."""
 
     def __init__(self, pages: Pages, level: _Level[RevisionKeys], *, where: str) -> None:
-        self._pages, self._level, self._where = pages, level, where
+        self._pages = pages
+        self._level = level
+        self._where = where
         self._left_out: dict[int, Ints] = {}
         """Of a branch with children that could not be claimed: which ones."""
         self._all: Leaves[RevisionKeys] | None = None
-        counts, samples = np.zeros(len(level.page), dtype=np.int64), []
+        counts = np.zeros(len(level.page), dtype=np.int64)
+        samples = []
         parts: list[tuple[Ints, RevisionKeys, RevisionKeys]] = []
         step = max(1, int(level.count.sum()) // _SAMPLED_LEAVES)
         for begin in range(0, len(counts), _BRANCHES_AT_ONCE):
@@ -372,7 +381,8 @@ class LeavesBelow:
             return self._all.part(begin, end)
         first = int(np.searchsorted(self._first, begin, side="right")) - 1
         last = int(np.searchsorted(self._first, min(end, len(self))))
-        level, pages = self._branches(first, last), self._pages.noting(Findings())
+        level = self._branches(first, last)
+        pages = self._pages.noting(Findings())
         parent, child, lower = _children(pages, level, order=type(level.lower), where=self._where)
         fence = _fences(level, parent, lower, _are_first(parent))
         kept = np.ones(len(child), dtype=np.bool_)
@@ -405,11 +415,13 @@ def walk_above_leaves(
 
     A leaf beside branches, which no bbolt writes, makes it walk to the end all the same.
     """
-    level, levels_left = _root(pages, root, order=order, where=where), MAX_DEPTH
+    level = _root(pages, root, order=order, where=where)
+    levels_left = MAX_DEPTH
     while levels_left and len(level.page) and level.branch.all():
         if _is_above_leaves(pages, level):
             return LeavesBelow(pages, level, where=where)
-        level, levels_left = _next_level(pages, level, where=where), levels_left - 1
+        level = _next_level(pages, level, where=where)
+        levels_left = levels_left - 1
     return _to_the_leaves(pages, level, levels_left, where=where)
 
 
@@ -429,7 +441,8 @@ def _next_level(pages: Pages, level: _Level[K], *, where: str) -> _Level[K]:
 
 def _to_the_leaves(pages: Pages, level: _Level[K], levels_left: int, *, where: str) -> Leaves[K]:
     while levels_left and level.branch.any():
-        level, levels_left = _next_level(pages, level, where=where), levels_left - 1
+        level = _next_level(pages, level, where=where)
+        levels_left = levels_left - 1
     if level.branch.any():
         pages.findings.lost("tree.depth", where, f"the tree is more than {MAX_DEPTH} levels deep")
         level = level.kept(~level.branch)
@@ -445,7 +458,8 @@ def leaf_spans(pages: Pages, page: Ints, *, where: str) -> tuple[PageSpans, Ints
     if (header["flags"][sound] == BRANCH_FLAG).any():
         raise UnevenTree
     kept = np.flatnonzero(sound)
-    page, header = page[kept], header[kept]
+    page = page[kept]
+    header = header[kept]
     span = (1 + header["overflow"].astype(np.int64)) * pages.page_size
     return PageSpans(page, page * pages.page_size, header["count"].astype(np.int64), span), kept
 
@@ -506,7 +520,8 @@ def _check_separator_form(
 ) -> None:
     for index in findings.sample(np.flatnonzero(separator.malformed())):
         page = part.page[elements.owner[index]]
-        start, size = int(elements.start[index]), int(elements.key_size[index])
+        start = int(elements.start[index])
+        size = int(elements.key_size[index])
         key = image.view[start : start + size]
         findings.error(
             "key.malformed", f"{where}, page {page}", f"damaged branch page: key {shown(key)} is not a valid revision"
@@ -536,11 +551,15 @@ def _enter(pages: Pages, ids: Words, *, lower: K, fence: K, where: str, is_root:
     _report_outside(pages, ids, where=where)
     page = ids[kept].astype(np.int64)
     header, sound = _headers(pages, page, where=where, is_root=is_root)
-    kept, page, header = kept[sound], page[sound], header[sound]
+    kept = kept[sound]
+    page = page[sound]
+    header = header[sound]
     overflow = header["overflow"].astype(np.int64)
     free = claim(pages, page, overflow, where=where)
-    index, header = kept[free], header[free]
-    branch, count = header["flags"] == BRANCH_FLAG, header["count"].astype(np.int64)
+    index = kept[free]
+    header = header[free]
+    branch = header["flags"] == BRANCH_FLAG
+    count = header["count"].astype(np.int64)
     return _Level(page[free], branch, count, overflow[free], lower.take(index), fence.take(index)), index
 
 
@@ -575,7 +594,9 @@ def _report_outside(pages: Pages, ids: Words, *, where: str) -> None:
 
 def _report_header(pages: Pages, page: int, header: np.void, *, where: str) -> None:
     place = f"{where}, page {page}"
-    flags, count, overflow = int(header["flags"]), int(header["count"]), int(header["overflow"])
+    flags = int(header["flags"])
+    count = int(header["count"])
+    overflow = int(header["overflow"])
     if int(header["id"]) != page:
         pages.findings.lost("page.self_id", place, f"the page header has the wrong page ID ({int(header['id'])})")
     elif flags not in (BRANCH_FLAG, LEAF_FLAG):
@@ -592,7 +613,8 @@ def _report_header(pages: Pages, page: int, header: np.void, *, where: str) -> N
 
 def claim(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
     """Claim pages with their overflow; return which of them were not claimed before."""
-    every, total = page, len(page) + int(overflow.sum())
+    every = page
+    total = len(page) + int(overflow.sum())
     if total > pages.limit:
         return _claimed_singly(pages, page, overflow, where=where)
     if total > len(page):
@@ -624,8 +646,6 @@ def _joined(first: _Level[K], second: _Level[K], index: Ints) -> _Level[K]:
         np.concatenate([getattr(level, name) for level in (first, second)])[index]
         for name in ("page", "branch", "count", "overflow")
     )
-    lower, fence = (
-        type(first.lower).joined([first.lower, second.lower]),
-        type(first.lower).joined([first.fence, second.fence]),
-    )
+    lower = type(first.lower).joined([first.lower, second.lower])
+    fence = type(first.lower).joined([first.fence, second.fence])
     return _Level(page, branch, count, overflow, lower.take(index), fence.take(index))

@@ -19,7 +19,8 @@ from etcd_dr.boltdb.keyvalue import UserKeys
 from etcd_dr.boltdb.tree import Flags, Ints, PageSpans, UnevenTree, Words
 from etcd_dr.domain.snapshots.usage import Figures, longest_among, worth_counting
 
-_SAMPLED_LEAVES, _SAMPLED_KEYS = 2048, 4096
+_SAMPLED_LEAVES = 2048
+_SAMPLED_KEYS = 4096
 _MOST_BYTES = 192
 """Of a prefix: room for a cluster's prefix, a group, a resource and a namespace."""
 _PREFIX_BITS = 16
@@ -53,7 +54,8 @@ class PrefixCount:
         """Return them for each prefix that has records, from the word of each record and whether it is an old revision."""
         sums = np.zeros((2, 2 * len(self._prefixes)), dtype=np.int64)
         for words, is_old in chunks:
-            column, sizes = 2 * words.astype(np.uint16).astype(np.int64) + is_old, words.view(np.int64) >> _PREFIX_BITS
+            column = 2 * words.astype(np.uint16).astype(np.int64) + is_old
+            sizes = words.view(np.int64) >> _PREFIX_BITS
             sums[0] += np.bincount(column, minlength=sums.shape[1])
             sums[1] += np.bincount(column, sizes, minlength=sums.shape[1]).astype(np.int64)
         rows = zip(self._prefixes, sums.T.reshape(-1, 4).tolist(), strict=True)
@@ -66,7 +68,8 @@ def _sampled_folders(keyspace: Keyspace) -> Counter[bytes]:
     with suppress(UnevenTree):  # the check meets it too, and begins again
         spans, leaf_weights = _sampled_leaves(keyspace)
         for first, records in keyspace.records_of(spans):
-            keys, owner = keyspace.user_keys(records), records.elements.owner
+            keys = keyspace.user_keys(records)
+            owner = records.elements.owner
             sizes = (records.elements.end - records.elements.start) * leaf_weights[first + owner]
             rows, weights = _drawn(sizes // records.spans.span[owner], _SAMPLED_KEYS)
             ends = keys.start[rows] + np.minimum(keys.size[rows], _MOST_BYTES)
@@ -79,7 +82,8 @@ def _sampled_folders(keyspace: Keyspace) -> Counter[bytes]:
 def _sampled_leaves(keyspace: Keyspace) -> tuple[PageSpans, Ints]:
     """Return some leaves, and the bytes that each stands for: a few of each chunk are drawn, and from these again."""
     nothing = np.zeros(0, dtype=np.int64)
-    parts, weights = [PageSpans(nothing, nothing, nothing, nothing)], [nothing]
+    parts = [PageSpans(nothing, nothing, nothing, nothing)]
+    weights = [nothing]
     for chunk in range(keyspace.chunk_count):
         spans = keyspace.sizes(chunk)
         drawn, stands_for = _drawn(spans.span, max(8, 16 * _SAMPLED_LEAVES // keyspace.chunk_count))

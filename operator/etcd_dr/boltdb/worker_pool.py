@@ -217,7 +217,8 @@ class WorkerPool:
         if count == 0 or source.fd is None:
             return
         self._source_name = source.name
-        queue, self.marks_file = _memory_file(self._stack), _memory_file(self._stack)
+        queue = _memory_file(self._stack)
+        self.marks_file = _memory_file(self._stack)
         self.queue, files = TaskQueue(queue), [queue, self.marks_file, *self.spill.files]
         if forks:
             self._to_fork = count
@@ -226,7 +227,8 @@ class WorkerPool:
 
     def fork(self, serve: Callable[[int, BinaryIO, BinaryIO], None]) -> None:
         """Start the workers that were left to be forked: `serve` gets the number of its worker, requests and answers."""
-        count, self._to_fork = self._to_fork, 0
+        count = self._to_fork
+        self._to_fork = 0
         for number in range(1, count + 1):
             if may_fork():
                 self.workers.append(WorkerProcess.forked(partial(serve, number)))

@@ -77,7 +77,8 @@ def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
     for node in nodes:
         if node.error is not None:
             groups.setdefault(without_host(node.error.message, node.address), []).append((node, node.error))
-    causes, errors = [], []
+    causes = []
+    errors = []
     for shared_cause, failures in groups.items():
         error = failures[0][1]
         names = ", ".join(node.name for node, _ in failures)

@@ -191,11 +191,13 @@ def long_document_text(
     mark = f"and-more-{os.urandom(8).hex()}"  # no name in the document can be it
     marked = text([mark])
     head = marked.rindex("\n", 0, marked.rindex(mark)) + 1
-    rest, begin = iter(items), 0
+    rest = iter(items)
+    begin = 0
     part = list(islice(rest, at_once))
     while following := list(islice(rest, at_once)):
         yield text([*part, mark])[begin : head - len(marked)]
-        part, begin = following, head
+        part = following
+        begin = head
     yield text(part)[begin:]
 
 
@@ -210,7 +212,8 @@ class WaitsOnScreen:
     """Implements ports.context.EventSink: says in a sentence that a store is tried again, and passes the rest on."""
 
     def __init__(self, events: EventSink, screen: Screen) -> None:
-        self._events, self._screen = events, screen
+        self._events = events
+        self._screen = screen
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | float | bool | None) -> None:
         if event == "store.waits":
@@ -456,9 +459,11 @@ def _shown_lines(screen: Screen, parts: Sequence[Part], *, indent: int, is_redra
     if os.environ.get("NO_COLOR"):
         codes = {style: code[:1] for style, code in codes.items() if code[:1] in "12"}
     for line in _lines([*parts], room, folds_all=is_redrawn or screen.folds_all):
-        left, shown = room if is_redrawn else _ANY_WIDTH, " " * indent
+        left = room if is_redrawn else _ANY_WIDTH
+        shown = " " * indent
         for word, style in line:
-            piece, left = word[: max(left, 0)], left - len(word)
+            piece = word[: max(left, 0)]
+            left = left - len(word)
             shown += f"\x1b[{codes[style]}m{piece}\x1b[0m" if style in codes and piece else piece
         yield f"{shown.rstrip()}\n"
 
@@ -560,7 +565,8 @@ def _fitted(natural: Sequence[int], least: Sequence[int], *, room: int) -> list[
 
 def _measured(rows: Iterator[Sequence[Word]], *, columns: int) -> tuple[list[int], list[int]]:
     """Return the width of the longest text of each column, and that of its longest word."""
-    texts, words = [0] * columns, [0] * columns
+    texts = [0] * columns
+    words = [0] * columns
     while part := list(islice(rows, _ROWS_AT_ONCE)):
         for number, column in enumerate(zip(*part, strict=True)):
             cells = {text for text, _ in column}

@@ -86,7 +86,8 @@ Facts = Iterator[tuple[Cell, Cell]]
 def objectives(run: Run, options: Objectives) -> int:
     with open_place(run) as place:
         seen = read_store(place.target, place.archive)
-    report, last = seen.objectives(), seen.catalogue.drills[: options.drills]
+    report = seen.objectives()
+    last = seen.catalogue.drills[: options.drills]
 
     def page() -> Page:
         for name, each in (("RPO", report.rpo), ("RTO", report.rto)):
@@ -107,7 +108,8 @@ def _next_step(run: Run, text: str) -> HintBlock:
 
 
 def _figures(report: ObjectivesReport) -> Facts:
-    rpo, rto = report.rpo, report.rto
+    rpo = report.rpo
+    rto = report.rto
     if rpo.taken_at is not None:
         yield "newest verified snapshot", f"{rpo.snapshot_id}, taken {moment(rpo.taken_at)}"
     if rpo.covered_until is not None:
@@ -175,7 +177,8 @@ def judged(
     """Return the verdict on what a store tells. `differences`: where the newest snapshot does not fit the nodes and
     logins of today. `nodes` is the result of checking access to the nodes.
     """
-    target, now = seen.target, seen.now
+    target = seen.target
+    now = seen.now
     facts = ReadinessFacts(
         cluster=seen.catalogue.cluster,
         now=now,
@@ -196,7 +199,9 @@ def judged(
 
 
 def _readiness_figures(readiness: Readiness) -> Facts:
-    source, rpo, estimate = readiness.source, readiness.rpo, readiness.estimate
+    source = readiness.source
+    rpo = readiness.rpo
+    estimate = readiness.estimate
     yield "as of", moment(readiness.as_of) if readiness.as_of else "never"
     if rpo is not None and rpo.age is not None:
         worst = f" now, up to {duration(rpo.projected)} before the next snapshot is verified" if rpo.projected else ""
@@ -300,7 +305,8 @@ def _write(run: Run, place: Place, month: Month, directory: Path, *, overwrite: 
 
 def _signer(place: Place) -> ReportSigner | None:
     """Return who signs here; None: there is no key."""
-    key, trust = place.store.signatures.own_key, place.target.trust
+    key = place.store.signatures.own_key
+    trust = place.target.trust
     if not key or trust is None or trust.signing_key is None:
         return None
     return ReportSigner(principal(named_signer(key, trust.signing_key).name), key)
@@ -410,7 +416,8 @@ def create(run: Run, options: commands.KitCreate) -> None:
 
 
 def _kit_facts(place: Place) -> KitFacts:
-    target, plane = place.target, place.target.control_plane
+    target = place.target
+    plane = place.target.control_plane
     catalogue = read_catalogue(place.archive)
     newest = catalogue.newest_proven
     manifest = newest.manifest if newest else None

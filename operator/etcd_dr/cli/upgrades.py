@@ -133,7 +133,8 @@ def look_at(run: Run, opened: ExitStack, context: Context) -> ClusterLook:
         except EtcdDrError as error:
             if error.code == "usage":
                 raise
-            place, problem = None, error.message
+            place = None
+            problem = error.message
     return ClusterLook(target, context, look_at_cluster(target, context), place, catalogue, problem)
 
 
@@ -475,7 +476,8 @@ def back(run: Run, options: UpgradeBack) -> int:
 
 def _release_before_unknown(look: ClusterLook, report: StandingReport) -> UsageError:
     """Return the error that asks for the release to go back to, with the one that is likely."""
-    newest, silent = report.progress.new, report.progress.silent
+    newest = report.progress.new
+    silent = report.progress.silent
     said = f"cannot determine the previous etcd version ({report.advice.said})"
     if look.store_problem:
         said += f"; cannot read the store: {look.store_problem}"

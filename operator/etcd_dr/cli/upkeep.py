@@ -31,7 +31,8 @@ _WRITES_BLOCKED_EXIT_STATUS = 1
 
 
 def defragment(run: Run, options: MembersDefragment) -> int:
-    target, shared = run.target(), run.context(with_events=False)
+    target = run.target()
+    shared = run.context(with_events=False)
     check_members(target, shared)
 
     def show(done: Defragmentation) -> None:
@@ -39,7 +40,9 @@ def defragment(run: Run, options: MembersDefragment) -> int:
             run.screen.line(plain(done.summary))
 
     with ExitStack() as opened:
-        archive, stored, cluster = None, None, target.name or NAME_FOR_THE_FIRST
+        archive = None
+        stored = None
+        cluster = target.name or NAME_FOR_THE_FIRST
         if target.store is None:
             run.note(
                 "note: no store is specified. etcd-dr cannot check whether a recovery is in progress, and `etcd-dr "
@@ -47,11 +50,9 @@ def defragment(run: Run, options: MembersDefragment) -> int:
             )
         else:
             place = opened.enter_context(open_place(run, shared, by_members=True))
-            archive, stored, cluster = (
-                place.archive,
-                StoredSnapshots(place.target, place.archive).facts(),
-                place.cluster,
-            )
+            archive = place.archive
+            stored = StoredSnapshots(place.target, place.archive).facts()
+            cluster = place.cluster
         work = Defragmenter(upkeep_ports(target, shared, archive, stored), by=whoami(), when_needed=options.when_needed)
         plan = work.plan()
         obstacle = plan.obstacle

@@ -349,16 +349,19 @@ def _page(run: Run, found: _Watched, answer: WatchAnswer) -> Page:
 
 
 def _row(each: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
-    taken, old = f"{each.taken_at:%Y-%m-%d %H:%M}", table_age(each.taken_at, now=now)
+    taken = f"{each.taken_at:%Y-%m-%d %H:%M}"
+    old = table_age(each.taken_at, now=now)
     if isinstance(each, BadFile):
         return taken, old, "", "", "", (each.fault, "doubtful" if each.may_be_good else "bad"), each.name
-    database, watched = each.manifest.database, each.manifest.watched
+    database = each.manifest.database
+    watched = each.manifest.watched
     name = watched.name if watched is not None else str(each.id)
     return taken, old, database.revision, database.live_keys, size(database.size_bytes), proven_word(each), name
 
 
 def _notes(found: _Watched) -> Iterator[str]:
-    ledger, good = found.outcome.ledger, found.outcome.catalogue.newest_proven
+    ledger = found.outcome.ledger
+    good = found.outcome.catalogue.newest_proven
     if ledger.server_token is not None and ledger.server_token.fits:
         yield "the server token matches the newest good backup"
     if good is not None and good.manifest.labels.get(TIME_LABEL) == "present":
@@ -385,7 +388,9 @@ def _notes(found: _Watched) -> Iterator[str]:
 
 def _unread(found: _Watched) -> Iterator[str]:
     """Yield what is not in the table, and why."""
-    ledger, resting, more = found.outcome.ledger, found.outcome.survey.resting_soon, len(found.files) - found.most_rows
+    ledger = found.outcome.ledger
+    resting = found.outcome.survey.resting_soon
+    more = len(found.files) - found.most_rows
     if more > 0:
         yield hint(
             f"{count(more, 'older file')} checked but not shown. To list all backups, run:",

@@ -51,11 +51,14 @@ CRON_ALIASES = {
 }
 _ZONE = re.compile(r"(?:CRON_)?TZ=(\S+)\s+(.+)")
 _EVERY = re.compile(r"(?:@?every\s+)?((?:\d+(?:\.\d+)?\s*[a-z]+\s*)+|P[\dTWDHMS.]+)", re.IGNORECASE | re.ASCII)
-_MINUTE, _HOUR, _DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
+_MINUTE = timedelta(minutes=1)
+_HOUR = timedelta(hours=1)
+_DAY = timedelta(days=1)
 _TIME_OF_DAY = re.compile(r"([01]?\d|2[0-4]):([0-5]\d)(?::00)?", re.ASCII)
 _USER = re.compile(r"(?!(?:mon|tue|wed|thu|fri|sat|sun)\b)[a-z_][\w-]+", re.IGNORECASE | re.ASCII)
 _GAP_SAMPLE_SLOTS = 200
-_SHORTEST_INTERVAL, _LONGEST_INTERVAL = timedelta(seconds=1), timedelta(minutes=2)
+_SHORTEST_INTERVAL = timedelta(seconds=1)
+_LONGEST_INTERVAL = timedelta(minutes=2)
 _SHORTEST_KEPT = timedelta(hours=1)
 
 

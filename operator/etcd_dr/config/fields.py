@@ -54,7 +54,8 @@ _UNITS = {
 _LENGTHS = {word: length for length, words in _UNITS.items() for word in words.split()}
 _IN_FULL = {"second": "s", "minute": "m", "hr": "h"} | {word: word[0] for word in ("sec", "min", "hour", "day", "week")}
 """Words that are answered with the unit to write, also with an s at their end."""
-_MONTH, _YEAR = timedelta(days=30), timedelta(days=365)
+_MONTH = timedelta(days=30)
+_YEAR = timedelta(days=365)
 _CALENDAR = {
     **dict.fromkeys(("M", "mo", "mon", "mons", "month", "months"), _MONTH),
     **dict.fromkeys(("y", "yr", "yrs", "year", "years"), _YEAR),

@@ -76,7 +76,8 @@ def resolve_target(config: Config | None, said: Said, environment: Mapping[str, 
             "end with a letter or digit",
             subject="--cluster" if said.get("cluster") else CLUSTER_VARIABLE,
         )
-    target, talos = Target(name=name), {key: said[option] for option, key in _TALOS.items() if option in said}
+    target = Target(name=name)
+    talos = {key: said[option] for option, key in _TALOS.items() if option in said}
     pods = {
         key: text for key, variable in PODS_VARIABLES.items() if (text := environment.get(variable, "").strip(STRAY))
     }
@@ -177,7 +178,8 @@ def _with_pods(target: Target, pods: Layer, said: Said) -> Target:
     """Return the target with what flags and variables say of its StatefulSet. Raises UsageError, ConfigError."""
     from etcd_dr.config.connections import ControlPlaneSection, PodsSection  # noqa: PLC0415 - a command loads what it uses
 
-    plane, flags = target.control_plane, [f"--{option.replace('_', '-')}" for option in _PODS if option in said]
+    plane = target.control_plane
+    flags = [f"--{option.replace('_', '-')}" for option in _PODS if option in said]
     before = plane.in_pods if plane is not None else None
     keys = {**(before.model_dump(exclude_unset=True) if before is not None else {}), **pods}
     if "statefulset" not in keys:
@@ -322,7 +324,8 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
     """Return the target with the flags over the file, and notes on what does not count or may be another cluster's."""
     before = target.etcd
     target = _with_etcd(target, flags, UsageError("", subject="the command line"))
-    etcd, notes = target.etcd, []
+    etcd = target.etcd
+    notes = []
     user = environment.get("ETCDCTL_USER", "").partition(":")[0]
     ignored = [name for name in ETCDCTL_FIELDS if not _counts_anyway(name, environment, etcd)]
     if user and (etcd is None or user != etcd.username):
@@ -452,11 +455,13 @@ def _trust_notes(target: Target, flags: Layer) -> Iterator[str]:
 def _with_store(target: Target, config: Config | None, said: Said, environment: Mapping[str, str]) -> Target:
     """Return the target with the store that a flag or a variable names."""
     variable = environment.get(STORE_VARIABLE, "")
-    text, said_by = said.get("store"), "--store"
+    text = said.get("store")
+    said_by = "--store"
     if text is None:
         if not variable.strip(STRAY):
             return target
-        text, said_by = variable, STORE_VARIABLE
+        text = variable
+        said_by = STORE_VARIABLE
     try:
         found = read_store(text, known=config.stores if config is not None else ())
     except ValueError as error:
@@ -475,7 +480,8 @@ def _with_credentials_check(target: Target, config: Config | None, environment: 
     """Return the target with an error for its store if the credentials exist only in the chart's Secret."""
     from etcd_dr.config.helm_values import has_aws_credentials  # noqa: PLC0415 - a command loads what it uses
 
-    secrets, store = target.chart_secrets, target.store
+    secrets = target.chart_secrets
+    store = target.store
     if config is None or secrets is None or not secrets.store_secret or store not in config.stores:
         return target
     if store.s3 is None or store.s3.credential_paths or store.s3.profile or has_aws_credentials(environment):
@@ -566,7 +572,8 @@ def _encryption_with(section: EncryptionSection, said: Said) -> EncryptionSectio
 
     Beside an identity that is said, those of the file that are not on this machine are left out: the key is elsewhere.
     """
-    recipients, files = tuple(said.get("recipient", ())), tuple(said.get("recipients_file", ()))
+    recipients = tuple(said.get("recipient", ()))
+    files = tuple(said.get("recipients_file", ()))
     if "no_encryption" in said and (recipients or files):
         raise UsageError(
             "this option cannot be combined with --recipient or --recipients-file",

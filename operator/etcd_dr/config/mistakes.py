@@ -71,7 +71,8 @@ def _empty_places(error: ValidationError) -> set[str]:
 
 def _placed(place: str, mistake: str, document: object, *, missing: Sequence[str], is_empty: bool) -> str:
     """Return a mistake with its place, entries of lists by their names."""
-    parts, named = place.split(".") if place else [], []
+    parts = place.split(".") if place else []
+    named = []
     for part in parts:
         document = _entry(document, part)
         name = document.get("name") if part.isdigit() and isinstance(document, dict) else None
@@ -128,7 +129,8 @@ def _section_at(path: Sequence[str]) -> tuple[type[BaseModel] | None, bool]:
         found = next(_sections_in(field.annotation), None) if field is not None else None
         if field is None or found is None:
             return None, False
-        section, is_optional = found, NoneType in get_args(field.annotation)
+        section = found
+        is_optional = NoneType in get_args(field.annotation)
     return section, is_optional
 
 

@@ -137,7 +137,8 @@ class MemberStatus:
         Not more than entries of the log: what a recovery raised was never written. Where all are
         applied, their data differs.
         """
-        revisions, entries = other.revision - self.revision, other.raft_applied_index - self.raft_applied_index
+        revisions = other.revision - self.revision
+        entries = other.raft_applied_index - self.raft_applied_index
         return min(revisions, entries) if entries > 0 else revisions
 
 

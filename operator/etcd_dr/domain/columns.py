@@ -40,7 +40,8 @@ class _Field(NamedTuple):
 @once
 def _fields(kind: type[StoredRecord]) -> tuple[Mapping[str, _Field], int]:
     """Return the fields of a kind of record, and how many columns they take."""
-    fields, width = {}, 0
+    fields = {}
+    width = 0
     for name, annotation in field_types(kind).items():
         inner = _inner(annotation)
         fields[name] = _Field(width, annotation, getattr(kind, name, None), inner)
@@ -104,7 +105,10 @@ class Columns(dict[str, Sequence[Any]], Generic[Record]):
     """
 
     def __init__(self, kind: type[Record], columns: Sequence[bytes | memoryview], *, rows: int, subject: str) -> None:
-        self._kind, self._columns, self._rows, self._subject = kind, columns, rows, subject
+        self._kind = kind
+        self._columns = columns
+        self._rows = rows
+        self._subject = subject
 
     def record(self, row: int) -> Record:
         made: Record = object.__new__(_row_type(self._kind))
@@ -130,13 +134,15 @@ class Columns(dict[str, Sequence[Any]], Generic[Record]):
         runs = said if field.inner is not None else read_values(field.annotation, said)
         values: list[Any] = runs
         if len(runs) != self._rows:
-            each_run, values = iter(runs), []
+            each_run = iter(runs)
+            values = []
             for length in counts:
                 values += repeat(next(each_run) if length > 0 else field.default, abs(length))
         if field.inner is None:
             return values
         rows = self._rows - values.count(None)
-        inner, row = Columns(field.inner, self._columns[field.place + 1 :], rows=rows, subject=self._subject), count()
+        inner = Columns(field.inner, self._columns[field.place + 1 :], rows=rows, subject=self._subject)
+        row = count()
         return [None if value is None else inner.record(next(row)) for value in values]
 
 

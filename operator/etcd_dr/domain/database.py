@@ -61,7 +61,8 @@ class KeyVersion:
     def parse(cls, record: bytes | memoryview, *, deleted_at: int | None = None) -> Self:
         """Return what a stored mvccpb.KeyValue says; of a deletion it has the key alone. Raises protobuf.Malformed."""
         message = message_of(record)
-        key, numbers = message.texts.get(1, b""), message.integers
+        key = message.texts.get(1, b"")
+        numbers = message.integers
         if deleted_at is not None:
             return cls(key, deleted_at, None)
         return cls(key, numbers.get(3, 0), message.texts.get(5, b""), numbers.get(2, 0), numbers.get(4, 0))

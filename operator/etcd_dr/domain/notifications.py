@@ -160,7 +160,8 @@ def _found_in(catalogue: Catalogue) -> Iterator[Finding]:
             )
             yield Finding("snapshot.damaged", Severity.CRITICAL, summary, next_step, about=str(snapshot.id))
     if catalogue.failed_drill is not None:
-        judged, about = judge_failed_drill(*catalogue.failed_drill), str(catalogue.failed_drill[0].id)
+        judged = judge_failed_drill(*catalogue.failed_drill)
+        about = str(catalogue.failed_drill[0].id)
         yield Finding("drill.failed", judged.severity, judged.summary, judged.next_step, about=about)
 
 
@@ -232,7 +233,8 @@ _Step = tuple[LedgerEntry | None, ConditionChange | None, datetime | None]
 
 def _holds(before: LedgerEntry | None, condition: Finding, *, now: datetime, preferences: Preferences) -> _Step:
     entry = replace(before or LedgerEntry(condition, since=now), condition=condition, gone_since=None)
-    change, repeat = ConditionChange.RAISED, preferences.repeat
+    change = ConditionChange.RAISED
+    repeat = preferences.repeat
     if entry.reported_at is None:
         due_at = entry.since + preferences.settle
     elif condition.severity.rank > entry.reported_severity.rank:
@@ -240,7 +242,8 @@ def _holds(before: LedgerEntry | None, condition: Finding, *, now: datetime, pre
     elif repeat is None:
         return entry, None, None
     else:
-        change, due_at = ConditionChange.REMINDER, entry.reported_at + repeat
+        change = ConditionChange.REMINDER
+        due_at = entry.reported_at + repeat
     if now < due_at:
         return entry, None, due_at
     reported = replace(entry, reported_at=now, reported_severity=condition.severity)

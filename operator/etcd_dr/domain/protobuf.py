@@ -61,12 +61,15 @@ def fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes]]:
 
 def _placed_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, int, int]]:
     """Yield the same, each with where it begins, tag included, and where it ends."""
-    at, end = 0, len(raw)
+    at = 0
+    end = len(raw)
     while at < end:
-        begin, tag = at, raw[at]
+        begin = at
+        tag = raw[at]
         # Most numbers have one byte, and a call for each would take half of the time.
         tag, at = (tag, at + 1) if tag < 0x80 else varint(raw, at)
-        number, wire_type = tag >> 3, tag & 7
+        number = tag >> 3
+        wire_type = tag & 7
         if number == 0:
             raise Malformed("invalid field number 0")
         if wire_type == 0:

@@ -102,7 +102,8 @@ def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
 
 def is_one_history(older: Snapshot, newer: Snapshot) -> bool:
     """Return whether the newer one is the older one and what was written since: no recovery, and no other cluster."""
-    then, now = older.manifest.database, newer.manifest.database
+    then = older.manifest.database
+    now = newer.manifest.database
     revisions = now.revision - then.revision
     if older.manifest.source.cluster_id != newer.manifest.source.cluster_id or revisions < 0:
         return False
@@ -113,7 +114,8 @@ def is_one_history(older: Snapshot, newer: Snapshot) -> bool:
 
 def _looks_raised(older: Snapshot, newer: Snapshot) -> bool:
     """Judge by the compaction, which a restore marks at the raised revision. Kubernetes keeps the last five minutes."""
-    then, now = revision_of(older), newer.manifest.database
+    then = revision_of(older)
+    now = newer.manifest.database
     since = now.revision - now.compact_revision
     is_behind = now.compact_revision - then >= LEAST_BUMP
     return is_behind and since * _seconds_between(older, newer) < _SHORTEST_SECONDS * (now.revision - then)

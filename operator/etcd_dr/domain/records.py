@@ -313,7 +313,8 @@ def _reader(annotation: Any) -> Reader:
     """Return what reads a value of this type from JSON, and raises ValueError for what does not fit to the letter."""
     if annotation in _SIMPLE:
         return _SIMPLE[annotation]
-    kind, inner = get_origin(annotation), get_args(annotation)
+    kind = get_origin(annotation)
+    inner = get_args(annotation)
     if kind is Annotated:
         read = _reader(inner[0])
         for each in inner[1:]:
@@ -363,7 +364,8 @@ def read_values(annotation: Any, documents: list[Any]) -> list[Any]:
 
 
 def _record_reader(kind: type[StoredRecord]) -> Reader:
-    readers, needed = {name: _reader(each) for name, each in field_types(kind).items()}, _fields(kind).needed
+    readers = {name: _reader(each) for name, each in field_types(kind).items()}
+    needed = _fields(kind).needed
 
     def read(document: Any) -> StoredRecord:
         found = {name: readers[name](value) for name, value in _exact(dict, document).items() if name in readers}
@@ -379,7 +381,8 @@ def _model(kind: type[StoredRecord]) -> type[BaseModel]:
     """Return a pydantic model with the fields of a record."""
     from pydantic import AwareDatetime, ConfigDict, create_model  # noqa: PLC0415 - see above
 
-    hints, fields = get_type_hints(kind, localns={"datetime": AwareDatetime}, include_extras=True), _fields(kind)
+    hints = get_type_hints(kind, localns={"datetime": AwareDatetime}, include_extras=True)
+    fields = _fields(kind)
     taken: dict[str, Any] = {name: (hints[name], ... if name in fields.needed else None) for name in fields.defaults}
     return create_model(
         kind.__name__, __config__=ConfigDict(extra="forbid" if kind.refuses_others else "ignore"), **taken
@@ -397,7 +400,8 @@ def _marks(kind: type[StoredRecord]) -> Mapping[str, tuple[Any, ...]]:
 
 
 def _document(record: StoredRecord) -> dict[str, Any]:
-    marks, defaults = _marks(record.__class__), _fields(record.__class__).defaults
+    marks = _marks(record.__class__)
+    defaults = _fields(record.__class__).defaults
     return {
         name: as_json(value)
         for name, value in vars(record).items()

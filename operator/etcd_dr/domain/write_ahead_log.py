@@ -37,13 +37,22 @@ _LENGTH = struct.Struct("<Q")
 _SIZE_BITS = (1 << 56) - 1
 _SHIFTS = range(7, 70, 7)
 _MOST = (1 << 64) - 1
-_METADATA, _ENTRY, _STATE, _CHECKSUM, _SNAPSHOT = 1, 2, 3, 4, 5
+_METADATA = 1
+_ENTRY = 2
+_STATE = 3
+_CHECKSUM = 4
+_SNAPSHOT = 5
 HEAD_BYTES = 4096
 """So much of a file tells whose it is."""
 _NOTHING = hash(b"")
 
 _V2 = 2
-_PUT, _DELETE, _TXN, _GRANT, _REVOKE, _ALARM = 4, 5, 6, 8, 9, 10
+_PUT = 4
+_DELETE = 5
+_TXN = 6
+_GRANT = 8
+_REVOKE = 9
+_ALARM = 10
 _TXN_TAG = _TXN << 3 | 2
 _HEADER_TAG = 0xA2
 """The first byte of field 100, which comes last."""
@@ -103,7 +112,8 @@ def parts(raw: bytes, at: int, end: int) -> list[Part]:
 def written_part(pieces: Iterable[bytes]) -> bytes:
     """Return what was written of a file that comes in pieces, and ask for none behind that: etcd
     allocates 64 MB for each in advance."""
-    found, at = bytearray(), 0
+    found = bytearray()
+    at = 0
     for piece in pieces:
         found += piece
         while at + _LENGTH.size <= len(found):
@@ -133,15 +143,19 @@ def read_log_file(raw: bytes) -> LogFile:
     """Return what a file holds, up to where it was written, or to the first record that is damaged."""
     from crc32c import crc32c  # noqa: PLC0415 - slow to load, and most commands read no WAL
 
-    found, at, checksum = LogFile(), 0, 0
-    view, last = memoryview(raw), len(raw) - _LENGTH.size
+    found = LogFile()
+    at = 0
+    checksum = 0
+    view = memoryview(raw)
+    last = len(raw) - _LENGTH.size
     while at <= last:
         (frame,) = _LENGTH.unpack_from(raw, at)
         size = frame & _SIZE_BITS
         if not size:
             break  # the rest of the file was allocated and not written
         begin = at + _LENGTH.size
-        end, at = begin + size, _end_of(frame, begin)
+        end = begin + size
+        at = _end_of(frame, begin)
         try:
             kind, stored, data, data_end = _record(raw, begin, end)
             checksum = stored if kind == _CHECKSUM else crc32c(view[data:data_end], checksum)
@@ -171,7 +185,8 @@ def _record(raw: bytes, begin: int, end: int) -> tuple[int, int, int, int]:
     kind = stored = data = data_end = 0
     for number, value, value_end in parts(raw, begin, end):
         if number == 3 and value_end >= 0:
-            data, data_end = value, value_end
+            data = value
+            data_end = value_end
         elif number == 1:
             kind = value
         elif number == 2:
@@ -194,7 +209,8 @@ def _entry(raw: bytes, data: int, data_end: int) -> tuple[int, int, int]:
     entry_type = index = begin = end = 0
     for number, value, value_end in parts(raw, data, data_end):
         if number == 4 and value_end >= 0:
-            begin, end = value, value_end
+            begin = value
+            end = value_end
         elif number == 3:
             index = value
         elif number == 1:
@@ -274,7 +290,8 @@ class Txn(NamedTuple):
     otherwise: tuple[Step, ...]
 
 
-_MOD, _EQUAL = int(CompareTarget.MOD), int(CompareResult.EQUAL)
+_MOD = int(CompareTarget.MOD)
+_EQUAL = int(CompareResult.EQUAL)
 
 Step = Put | Delete | Grant | Revoke | AlarmRequest | Txn
 
@@ -382,7 +399,11 @@ def _txn(raw: bytes, at: int, end: int, base: int, *, depth: int) -> Txn | None:
 
 
 def _condition(raw: bytes, said: list[Part]) -> Compare:
-    key, target, relation, number, is_range = b"", 0, 0, 0, False
+    key = b""
+    target = 0
+    relation = 0
+    number = 0
+    is_range = False
     for tag, value, stop in said:
         if tag == 3:
             key = raw[value:stop]
@@ -400,13 +421,18 @@ def _condition(raw: bytes, said: list[Part]) -> Compare:
 
 
 def _put(raw: bytes, at: int, end: int, base: int) -> Put:
-    key, place, size, digest = b"", 0, 0, _NOTHING
+    key = b""
+    place = 0
+    size = 0
+    digest = _NOTHING
     lease: int | None = 0
     for tag, value, stop in parts(raw, at, end):
         if tag == 1:
             key = raw[value:stop]
         elif tag == 2:
-            place, size, digest = base + value, stop - value, hash(raw[value:stop])
+            place = base + value
+            size = stop - value
+            digest = hash(raw[value:stop])
         elif tag == 3:
             lease = signed(value)
         elif tag == 5 and value:
@@ -462,14 +488,19 @@ def _head_records(head: bytes) -> Iterator[tuple[int, bytes, int]]:
     Raises WalUnreadable."""
     from crc32c import crc32c  # noqa: PLC0415 - slow to load, and most commands read no WAL
 
-    at, checksum = 0, 0
+    at = 0
+    checksum = 0
     while at + _LENGTH.size <= len(head):
         (frame,) = _LENGTH.unpack_from(head, at)
-        size, begin = frame & _SIZE_BITS, at + _LENGTH.size
+        size = frame & _SIZE_BITS
+        begin = at + _LENGTH.size
         if not size:
             break  # the rest of the file was allocated and not written
-        record, at = _message(head[begin : begin + size]), _end_of(frame, begin)
-        kind, stored, data = record.get(1, 0), record.get(2, 0), record.get(3, b"")
+        record = _message(head[begin : begin + size])
+        at = _end_of(frame, begin)
+        kind = record.get(1, 0)
+        stored = record.get(2, 0)
+        data = record.get(3, b"")
         if not isinstance(data, bytes) or not isinstance(stored, int) or not isinstance(kind, int):
             raise WalUnreadable("a record has unexpected field types")
         if kind == _CHECKSUM:
@@ -483,7 +514,8 @@ def _head_records(head: bytes) -> Iterator[tuple[int, bytes, int]]:
 
 def _identity(data: bytes) -> WalIdentity:
     said = _message(data)
-    member, cluster = said.get(1, 0), said.get(2, 0)
+    member = said.get(1, 0)
+    cluster = said.get(2, 0)
     if not isinstance(member, int) or not isinstance(cluster, int):
         raise WalUnreadable("the metadata record has unexpected field types")
     if not member or not cluster:

@@ -45,7 +45,8 @@ MEMORY_BYTES = 64 << 20
 _ABANDONED = timedelta(minutes=2)
 _LOOK_SECONDS = 1.0
 _DEADLINE_SECONDS = 5.0
-_SHORTEST_REST_SECONDS, _LONGEST_REST_SECONDS = 0.2, 30.0
+_SHORTEST_REST_SECONDS = 0.2
+_LONGEST_REST_SECONDS = 30.0
 _STOP_SECONDS = 5.0
 
 
@@ -79,13 +80,18 @@ class ChangeRecording(Loop):
     def __init__(
         self, scope: ClusterScope, runs: SnapshotRuns, *, connector: EtcdConnector, feeds: ChangeFeeds
     ) -> None:
-        self.scope, self.connector, self.feeds, self.status = scope, connector, feeds, RecordingStatus(scope)
+        self.scope = scope
+        self.connector = connector
+        self.feeds = feeds
+        self.status = RecordingStatus(scope)
         allowed = scope.target.changes.max_waiting_bytes
         self.most_waiting_bytes = allowed if scope.target.scratch else min(allowed, MEMORY_BYTES)
-        self._runs, self._is_recording = runs, False
+        self._runs = runs
+        self._is_recording = False
         self._looked_at = -_ABANDONED.total_seconds()
         failed = partial(self.status.failed, side="reading")
-        name, every = f"recording-{scope.cluster}", _LOOK_SECONDS
+        name = f"recording-{scope.cluster}"
+        every = _LOOK_SECONDS
         super().__init__(name, self._look, every=every, failed=failed, ends_within=_STOP_SECONDS)
 
     def goes_on(self) -> bool:
@@ -165,9 +171,13 @@ class RecordingTurn:
 
     def __init__(self, start: Start, recording: ChangeRecording, storer: SegmentStorer) -> None:
         scope = recording.scope
-        self._start, self._recording = start, recording
-        self._scope, self._status, self._storer = scope, recording.status, storer
-        self._clock, self._digests = scope.context.clock, scope.digests
+        self._start = start
+        self._recording = recording
+        self._scope = scope
+        self._status = recording.status
+        self._storer = storer
+        self._clock = scope.context.clock
+        self._digests = scope.digests
         scratch = scope.tools(scope.context.cancellation).scratch
         self._writer = StretchWriter(scratch, stretch=start.stretch, previous=start.previous)
         self._reader: FeedReader | None = None
@@ -204,7 +214,8 @@ class RecordingTurn:
                 except EtcdDrError as error:
                     self._status.failed(error, side="reading")
                     if self._is_told:  # a feed that was read for a while broke off
-                        self._is_told, pause = False, _SHORTEST_REST_SECONDS
+                        self._is_told = False
+                        pause = _SHORTEST_REST_SECONDS
                     self._recording.pause(pause)
                     pause = min(2 * pause, _LONGEST_REST_SECONDS)
             return None
@@ -240,7 +251,8 @@ class RecordingTurn:
         if since is None and self._start.takes_all:
             since = self._first_kept()
         with recording.feeds.follow(self._endpoint, since=since, deadline=_DEADLINE_SECONDS) as feed:
-            opened, at = feed.opened, self._clock.now()
+            opened = feed.opened
+            at = self._clock.now()
             reader = self._reader = self._reader or self._reader_behind(
                 opened.revision if since is None else since, id_text(opened.cluster_id)
             )
@@ -274,7 +286,8 @@ class RecordingTurn:
 
     def _tell(self) -> None:
         """Say that it goes on, once that is known."""
-        status, stretch = self._status, self._writer.stretch
+        status = self._status
+        stretch = self._writer.stretch
         self._is_told = True
         status.works(side="reading")
         status.update(stretch=stretch)
@@ -304,7 +317,8 @@ class RecordingTurn:
 
     def _goes_on(self) -> bool:
         """Asked each second while a feed is read."""
-        recorder, waiting = self._recorder, self._storer.waiting_bytes
+        recorder = self._recorder
+        waiting = self._storer.waiting_bytes
         if not self._is_told and recorder is not None and recorder.is_connected:
             self._tell()
         self._status.update(waiting_bytes=waiting)
@@ -369,7 +383,8 @@ class RecordingTurn:
         snapshot = self._wrong_at
         if snapshot is None:
             return None
-        compared, catalogue = snapshot.manifest.changes, self._scope.state.catalogue
+        compared = snapshot.manifest.changes
+        catalogue = self._scope.state.catalogue
         agreed = [
             each.taken_at
             for each in (catalogue.snapshots if catalogue is not None else ())

@@ -215,7 +215,9 @@ class WatchRuns:
                 self._look()
 
     def _look(self) -> None:
-        scope, files, section = self._scope, self._files, self._scope.target.watch
+        scope = self._scope
+        files = self._files
+        section = self._scope.target.watch
         if files is None or section is None:
             return
         has_news = False
@@ -261,7 +263,9 @@ class OutlookRuns:
 
     def judge(self) -> None:
         """Work the outlook out from the last health round, the newest snapshot, and what the nodes told."""
-        scope, nodes, seen = self._scope, self._nodes, self._scope.watch.last_round
+        scope = self._scope
+        nodes = self._nodes
+        seen = self._scope.watch.last_round
         if seen is None:
             return
         catalogue = scope.state.catalogue
@@ -275,7 +279,8 @@ class OutlookRuns:
 
     def read_nodes(self) -> None:
         """Read all nodes, if that is due, and judge anew."""
-        scope, seen = self._scope, self._scope.watch.last_round
+        scope = self._scope
+        seen = self._scope.watch.last_round
         if scope.read_nodes is None or seen is None or not seen.view.listed or not self._is_due(seen):
             return
         with scope.job("nodes"):
@@ -338,11 +343,16 @@ def make_controllers(
         section = target.need_store()
         if section.name not in stores:
             stores[section.name] = stack.enter_context(closing(open_store(section, context, config.trust)))
-        store, arbiter, counter, files = stores[section.name], None, None, None
-        digests, etcd = None, None
+        store = stores[section.name]
+        arbiter = None
+        counter = None
+        files = None
+        digests = None
+        etcd = None
         if target.watch is not None:
             watched = with_watched_files(store, target, context)
-            store, files = watched, watched.files
+            store = watched
+            files = watched.files
             stack.callback(files.close)
         archive = Archive(store, layout_of(section, name), context)
         if leases and leases.enabled:
@@ -384,7 +394,8 @@ def make_controllers(
 
 def first_state(target: Target, *, now: datetime, reading_interval: timedelta) -> ClusterState:
     """Return what is known of a cluster from its configuration alone."""
-    name, section = target.name or "", target.schedule
+    name = target.name or ""
+    section = target.schedule
     return ClusterState(
         cluster=name,
         store=target.need_store().name,

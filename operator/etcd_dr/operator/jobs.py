@@ -62,9 +62,14 @@ class Loop:
         last: Callable[[], object] = lambda: None,
         ends_within: float | None = None,
     ) -> None:
-        self._work, self._on_error, self._last = work, failed, last
-        self._every, self._longest, self._ends_within = every, longest, ends_within
-        self._stopping, self.woken = Event(), Event()
+        self._work = work
+        self._on_error = failed
+        self._last = last
+        self._every = every
+        self._longest = longest
+        self._ends_within = ends_within
+        self._stopping = Event()
+        self.woken = Event()
         self._thread = Thread(target=self._run, name=name, daemon=True)
 
     def __enter__(self) -> Self:
@@ -169,7 +174,8 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
 
     def _follow_clock(self) -> None:
         """Bring every job forward by as much as the wall clock was set back since the last look."""
-        before, self._ahead_seconds = self._ahead_seconds, self._wall_ahead_of_steady()
+        before = self._ahead_seconds
+        self._ahead_seconds = self._wall_ahead_of_steady()
         back_seconds = before - self._ahead_seconds
         if back_seconds < _NOTICED_SECONDS:
             return
@@ -255,8 +261,10 @@ def library_logs_as_events(events: EventSink) -> Iterator[None]:
     So a log of JSON lines has nothing else in it. Warnings and worse only, whatever level is asked for: at lower levels libraries
     write requests with their headers, and those hold credentials.
     """
-    root, handler = logging.getLogger(), _LibraryHandler(events)
-    before, level = root.handlers[:], root.level
+    root = logging.getLogger()
+    handler = _LibraryHandler(events)
+    before = root.handlers[:]
+    level = root.level
     root.handlers[:] = [handler]
     root.setLevel(logging.WARNING)
     logging.captureWarnings(capture=True)

@@ -241,7 +241,8 @@ class LeaseHolder:
         except KubernetesError as refusal:
             self._refusal = refusal
             return False
-        before, at = self._candidacies[record.cluster], self.now()
+        before = self._candidacies[record.cluster]
+        at = self.now()
         is_others = stored.holder not in ("", self.me)  # then we have only asked for it
         after = before.observe(stored, at=at) if is_others else before.written(stored, begun_at=begun_at, at=at)
         self._candidacies[record.cluster] = after
@@ -290,9 +291,11 @@ class LeaseLeadership(LeaseHolder):
         super().__post_init__()
         self._open: list[_OpenTerm] = []
         self.mode = LeadershipMode.LEASES
-        self._answered_at, self._survival_begun_at = self.now(), 0.0
+        self._answered_at = self.now()
+        self._survival_begun_at = 0.0
         self.silence = self._silence_code = ""
-        every, ends_within = self.timings.retry_seconds, 2 * self.timings.request_seconds + self.timings.retry_seconds
+        every = self.timings.retry_seconds
+        ends_within = 2 * self.timings.request_seconds + self.timings.retry_seconds
         failed = partial(log_failure, self.context.events, "leases.failed")
         self._loop = Loop("leases", self.round, every=every, failed=failed, ends_within=ends_within)
         self.start = self._loop.start
@@ -345,7 +348,8 @@ class LeaseLeadership(LeaseHolder):
         if self.leads(cluster):
             return replace(term, fencing=self.fencing(cluster))
         if is_urgent and self.mode is LeadershipMode.SURVIVAL:  # begun just now, perhaps, by the thread of the rounds
-            survived, led_last = self.now() - self._survival_begun_at, self.was_ours(cluster)
+            survived = self.now() - self._survival_begun_at
+            led_last = self.was_ours(cluster)
             return replace(term, mode=LeadershipMode.SURVIVAL, led_last=led_last, survived_seconds=survived)
         return None
 
@@ -382,7 +386,8 @@ class LeaseLeadership(LeaseHolder):
     def _not_answered(self, error: KubernetesError) -> None:
         if error.code != self._silence_code:  # once, and not with each round of an outage
             self.context.events.emit("leases.unanswered", level="warning", error_code=error.code, error=str(error))
-        self.silence, self._silence_code = str(error), error.code
+        self.silence = str(error)
+        self._silence_code = error.code
         silent_seconds = self.now() - self._answered_at
         if self.mode is LeadershipMode.LEASES and silent_seconds >= self.timings.lease_seconds:
             self._survival_begun_at = self.now()

@@ -118,7 +118,10 @@ class GaugeTable:
     """Gauges of one kind of thing; `section` is a heading of docs/reference/metrics.md."""
 
     def __init__(self, section: str, labels: str, things: Callable[[Scrape], Things], *rows: Row) -> None:
-        self.section, self.labels, self.things, self.rows = section, labels, things, rows
+        self.section = section
+        self.labels = labels
+        self.things = things
+        self.rows = rows
 
 
 @dataclass(frozen=True, slots=True)

@@ -93,9 +93,11 @@ class NotificationSender:
 
     def look(self) -> datetime | None:
         """Decide what has to be sent now, queue it, and return when to look again; None: when something changes."""
-        now, moments = self._clock.now(), []
+        now = self._clock.now()
+        moments = []
         for state in self._board.all():
-            is_ours, conditions = self._may_notify_of(state.cluster), self._conditions_of(state)
+            is_ours = self._may_notify_of(state.cluster)
+            conditions = self._conditions_of(state)
             for receiver, outbox in self._outboxes.items():
                 key = (receiver.notifier.name, state.cluster)
                 if not is_ours:
@@ -146,11 +148,14 @@ class Outbox(Loop):
     """Messages on their way to one receiver, in order."""
 
     def __init__(self, notifier: Notifier, *, metrics: OperatorMetrics, events: EventSink, ends_within: float) -> None:
-        self._notifier, self._events, self._metrics = notifier, events, metrics
+        self._notifier = notifier
+        self._events = events
+        self._metrics = metrics
         metrics.begin(receiver=notifier.name)
         self._waiting: deque[Notification] = deque()
         failed = partial(log_failure, events, "notifications.failed", receiver=notifier.name)
-        name, every = f"notify-{notifier.name}", _LONGEST_WAIT_SECONDS
+        name = f"notify-{notifier.name}"
+        every = _LONGEST_WAIT_SECONDS
         super().__init__(name, self._send_all, every=every, failed=failed, ends_within=ends_within)
 
     def start(self) -> None:

@@ -366,7 +366,8 @@ class OperatorProcess:
         except RuntimeError:  # the pool is shut down
             return HealthAnswer(ok=False, lines=("the operator is stopping",))
         futures.wait(checks.values(), timeout=_STORE_CHECK_WAIT_SECONDS)
-        is_ok, lines = True, []
+        is_ok = True
+        lines = []
         for cluster, check in checks.items():
             state = self.board.of(cluster)
             if check.done() and not check.cancelled():
@@ -393,7 +394,8 @@ class OperatorProcess:
         ended.set()
 
     def _add_jobs(self, controller: ClusterController, cluster: ClusterSection) -> None:
-        name, now = cluster.name, SystemClock().now()
+        name = cluster.name
+        now = SystemClock().now()
 
         def steadily(job: str, pool: str, every: timedelta, work: Callable[[], object], **more: Any) -> None:
             job = f"{name}/{job}"
@@ -410,10 +412,12 @@ class OperatorProcess:
         if controller.defragment is not None:
             steadily("upkeep", "upkeep", _UPKEEP_EVERY, controller.defragment)
         if cluster.watch is not None:  # a first look at many files takes a while
-            interval, work = cluster.watch.interval, controller.watch_files
+            interval = cluster.watch.interval
+            work = controller.watch_files
             steadily("watch", "watching", interval, work, max_instances=_LOOKS_AT_ONCE)
         elif cluster.schedule is not None:
-            slots, look = CronSlotTrigger(cluster.schedule.of_cluster(name)), partial(self._look_in_turn, name)
+            slots = CronSlotTrigger(cluster.schedule.of_cluster(name))
+            look = partial(self._look_in_turn, name)
             self._add(look, slots, job=f"{name}/schedule", pool="snapshots", next_run_time=now)
         if cluster.verify is not None and (cluster.watch is None or "verify" in cluster.model_fields_set):
             schedule = CronSchedule(cluster.verify.cron, cluster.verify.time_zone, name, jitter=_VERIFY_JITTER)
@@ -442,14 +446,16 @@ class OperatorProcess:
         self._look_now(cluster)
 
     def _refresh_now(self, cluster: str) -> None:
-        work, job = self.controllers[cluster].refresh, f"{cluster}/catalogue-again"
+        work = self.controllers[cluster].refresh
+        job = f"{cluster}/catalogue-again"
         self._add(work, DateTrigger(timezone=UTC), job=job, pool="catalogues", max_instances=_LOOKS_AT_ONCE)
 
     def _look_now(self, cluster: str) -> None:
         """Look at what may be due: this process has come to lead the cluster, or no replica can tell which one does."""
         self._look_again(cluster, self._context.clock.now())
         if drill_schedule(self._targets[cluster], cluster=cluster) is not None:
-            work, job = self.controllers[cluster].drill, f"{cluster}/drill-again"
+            work = self.controllers[cluster].drill
+            job = f"{cluster}/drill-again"
             self._add(work, DateTrigger(timezone=UTC), job=job, pool="reading", max_instances=_LOOKS_AT_ONCE)
 
     def _look_again(self, cluster: str, at: datetime) -> None:

@@ -92,7 +92,8 @@ class RecoveryController:
     """Threads between `start` and `stop`; `look` is one round, for callers without threads. `sessions` are of the clusters in pods."""
 
     def __init__(self, parts: RequestParts, sessions: Mapping[str, OpenSession]) -> None:
-        self._parts, self._sessions = parts, sessions
+        self._parts = parts
+        self._sessions = sessions
         self._running: dict[str, CancellationSwitch] = {}
         self.watch = RequestWatch(RequestKind.RECOVERY, parts, on_change=self._on_change)
         self._loops = [
@@ -123,7 +124,8 @@ class RecoveryController:
                     self._move(request, next_move(request))
 
     def _refuse(self, request: Request) -> None:
-        now, known = self._parts.context.clock.now(), self._parts.controllers
+        now = self._parts.context.clock.now()
+        known = self._parts.controllers
         status = not_in_pods(request.cluster, at=now)
         if request.cluster not in known:
             told = f"unknown cluster; this operator manages: {', '.join(sorted(known))}"
@@ -162,13 +164,16 @@ class _Answering:
     """Writes the status and the events of one request, from any thread. `request` is as it was last read or written."""
 
     def __init__(self, parts: RequestParts, request: Request) -> None:
-        self.request, self._parts, self._api = request, parts, parts.api
+        self.request = request
+        self._parts = parts
+        self._api = parts.api
         self._place = {"cluster": request.cluster, "request": f"{request.kind}/{request.name}"}
         self.lock = RLock()
 
     def claim(self, status: RequestStatus) -> None:
         """Write over exactly what was seen. Raises ResourceConflict where that is outdated, and KubernetesError."""
-        before, self.request = self.request.phase, self._api.update_status(self.request, status)
+        before = self.request.phase
+        self.request = self._api.update_status(self.request, status)
         if status.phase is not before:
             self._announce(status)
 
@@ -196,7 +201,9 @@ class _Answering:
             self._parts.context.events.emit("request.word_lost", level="warning", **self._place, **error_fields(error))
 
     def _announce(self, status: RequestStatus) -> None:
-        failure, phase, next_step = status.failure, status.phase, status.recovery.next_step if status.recovery else ""
+        failure = status.failure
+        phase = status.phase
+        next_step = status.recovery.next_step if status.recovery else ""
         plan = next((each.message for each in status.conditions if each.name == "Planned" and each.holds), "")
         told = hint(failure.message if failure else plan, next_step)
         self.event(
@@ -230,8 +237,10 @@ class _Turn(_Answering):
         self, parts: RequestParts, request: Request, open_session: Callable[[], AbstractContextManager[Session]]
     ) -> None:
         super().__init__(parts, request)
-        self._open_session, self._clock = open_session, parts.context.clock
-        self._spec, self._answer = spec_of(request), answer_of(request)
+        self._open_session = open_session
+        self._clock = parts.context.clock
+        self._spec = spec_of(request)
+        self._answer = answer_of(request)
         self._by = f"{request.kind} {request.namespace}/{request.name}"
         self._entries: list[JournalEntry] = []
 
@@ -369,7 +378,8 @@ class _Turn(_Answering):
                 subject=f"recovery {recovery_id}",
             )
         self._answer = self._answer.but(**progressed(plan, self._entries))
-        state, on_entry = JournalProgress.of(self._entries).state, partial(self._show, plan)
+        state = JournalProgress.of(self._entries).state
+        on_entry = partial(self._show, plan)
         if not has_word and (entry := needs_word(self._entries)) is not None:
             kind = StepFailed if entry.kind is EntryKind.FAILED else HandsNeeded
             raise kind(f"step {entry.step}: {entry.detail}", subject=f"recovery {recovery_id}")
@@ -388,7 +398,8 @@ class _Turn(_Answering):
         return resume_recovery(recovery_id, ports, by=self._by, facts_now=facts_now, on_entry=on_entry)
 
     def _running(self) -> RequestStatus:
-        status, started_at = recovery_status(RequestPhase.RUNNING, self._answer), self.request.started_at
+        status = recovery_status(RequestPhase.RUNNING, self._answer)
+        started_at = self.request.started_at
         return replace(status, claimed_by=self._parts.holder, started_at=started_at or self._clock.now())
 
     def _show(self, plan: Plan, entry: JournalEntry) -> None:

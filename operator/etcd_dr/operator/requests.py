@@ -99,8 +99,11 @@ class RequestWatch(Loop):
         self.kind = kind
         self.lists = 0
         """How often all was listed; 0: nothing is known yet."""
-        self._parts, self._api, self._on_change = parts, parts.api, on_change
-        self._clock, self._events = parts.context.clock, parts.context.events
+        self._parts = parts
+        self._api = parts.api
+        self._on_change = on_change
+        self._clock = parts.context.clock
+        self._events = parts.context.events
         self._lock = Lock()
         self._known: dict[str, Request] = {}
         self._open: RequestChanges | None = None
@@ -136,7 +139,8 @@ class RequestWatch(Loop):
             self._events.emit("requests.heard_again", kind=self.kind.value)
         self._is_reported = False
         self._on_change()
-        until, version = self._clock.monotonic() + self._parts.section.resync.total_seconds(), found.version
+        until = self._clock.monotonic() + self._parts.section.resync.total_seconds()
+        version = found.version
         while not self.is_stopping and (began := self._clock.monotonic()) < until:
             version = self._watch(version, max(1, min(_WATCH_SECONDS, round(until - began))))
             # A proxy that ends every watch at once must not make us ask without pause.
@@ -213,7 +217,8 @@ class SnapshotMirror:
                     raise
 
     def _show(self, cluster: str, seen: Sequence[Request]) -> None:
-        state, now = self._parts.board.of(cluster), self._parts.context.clock.now()
+        state = self._parts.board.of(cluster)
+        now = self._parts.context.clock.now()
         if state.catalogue is None:
             return
         changes = plan_records(state.catalogue, seen, store=state.store, limit=self._parts.section.records, now=now)
@@ -243,8 +248,11 @@ class RequestRuns:
     """
 
     def __init__(self, parts: RequestParts, *, on_end: Callable[[], None]) -> None:
-        self._parts, self._api, self._on_end = parts, parts.api, on_end
-        self._clock, self._events = parts.context.clock, parts.context.events
+        self._parts = parts
+        self._api = parts.api
+        self._on_end = on_end
+        self._clock = parts.context.clock
+        self._events = parts.context.events
         self._lock = Lock()
         self._held: set[str] = set()
         self._unreported: dict[str, tuple[Request, RequestStatus]] = {}
@@ -340,7 +348,8 @@ class RequestRuns:
             return failed(claimed, Failure.of(as_ours(error)), at=self._clock.now())
 
     def _run(self, term: Term, claimed: Request) -> RequestStatus:
-        controller, asked_by = self._parts.controllers[claimed.cluster], f"{claimed.kind} {claimed.name}"
+        controller = self._parts.controllers[claimed.cluster]
+        asked_by = f"{claimed.kind} {claimed.name}"
         labels = {"request": claimed.name, UID_LABEL: claimed.uid, **({"note": claimed.note} if claimed.note else {})}
         occasion = Occasion(by=asked_by, labels=labels)
         if claimed.kind is RequestKind.DRILL:
@@ -424,7 +433,8 @@ class RequestController:
     """Threads between `start` and `stop`; `look` is one round of deciding, for callers without threads."""
 
     def __init__(self, parts: RequestParts) -> None:
-        self._parts, self._clock = parts, parts.context.clock
+        self._parts = parts
+        self._clock = parts.context.clock
         self._loop = Loop("requests", self.look, every=_LOOK_EVERY_SECONDS, failed=self._failed)
         self._runs = RequestRuns(parts, on_end=self._loop.wake)
         self._mirror = SnapshotMirror(parts)

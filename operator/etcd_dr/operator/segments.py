@@ -35,20 +35,24 @@ from etcd_dr.workflows.changes.store import Recorded, StretchWriter
 
 Side = Literal["reading", "storing"]
 
-_STORE_EVERY_SECONDS, _LONGEST_PAUSE_SECONDS = 1.0, 10.0
+_STORE_EVERY_SECONDS = 1.0
+_LONGEST_PAUSE_SECONDS = 10.0
 _STOP_SECONDS = 3.0
 _JUST_BEFORE = timedelta(seconds=3)
 _BETWEEN_LOOKS_SECONDS = 5.0
 """Each look for a snapshot lists those that there are, and the log."""
 _LEAST_BETWEEN_SNAPSHOTS_SECONDS = 60.0
-_SHORTEST_SNAPSHOT_PAUSE_SECONDS, _LONGEST_SNAPSHOT_PAUSE_SECONDS = 5.0, 900.0
+_SHORTEST_SNAPSHOT_PAUSE_SECONDS = 5.0
+_LONGEST_SNAPSHOT_PAUSE_SECONDS = 900.0
 
 
 class SegmentStorer(Loop):
     """Stores as long as it is entered. What is not stored by then is fetched again by whoever goes on."""
 
     def __init__(self, scope: ClusterScope, runs: SnapshotRuns, status: RecordingStatus) -> None:
-        self._scope, self._runs, self._status = scope, runs, status
+        self._scope = scope
+        self._runs = runs
+        self._status = status
         self._lock = Lock()
         self._writers: deque[StretchWriter] = deque()
         super().__init__(
@@ -60,7 +64,8 @@ class SegmentStorer(Loop):
             last=self._end,
             ends_within=_STOP_SECONDS,  # where the store does not answer, it ends when that does
         )
-        self._snapshot_at, self._snapshot_pause = -inf, _SHORTEST_SNAPSHOT_PAUSE_SECONDS
+        self._snapshot_at = -inf
+        self._snapshot_pause = _SHORTEST_SNAPSHOT_PAUSE_SECONDS
         self._look_at = -inf
 
     @property
@@ -103,7 +108,8 @@ class SegmentStorer(Loop):
             writer.close()
 
     def _store_from(self, writer: StretchWriter, term: Term, *, is_last: bool) -> None:
-        scope, status = self._scope, self._status
+        scope = self._scope
+        status = self._status
         encoder = scope.tools(term.cancellation).encoder
         while (is_last or not term.cancellation.is_cancelled) and (
             stored := self._runs.with_room(term, partial(writer.store_next, scope.archive, encoder, grows=not is_last))
@@ -118,7 +124,8 @@ class SegmentStorer(Loop):
 
     def _find_base(self, writer: StretchWriter, first: Recorded, term: Term) -> None:
         """Say what a recording without a snapshot goes behind. Raises what reading the store and taking a snapshot raise."""
-        scope, now = self._scope, self._scope.context.clock.monotonic
+        scope = self._scope
+        now = self._scope.context.clock.monotonic
         if now() < self._look_at:
             return
         self._look_at = now() + _BETWEEN_LOOKS_SECONDS
@@ -158,7 +165,8 @@ class SegmentStorer(Loop):
         now = self._scope.context.clock.monotonic
         if now() < self._snapshot_at:
             return False
-        is_busy, least = False, 0.0
+        is_busy = False
+        least = 0.0
         try:
             is_busy = not self._runs.take_now(term, Occasion("changes"))
             least = _LEAST_BETWEEN_SNAPSHOTS_SECONDS
@@ -180,7 +188,8 @@ class SegmentStorer(Loop):
         """Put what waits behind what the store has `until` a moment."""
         writer.begin(stretch, previous=previous)
         self._look_at = -inf
-        self._snapshot_at, self._snapshot_pause = -inf, _SHORTEST_SNAPSHOT_PAUSE_SECONDS
+        self._snapshot_at = -inf
+        self._snapshot_pause = _SHORTEST_SNAPSHOT_PAUSE_SECONDS
         if self._scope.digests is not None:
             self._scope.digests.begin(stretch, after=writer.last)
         self._status.update(stretch=stretch, covered_until=until, revision=revision)
@@ -249,7 +258,8 @@ class RecordingStatus:
         if isinstance(ours, Cancelled):
             return
         with self._lock:
-            known, self._failures[side] = self._failures.get(side), Failure.of(ours)
+            known = self._failures.get(side)
+            self._failures[side] = Failure.of(ours)
             if known is None or known.code != ours.code:
                 place = {**self._scope.labels, "side": side}
                 log_failure(self._scope.context.events, "recording.failed", ours, level="warning", **place)
@@ -277,6 +287,8 @@ class RecordingStatus:
             if gap is not None and gap.until is None:
                 at = max(at, gap.since)
                 self.update(gap=replace(gap, until=at))
-                lasted, since = (at - gap.since).total_seconds(), exact_time_document(gap.since)
-                told, reason = "recording.gap_ended", gap.reason
+                lasted = (at - gap.since).total_seconds()
+                since = exact_time_document(gap.since)
+                told = "recording.gap_ended"
+                reason = gap.reason
                 self.emit(told, level="warning", since=since, duration_seconds=lasted, reason=reason)

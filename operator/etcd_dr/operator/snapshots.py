@@ -203,7 +203,8 @@ class SnapshotRuns:
         catalogue = self._scope.read_catalogue()
         if not drill_is_due(catalogue, schedule, now=self._scope.now()):
             return
-        newest, ports = catalogue.newest_proven, self._scope.tools(term.cancellation)
+        newest = catalogue.newest_proven
+        ports = self._scope.tools(term.cancellation)
         if newest is None or not opens(ports, newest):
             self._drills_next_save = True
         else:
@@ -213,7 +214,8 @@ class SnapshotRuns:
 
     def _save_if_due(self, schedule: CronSchedule, term: Term) -> datetime:
         """Take a snapshot if one is due and it is our turn, and return when to look next."""
-        scope, now = self._scope, self._scope.now()
+        scope = self._scope
+        now = self._scope.now()
         catalogue = scope.read_catalogue()
         run = next_run(schedule, newest_taken_at=self._last_taken_at(catalogue), now=now)
         earliest = now
@@ -243,7 +245,9 @@ class SnapshotRuns:
 
         Raises what saving raises, and StoreError.
         """
-        scope, now, arbiter = self._scope, self._scope.now(), self._scope.arbiter
+        scope = self._scope
+        now = self._scope.now()
+        arbiter = self._scope.arbiter
         if arbiter is None or term.mode is LeadershipMode.SOLE:
             self._save(term)
             return None
@@ -317,7 +321,8 @@ class SnapshotRuns:
     def _take(self, term: Term, occasion: Occasion, hooks: SnapshotHooks) -> Snapshot:
         """Take one snapshot, count it and the objects in it."""
         self._scope.target.need_own_snapshots()
-        scope, ports = self._scope, self._scope.tools(term.overtaken)
+        scope = self._scope
+        ports = self._scope.tools(term.overtaken)
         objects = ObjectCount(scope, ports.context)
         order = SnapshotOrder(
             reason=occasion.reason,
@@ -378,7 +383,8 @@ class SnapshotRuns:
         """Count a failed run, and return when to look again: soon, a daily snapshot must not wait for tomorrow."""
         if error is None or isinstance(error, Cancelled):
             return None
-        scope, now = self._scope, self._scope.now()
+        scope = self._scope
+        now = self._scope.now()
         failures = scope.state.failures + 1
         again_at = now + retry_delay(failures=failures, gap=schedule.longest_gap(now))
         scope.count("snapshot", result="failure")
@@ -403,14 +409,16 @@ class SnapshotRuns:
 
         Where nothing did, it is not looked at again for a minute: the log of changes asks every few seconds.
         """
-        scope, now = self._scope, self._scope.context.clock.monotonic
+        scope = self._scope
+        now = self._scope.context.clock.monotonic
         if now() < self._makes_room_from:
             return None, False
         spared = self.before_retention(term)
         with self._deleting() as is_ours:
             if not is_ours:
                 return None, False
-            outcome, is_freed = None, False
+            outcome = None
+            is_freed = False
             if is_saving:
                 with scope.job("sweep"):
                     grace = min(scope.target.upload_grace, _GRACE_WHERE_FULL)
@@ -437,7 +445,8 @@ class SnapshotRuns:
         self, catalogue: Catalogue, term: Term, *, spared: SnapshotId | None, is_full: bool = False
     ) -> RetentionOutcome | None:
         """Apply retention, and count what came of it; None: it failed, which is told. `spared` stays as if it were pinned."""
-        scope, outcome = self._scope, None
+        scope = self._scope
+        outcome = None
         if spared is not None:
             catalogue = catalogue.pinning(
                 spared, Pin(at=scope.now(), by=TAKEN_BY, reason="last snapshot before a mass deletion")
@@ -554,7 +563,8 @@ class ObjectCount:
 
     def look_into(self, plain: Path) -> None:
         """Count what is in the file; another attempt's count is forgotten. Raises nothing but Cancelled."""
-        self._counts, self._hit_hardest = None, ()
+        self._counts = None
+        self._hit_hardest = ()
         earlier = self._scope.state.objects
         try:
             with open_versions(plain) as versions:

@@ -53,7 +53,8 @@ class StoreCheck:
 
     def run(self) -> Failure | None:
         """Check the store now, and return the reason why a snapshot cannot be stored in it."""
-        previous, can_read = self.failure, False
+        previous = self.failure
+        can_read = False
         try:
             self._check_read_access()
             can_read = True

@@ -155,12 +155,14 @@ class TripwireRuns:
             self._owed = None
         self._reported = fall
         self._quiet_until = self._clock.now() + _QUIET
-        self._readings, self._is_fresh = self._readings[-1:], False
+        self._readings = self._readings[-1:]
+        self._is_fresh = False
 
     def _name_namespaces(self, fall: KeyFall) -> None:
         """Write into the pin which namespaces lost most, if that is known. A pin that was taken away meanwhile stays away."""
         scope = self._scope
-        catalogue, objects = scope.read_catalogue(), scope.state.objects
+        catalogue = scope.read_catalogue()
+        objects = scope.state.objects
         is_left = (
             objects is not None and catalogue.newest is not None and objects.snapshot_id == str(catalogue.newest.id)
         )

@@ -46,7 +46,8 @@ class UpkeepRuns:
                     self._note(self._defragment_next(term))
 
     def _plan_from_last_round(self) -> UpkeepPlan | None:
-        seen, state = self._scope.watch.last_round, self._scope.state
+        seen = self._scope.watch.last_round
+        state = self._scope.state
         if seen is None or not state.store_was_asked:
             return None
         return plan_upkeep(seen, state.upkeep, when_needed=True)

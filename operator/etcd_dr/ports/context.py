@@ -109,7 +109,8 @@ class Context:
     def phase(self, name: str, *, total_bytes: int | None = None, among: list[Phase] | None = None) -> Iterator[Phase]:
         """Show one part of the work as it goes on, and measure it; `seconds` are there when it has
         ended. `among` gets it."""
-        phase, begun = Phase(name), self.clock.monotonic()
+        phase = Phase(name)
+        begun = self.clock.monotonic()
         if among is not None:
             among.append(phase)
         self.progress.begin(name, total_bytes=total_bytes)

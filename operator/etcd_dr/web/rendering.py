@@ -190,7 +190,8 @@ class _Clock:
 
     def __init__(self, month: Month) -> None:
         self._month = month
-        begin, end = month.local(month.begin), month.local(month.end)
+        begin = month.local(month.begin)
+        end = month.local(month.end)
         self._zone = " %Z" if begin.utcoffset() != end.utcoffset() else ""
 
     def __call__(self, moment: datetime) -> str:
@@ -217,11 +218,13 @@ class Bar:
 
 
 def _line_of(report: MonthlyReport) -> dict[str, Any]:
-    month, when = report.month, _Clock(report.month)
+    month = report.month
+    when = _Clock(report.month)
     whole = month.end - month.begin
 
     def place(begin: datetime, end: datetime) -> tuple[float, float]:
-        begin, end = max(begin, month.begin), min(end, month.end)
+        begin = max(begin, month.begin)
+        end = min(end, month.end)
         x = round(100 * ((begin - month.begin) / whole), 2)
         width = round(max(100 * ((end - begin) / whole), _LEAST_WIDTH), 2)
         return min(x, 100 - width), width

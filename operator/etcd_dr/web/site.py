@@ -298,7 +298,8 @@ class Site:
         return self._page(request, "overview.html", view=view, replica=replica_view(self._leadership), now=now)
 
     def cluster(self, request: Request) -> Response:
-        state, now = self._named(request), self._clock.now()
+        state = self._named(request)
+        now = self._clock.now()
         number = request.query_params.get("page", "1")
         view = cluster_view(
             state,

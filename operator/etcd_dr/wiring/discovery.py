@@ -183,7 +183,8 @@ class ClusterDetector:
             tunneled = [node for node, needs in zip(nodes, pool.map(self._needs_tunnel, nodes), strict=True) if needs]
         shells: dict[str, SshShell] = {}
         for node in tunneled:
-            shell, endpoint = self._shell(node), _endpoint_of(node)
+            shell = self._shell(node)
+            endpoint = _endpoint_of(node)
             if isinstance(shell, SshShell) and endpoint is not None:
                 shells |= dict.fromkeys((endpoint.host, *node.hosts), shell)
         if not shells:

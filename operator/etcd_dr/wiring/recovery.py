@@ -54,7 +54,9 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
     from etcd_dr.workflows.readiness.kit import KitPorts
 
     scratch = LocalScratchDirectories(target.scratch_dir or Path(tempfile.gettempdir()))
-    programs, context, now = etcd_programs(target, environ), archive.context, archive.context.clock.now()
+    programs = etcd_programs(target, environ)
+    context = archive.context
+    now = archive.context.clock.now()
     return KitPorts(
         archive=archive,
         decoder=lambda: make_decoder(target.encryption, tools=target.tools),

@@ -230,7 +230,8 @@ class Session:
         key_error, told = self._try_key(restored)
         if survey.assessment.server is not None:  # its steps are commands, some of them ours
             candidates = tuple(_completed(each, self.completed) for each in candidates)
-        reasons, switches = [*filter(None, (told, unread))], [NAME_A_KEY] if key_error is not None else []
+        reasons = [*filter(None, (told, unread))]
+        switches = [NAME_A_KEY] if key_error is not None else []
         candidates = tuple(_with_more(each, reasons, switches) for each in candidates)
         return Look(survey, candidates, self.lock(), restored, key_error)
 
@@ -310,7 +311,8 @@ class Session:
         """
         if meant is None or self.store is None or not meant.manifest.is_encrypted:
             return None, ""
-        encryption, tools = self.target.encryption, self.target.tools
+        encryption = self.target.encryption
+        tools = self.target.tools
         problem = try_key(meant, self.archive, decoder=lambda: make_decoder(encryption, tools=tools))
         if problem is None:
             return None, "the snapshot can be decrypted on this machine"

@@ -246,7 +246,9 @@ def _key_files(target: Target) -> KeyFiles:
 
 def snapshot_limits(target: Target) -> SnapshotLimits:
     """Return the limits of one run. Where only Talos leads to the members, their hashes are computed from copies."""
-    said, total, talos = target.snapshot, target.snapshot.total_timeout, target.talos
+    said = target.snapshot
+    total = target.snapshot.total_timeout
+    talos = target.talos
     reached = talos or target.etcd
     limits = SnapshotLimits(
         call_deadline=patience(target, reached, "request_timeout") if reached else 5.0,

@@ -165,7 +165,8 @@ class ReadRecord(Generic[Record]):
     def __init__(self, archive: Archive, kind: type[Record], key: str, stored: bytes) -> None:
         self.key = key
         self.digest = self.whole = ""
-        self._archive, self._kind = archive, kind
+        self._archive = archive
+        self._kind = kind
         self._record: Record | None = None
         self._unjudged: tuple[SignedRecord, bytes] | None = (SignedRecord.of(stored), stored)
         self._vouching = NOT_ASKED
@@ -228,7 +229,8 @@ class Attested:
 
     def vouching_of(self, read: ReadRecord[Any]) -> Vouching:
         """Return who vouches for a record of this folder: its own signature, where that is enough."""
-        own, digest = read.vouching, self.attestation.objects.get(read.key.removeprefix(self.folder))
+        own = read.vouching
+        digest = self.attestation.objects.get(read.key.removeprefix(self.folder))
         return self.by if digest is not None and digest.hex == read.whole else own
 
 
@@ -355,7 +357,8 @@ def unnamed_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]:
 
 def name_snapshot(archive: Archive, manifest: Manifest, signed: SignedRecord) -> None:
     """Note a snapshot in `newest.json`, now that its manifest is stored like this, and let go of those that it names."""
-    signatures, layout = archive.store.signatures, archive.layout
+    signatures = archive.store.signatures
+    layout = archive.layout
     place = layout.place(layout.manifest(manifest.snapshot_id))
     if not signatures.own_key or not (key := signatures.known_key(signed, place=place)):
         return

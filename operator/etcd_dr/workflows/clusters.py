@@ -223,7 +223,8 @@ def find_marker(archive: Archive) -> ReadRecord[ClusterMarker] | None:
     Raises ManifestInvalid (and its subclass for a newer version) when the marker does not parse or names another
     cluster than the prefix.
     """
-    cluster, url = archive.cluster, archive.store.url(archive.layout.marker)
+    cluster = archive.cluster
+    url = archive.store.url(archive.layout.marker)
     try:
         found = archive.read(ClusterMarker, archive.layout.marker, limit_bytes=_MAX_MARKER_BYTES)
     except ObjectMissing:

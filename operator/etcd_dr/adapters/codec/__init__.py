@@ -72,7 +72,10 @@ class Unpacker:
     """
 
     def __init__(self, subject: str, name: str, make: Callable[[], Any], errors: tuple[type[Exception], ...]) -> None:
-        self._subject, self._name, self._make, self._errors = subject, name, make, errors
+        self._subject = subject
+        self._name = name
+        self._make = make
+        self._errors = errors
         self._current = make()
         self._is_between = False  # a whole member has ended and nothing followed yet
         self._members = 0
@@ -82,7 +85,8 @@ class Unpacker:
             data = self._without_padding(data)
         while data:
             if self._is_between:
-                self._current, self._is_between = self._make(), False
+                self._current = self._make()
+                self._is_between = False
             yield from self._drain(data)
             if not self._current.eof:
                 return
@@ -197,11 +201,14 @@ class Part:
 
     def __init__(self, subject: str, stage: StageFacts) -> None:
         said = stage.parameters
-        start, size = said.get("start"), said.get("bytes")
+        start = said.get("start")
+        size = said.get("bytes")
         if not isinstance(start, int) or not isinstance(size, int) or min(start, size) < 0:
             raise broken_envelope(subject, stage.name, "the offset or size of the snapshot is missing or invalid")
-        self._subject, self._name = subject, stage.name
-        self._before, self._left = start, size
+        self._subject = subject
+        self._name = stage.name
+        self._before = start
+        self._left = size
         self._inflate: Unpacker | None = None
         if said.get("method") == "deflate":
             self._inflate = Unpacker(subject, stage.name, *_library_for("deflate"))
@@ -392,7 +399,8 @@ class _Sink:
 
     def finish(self) -> None:
         if self._sha256 is not None:
-            trailer, self._sha256 = self._sha256.digest(), None
+            trailer = self._sha256.digest()
+            self._sha256 = None
             self.feed(trailer)
         self._pass_on()
 

@@ -464,7 +464,8 @@ class _Calls:
         self._rest = memoryview(b"")
         self._failures: list[BaseException] = []
         self._write = write
-        read_calls, write_calls = self._guard(self._read), self._guard(self._pass_on)
+        read_calls = self._guard(self._read)
+        write_calls = self._guard(self._pass_on)
         self.reader = SimpleNamespace(read=read_calls.send)
         # `flush()` is a call without an argument, which the guard does not pass on.
         self.writer = SimpleNamespace(write=write_calls.send, flush=write_calls.__next__)
@@ -495,7 +496,8 @@ class _Calls:
             if chunk is None:
                 return b""
             self._rest = memoryview(chunk)
-        taken, self._rest = bytes(self._rest[:count]), self._rest[count:]
+        taken = bytes(self._rest[:count])
+        self._rest = self._rest[count:]
         if len(self.head) < _HEAD_BYTES:
             self.head += taken[:_HEAD_BYTES]
         if self._beginning is not None:

@@ -116,7 +116,8 @@ def _read_header(head: bytes) -> _Header:
     if not head.startswith(_VERSION_LINE):
         raise ValueError("the version line is missing")
     position = len(_VERSION_LINE)
-    kinds, stanzas = [], []
+    kinds = []
+    stanzas = []
     while stanza := _STANZA.match(head, position):
         kind, *arguments = stanza[1].split()
         body = _decode_base64(stanza[2].replace(b"\n", b""))

@@ -54,8 +54,16 @@ _NEEDS_LEADER = (("hasleader", "true"),)  # etcd: api/v3rpc/rpctypes/metadatafie
 _FRAGMENT = 7
 _TOLD_ELSEWHERE = frozenset({2, _FRAGMENT})  # the watch's number, which is 0, and whether more comes
 # Tags on the wire: a field's number and how it is encoded.
-_HEADER, _WATCH_EVENTS, _TYPE, _KV = 0x0A, 0x5A, 0x08, 0x12
-_KEY, _CREATED, _MODIFIED, _VERSION, _VALUE, _LEASE = 0x0A, 0x10, 0x18, 0x20, 0x2A, 0x30
+_HEADER = 0x0A
+_WATCH_EVENTS = 0x5A
+_TYPE = 0x08
+_KV = 0x12
+_KEY = 0x0A
+_CREATED = 0x10
+_MODIFIED = 0x18
+_VERSION = 0x20
+_VALUE = 0x2A
+_LEASE = 0x30
 
 
 class MemberHistory:
@@ -121,7 +129,8 @@ class MemberHistory:
         """Return the compact revision if that is later than `since`, else 0; the current revision; and the changes."""
         deadline = Deadline(self._deadline, monotonic=self._connection.monotonic)
         order = rpc_pb2.WatchCreateRequest(key=EVERY_KEY, range_end=EVERY_KEY, start_revision=since)
-        is_over, call = threading.Event(), None
+        is_over = threading.Event()
+        call = None
 
         def requests() -> Iterator[rpc_pb2.WatchRequest]:
             yield rpc_pb2.WatchRequest(create_request=order)
@@ -141,7 +150,9 @@ class MemberHistory:
 
 
 def _read(answers: Iterator[rpc_pb2.WatchResponse], since: int, *, endpoint: str) -> tuple[int, int, list[KeyVersion]]:
-    current, changes, why = 0, [], ""
+    current = 0
+    changes = []
+    why = ""
     for answer in answers:
         if answer.canceled:
             if answer.compact_revision:
@@ -276,7 +287,8 @@ class GrpcChangeFeed:
         they come in parts."""
         revisions: list[list[bytes]] = []
         leases: set[int] = set()
-        last, was_fragment = 0, False
+        last = 0
+        was_fragment = False
         for answer in self._call:
             events, is_fragment = self._events_of(answer)
             for revision, lease, event in events:
@@ -293,10 +305,12 @@ class GrpcChangeFeed:
                     leases.add(lease)
             unfinished = revisions[-1:] if is_fragment else []
             if len(revisions) > len(unfinished):
-                first, self._next = self._next, self._next + len(revisions) - len(unfinished)
+                first = self._next
+                self._next = self._next + len(revisions) - len(unfinished)
                 self._may_lack_next = False
                 yield ReceivedChanges(first, revisions[: self._next - first], leases)
-                revisions, leases = unfinished, set()
+                revisions = unfinished
+                leases = set()
             if until_whole and events and not (is_fragment or was_fragment):
                 self._call.cancel()
                 return
@@ -396,7 +410,8 @@ def cut_answer(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]
 
     Raises Malformed, IndexError.
     """
-    at, end = 0, len(raw)
+    at = 0
+    end = len(raw)
     events: list[tuple[int, int, bytes]] = []
     others: list[int] = []
     while at < end:
@@ -412,7 +427,8 @@ def cut_answer(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]
             raise Malformed(f"unexpected protobuf tag {tag}")
         if size >= 0x80:
             size, at = varint(raw, at - 1)
-        begin, at = at, at + size
+        begin = at
+        at = at + size
         if tag == _WATCH_EVENTS:
             events.append((*_revision_and_lease(raw, begin), raw[begin:at]))
         elif tag != _HEADER:
@@ -429,12 +445,14 @@ def _revision_and_lease(raw: bytes, at: int) -> tuple[int, int]:  # noqa: C901 -
         at += 2
     if raw[at] != _KV:
         raise Malformed("an event has no key")
-    size, at = raw[at + 1], at + 2
+    size = raw[at + 1]
+    at = at + 2
     if size >= 0x80:
         size, at = varint(raw, at - 1)
     end = at + size
     if raw[at] == _KEY:
-        size, at = raw[at + 1], at + 2
+        size = raw[at + 1]
+        at = at + 2
         if size >= 0x80:
             size, at = varint(raw, at - 1)
         at += size
@@ -452,7 +470,8 @@ def _revision_and_lease(raw: bytes, at: int) -> tuple[int, int]:  # noqa: C901 -
             at += 1
         at += 1
     if at < end and raw[at] == _VALUE:
-        size, at = raw[at + 1], at + 2
+        size = raw[at + 1]
+        at = at + 2
         if size >= 0x80:
             size, at = varint(raw, at - 1)
         at += size

@@ -422,7 +422,8 @@ class GrpcSnapshotStream:
                 self._call.cancel()
 
     def _explained(self, error: grpc.RpcError) -> EtcdDrError:
-        endpoint, received_bytes = self._connection.endpoint, self._received_bytes
+        endpoint = self._connection.endpoint
+        received_bytes = self._received_bytes
         if self._is_cancelled:
             return self._cancellation()
         if self._watchdog.has_fired:
@@ -498,7 +499,8 @@ def discover_endpoints(discovery: Discovery) -> tuple[str, ...]:
     from dns.exception import DNSException  # noqa: PLC0415 - takes as long to load as gRPC, and few use it
     from dns.resolver import NXDOMAIN, NoAnswer, resolve  # noqa: PLC0415
 
-    asked, found = [], []
+    asked = []
+    found = []
     for scheme, service in (("https", "etcd-client-ssl"), ("http", "etcd-client")):
         if scheme == "http" and not discovery.takes_plain:
             continue

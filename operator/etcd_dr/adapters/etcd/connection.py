@@ -103,7 +103,8 @@ EVERY_KEY = b"\0"
 _QUESTIONS = frozenset({"Status", "MemberList", "HashKV", "Range"})
 """Calls that may be made twice, because they change nothing."""
 # A diagnosis is worth a moment even where the deadline is almost used up, and never more than this.
-_SHORTEST_DIAGNOSIS_SECONDS, _LONGEST_DIAGNOSIS_SECONDS = 0.5, 3.0
+_SHORTEST_DIAGNOSIS_SECONDS = 0.5
+_LONGEST_DIAGNOSIS_SECONDS = 3.0
 # A snapshot comes in messages of 32 KiB (etcd: maintenance.go, Snapshot) and every other answer is smaller. What is
 # larger than this is not etcd, or not meant for us, and would only cost memory.
 MAX_MESSAGE_BYTES = 4 << 20
@@ -202,7 +203,8 @@ class Dialler:
         """Close every channel, and wake who waits for one. Safe to call twice."""
         with self._lock:
             self._is_closed = True
-            channels, self._channels = self._channels, set()
+            channels = self._channels
+            self._channels = set()
         for channel in channels:
             channel.close()
 
@@ -434,7 +436,9 @@ class MemberConnection:
         log_in_elsewhere: Callable[[Deadline], Metadata | None] = lambda _: None,
         max_message_bytes: int = MAX_MESSAGE_BYTES,
     ) -> None:
-        self.endpoint, self.monotonic, self._now = endpoint, clock.monotonic, clock.now
+        self.endpoint = endpoint
+        self.monotonic = clock.monotonic
+        self._now = clock.now
         self.is_closed = False
         section, self._place = as_now(section), locate(section, endpoint)
         self._material = material = read_tls_material(section) if self._place.uses_tls else None
@@ -469,7 +473,8 @@ class MemberConnection:
             if self._pinned_member_id == member_id:
                 return
             self._pinned_member_id = member_id
-            channel, self._channel = self._channel, None
+            channel = self._channel
+            self._channel = None
         if channel is not None:
             self._dialler.drop(channel)
 

@@ -174,7 +174,8 @@ def wrong_member(endpoint: str, *, call: str, member_id: int, other_ids: Collect
 
 def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float) -> EtcdError:
     """Return our error for a failed call; the caller raises it from `error`."""
-    code, detail = error.code(), detail_of(error)
+    code = error.code()
+    detail = detail_of(error)
     if is_out_of_time(error):
         return MemberTimeout(
             f"{call} request timed out after {seconds:g} s",
@@ -190,7 +191,9 @@ def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float)
     elif code is _Code.UNAVAILABLE:
         kind, message, next_step, reason = _from_connection(detail, endpoint)
     else:
-        kind, message, reason = EtcdError, f"{code.name.lower()}: {detail}", "unexpected"
+        kind = EtcdError
+        message = f"{code.name.lower()}: {detail}"
+        reason = "unexpected"
         next_step = hint(
             "Check that the endpoint is the client URL of an etcd member, not a proxy or a metrics port:",
             ShellCommand(f"etcdctl --endpoints {endpoint} endpoint status"),
@@ -302,15 +305,14 @@ def explain_connection(
     evidence: dict[str, str | float] = {"reason": reason.name}
     match reason.name:
         case "connect":
-            kind, message = MemberUnreachable, reason.said
+            kind = MemberUnreachable
+            message = reason.said
             next_step = hint(
                 "If the host is up, check that etcd is running and listening on this address.", _AT_A_GLANCE
             )
         case "silent":
-            kind, message = (
-                MemberTimeout,
-                "the member accepts connections but does not respond (the process is suspended or hung)",
-            )
+            kind = MemberTimeout
+            message = "the member accepts connections but does not respond (the process is suspended or hung)"
             next_step = hint(
                 "Check the process state on the member's host (T means stopped, D means waiting for disk I/O):",
                 ShellCommand("ps -o pid,stat,wchan:20,cmd -C etcd"),
@@ -318,7 +320,8 @@ def explain_connection(
             )
             evidence["waited_seconds"] = seconds
         case "not-etcd":
-            kind, message = EtcdError, f"the endpoint is not an etcd client port: {reason.said}"
+            kind = EtcdError
+            message = f"the endpoint is not an etcd client port: {reason.said}"
             next_step = hint(
                 "Specify the member's client URL (--listen-client-urls), not its metrics port or an HTTP proxy. To "
                 "identify the server, run:",
@@ -366,10 +369,8 @@ def _about_its(
         case "expired":
             # The leaf is what we can see; its authority may have expired instead.
             until = f" (member certificate valid until {_moment(shown.not_valid_after_utc)})" if shown else ""
-            message, next_step = (
-                f"the member's certificate or a certificate in its chain has expired{until}",
-                "Renew the expired certificate on the member's host.",
-            )
+            message = f"the member's certificate or a certificate in its chain has expired{until}"
+            next_step = "Renew the expired certificate on the member's host."
         case "not-yet-valid":
             message = (
                 f"the member's certificate is not valid before {_moment(shown.not_valid_before_utc)}"
@@ -385,15 +386,11 @@ def _about_its(
             )
             next_step = "Use --cacert to specify the CA that signed the certificate."
         case "purpose":
-            message, next_step = (
-                "the member's certificate is not valid for server authentication",
-                "Reissue the certificate with the extended key usage serverAuth.",
-            )
+            message = "the member's certificate is not valid for server authentication"
+            next_step = "Reissue the certificate with the extended key usage serverAuth."
         case _:
-            message, next_step = (
-                f"the member's certificate failed verification: {reason.said}",
-                "Issue a valid certificate for the member.",
-            )
+            message = f"the member's certificate failed verification: {reason.said}"
+            next_step = "Issue a valid certificate for the member."
     return message, next_step
 
 
@@ -409,7 +406,8 @@ def _about_ours(reason: Reason, identity: ClientIdentity | None, *, now: datetim
     look = openssl_hint(
         "Check the certificate's issuer and validity period", identity.cert_file, "x509 -noout -issuer -subject -dates"
     )
-    since, until = identity.certificate.not_valid_before_utc, identity.certificate.not_valid_after_utc
+    since = identity.certificate.not_valid_before_utc
+    until = identity.certificate.not_valid_after_utc
     if now > until:
         return (
             "client-expired",

@@ -279,7 +279,8 @@ class KubernetesApi:
         """
         query = {"watch": "true", "allowWatchBookmarks": "true", "resourceVersion": since}
         target = f"{path}?{urlencode({**query, 'timeoutSeconds': str(seconds)})}"
-        call, subject = f"WATCH {path}", self.host
+        call = f"WATCH {path}"
+        subject = self.host
         try:
             answer = self._send("GET", target, seconds=seconds + _WATCH_SLACK_SECONDS, is_read=False)
             if answer.status != 200:
@@ -317,11 +318,16 @@ class KubernetesApi:
     ) -> urllib3.BaseHTTPResponse:
         """Return the answer, read to its end: a successful one, or with a status of `failures`. Raises KubernetesError."""
         limits = seconds if isinstance(seconds, CallLimits) else CallLimits(seconds, seconds)
-        is_patient, spent, tries, call = limits is seconds, 0.0, 0, f"{method} {path}"
+        is_patient = limits is seconds
+        spent = 0.0
+        tries = 0
+        call = f"{method} {path}"
         if query:
             path = f"{path}?{urlencode(query, quote_via=quote)}"
         while True:
-            tries, begun, cause = tries + 1, time.monotonic(), None
+            tries = tries + 1
+            begun = time.monotonic()
+            cause = None
             limit = min(limits.silence_seconds, limits.total_seconds - spent)
             try:
                 answer = self._send(method, path, seconds=limit, **more)

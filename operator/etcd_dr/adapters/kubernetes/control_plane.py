@@ -51,7 +51,10 @@ class KubeApiServer:
 
     def end_lead(self, lead: Lead, *, deadline: float) -> bool:
         # What a leader writes that gives up its lease (client-go, leaderelection, release).
-        released = {"metadata": {"resourceVersion": str(lead.revision)}, "spec": {"holderIdentity": "", "leaseDurationSeconds": 1}}  # fmt: skip
+        released = {
+            "metadata": {"resourceVersion": str(lead.revision)},
+            "spec": {"holderIdentity": "", "leaseDurationSeconds": 1},
+        }
         try:
             self._api.merge(f"{_LEASES.format('kube-system')}/{lead.component}", released, seconds=deadline)
         except ResourceConflict:
@@ -67,7 +70,8 @@ class KubeApiServer:
         led_to = {each["ip"] for subset in service.get("subsets") or () for each in subset.get("addresses") or ()}
         found = []
         for server in servers:
-            node, address = str(server["spec"].get("nodeName") or ""), (server.get("status") or {}).get("hostIP")
+            node = str(server["spec"].get("nodeName") or "")
+            address = (server.get("status") or {}).get("hostIP")
             if node in silent or not self._is_ready(node, deadline):
                 found.append(f"node {node} is not ready")
             elif address not in led_to:
@@ -89,7 +93,8 @@ class KubeApiServer:
                         continue
                     is_there, leads = self._leads(called, deadline)
                     if not leads:
-                        name, service = configuration["metadata"]["name"], f"{called['namespace']}/{called['name']}"
+                        name = configuration["metadata"]["name"]
+                        service = f"{called['namespace']}/{called['name']}"
                         where = {"kind": kind, "configuration": name, "place": place, "service": service}
                         found.append(ClosedWebhook(**where, is_missing=not is_there))
         return tuple(found)
@@ -152,7 +157,8 @@ class KubeApiServer:
         self._api.close()
 
     def _how_far(self, pod: Document, namespace: str, deadline: float) -> PodTrial:
-        node, status = str(pod["spec"].get("nodeName") or ""), pod.get("status") or {}
+        node = str(pod["spec"].get("nodeName") or "")
+        status = pod.get("status") or {}
         # The phase of a pod that has ended follows only once the kubelet has taken its sandbox down.
         states = [each.get("state") or {} for each in status.get("containerStatuses") or () if each["name"] == _POD]
         if status.get("phase") in _RAN or any(state.get("terminated", {}).get("exitCode") == 0 for state in states):
@@ -209,7 +215,8 @@ def _waiting(requests: Sequence[Document]) -> tuple[SigningRequest, ...]:
     told = sorted(requests, key=lambda each: str(each["metadata"].get("creationTimestamp") or ""))
     waiting: dict[str, SigningRequest] = {}
     for each in told:
-        name, signer = str(each["metadata"]["name"]), str(each["spec"].get("signerName") or "")
+        name = str(each["metadata"]["name"])
+        signer = str(each["spec"].get("signerName") or "")
         requester = str(each["spec"].get("username") or "")
         if not (each.get("status") or {}).get("conditions"):
             since = parse_time(each["metadata"].get("creationTimestamp"))

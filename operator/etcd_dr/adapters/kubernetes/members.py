@@ -64,7 +64,8 @@ class SetMembers:
     """The members of one set, for any thread. It is read when this is made."""
 
     def __init__(self, said: EtcdInPods, *, monotonic: Callable[[], float] = time.monotonic) -> None:
-        self._said, self._monotonic = said, monotonic
+        self._said = said
+        self._monotonic = monotonic
         self._reading = threading.Lock()
         self._is_near = False
         self._last = _Known(said)
@@ -98,14 +99,16 @@ class SetMembers:
 
     def locate(self, endpoint: Endpoint) -> Endpoint:
         """Return an endpoint with the way to its pod; as it is, where it names none."""
-        known, host = self._last, place_of(endpoint.url)[0]
+        known = self._last
+        host = place_of(endpoint.url)[0]
         if known.etcd is None or (pod := known.hosts.get(host) or known.etcd.pod_named_by(host)) is None:
             return endpoint
         etcd = replace(known.etcd, pod=pod)
         if self._is_near:
             is_short = host in (pod, etcd.names[-1])  # it holds in the set's own namespace only
             return replace(endpoint, alias=etcd.names[0]) if is_short else endpoint
-        container, is_deaf = etcd.statefulset.container["name"], etcd.is_deaf_to_forwards(endpoint.port)
+        container = etcd.statefulset.container["name"]
+        is_deaf = etcd.is_deaf_to_forwards(endpoint.port)
         tunnel = PortForward(self._api, pod, endpoint.port, url=endpoint.url, container=container, is_deaf=is_deaf)
         return replace(endpoint, tunnel=tunnel)
 
@@ -144,7 +147,9 @@ class SetMembers:
 
     def _find(self) -> _Known:
         """Raises KubernetesError, and ConfigError where there is no such set."""
-        api, said, files = self._api, self._said, ClientFiles(self._api)
+        api = self._api
+        said = self._said
+        files = ClientFiles(self._api)
         self._is_near |= api.is_inside
         report = api.report(with_volumes=False)
         if report.statefulset is None and self._last.etcd is not None:
@@ -159,7 +164,8 @@ class SetMembers:
         if not self._is_near and "dial_timeout" not in said.model_fields_set:
             added["dial_timeout"] = _FORWARD_TAKES
         try:
-            added, fault = added | self._credentials(etcds[0], files, uses_tls=_uses_tls(urls)), None
+            added = added | self._credentials(etcds[0], files, uses_tls=_uses_tls(urls))
+            fault = None
         except ApiDenied as error:
             fault = ConfigError(
                 f"cannot read the Secret that contains the etcd client credentials for StatefulSet {api}: "

@@ -106,7 +106,8 @@ class KubernetesObjects:
                 raise
 
     def list(self, resource: Resource, namespace: str = "", *, only_metadata: bool = False) -> Iterator[Document]:
-        accept, told = _METADATA if only_metadata else "application/json", set[str]()
+        accept = _METADATA if only_metadata else "application/json"
+        told = set[str]()
         for page in self._api.pages(resource.path(namespace), accept=accept, seconds=self._reading):
             for each in page.get("items") or ():
                 uid = str(each["metadata"].get("uid") or each["metadata"]["name"])

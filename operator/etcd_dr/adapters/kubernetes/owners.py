@@ -32,7 +32,9 @@ _METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
 _PUTS_BACK = (
     "reverts changes to the StatefulSet's pod template, which could start the pods before their data is restored"
 )
-_HYPERSHIFT, _DRUID, _ETCD_OPERATOR = "hypershift.openshift.io", "druid.gardener.cloud", "operator.etcd.io"
+_HYPERSHIFT = "hypershift.openshift.io"
+_DRUID = "druid.gardener.cloud"
+_ETCD_OPERATOR = "operator.etcd.io"
 
 
 class Reader(Protocol):
@@ -143,7 +145,8 @@ def _argo_cd(look: _Look) -> Iterator[Owner]:
     namespace, _, name = _argo_application(look).rpartition("_")
     if not name:
         return
-    resource, skip = "applications.argoproj.io", "argocd.argoproj.io/skip-reconcile"
+    resource = "applications.argoproj.io"
+    skip = "argocd.argoproj.io/skip-reconcile"
     found = look.read(resource, namespace or "argocd", name)
     if found.why_not and not namespace:  # it is in Argo CD's own namespace, which may have any name
         named = look.read(resource, "", fieldSelector=f"metadata.name={name}").at("items") or []
@@ -170,13 +173,15 @@ def _argo_cd(look: _Look) -> Iterator[Owner]:
 
 def _flux_kustomization(look: _Look) -> Iterator[Owner]:
     """It leaves alone an object that has an annotation, which takes no right to see (Flux, "Kustomization")."""
-    group, report = "kustomize.toolkit.fluxcd.io", look.report
+    group = "kustomize.toolkit.fluxcd.io"
+    report = look.report
     if name := look.marked(f"{group}/name"):
         namespace = look.marked(f"{group}/namespace") or report.namespace
         pause, wake = _annotated(report.namespace, "statefulset", report.name, {f"{group}/reconcile": "disabled"})
         is_paused = look.marked(f"{group}/reconcile") == "disabled"
         if not is_paused and look.read(f"kustomizations.{group}", namespace, name).at("spec", "suspend"):
-            is_paused, wake = True, _patch(namespace, f"kustomizations.{group}", name, suspend=None)
+            is_paused = True
+            wake = _patch(namespace, f"kustomizations.{group}", name, suspend=None)
         state = OwnerState.PAUSED if is_paused else OwnerState.ACTIVE
         yield Owner(
             "flux-kustomization", f"Flux Kustomization {namespace}/{name}", _PUTS_BACK, state, (pause,), (wake,)
@@ -187,8 +192,10 @@ def _flux_helm_release(look: _Look) -> Iterator[Owner]:
     """A Kustomization that applies the HelmRelease takes back what kubectl wrote, but for this one field manager."""
     group = "helm.toolkit.fluxcd.io"
     if name := look.marked(f"{group}/name"):
-        namespace, resource = look.marked(f"{group}/namespace") or look.report.namespace, f"helmreleases.{group}"
-        found, manager = look.read(resource, namespace, name), "--field-manager=flux-client-side-apply"
+        namespace = look.marked(f"{group}/namespace") or look.report.namespace
+        resource = f"helmreleases.{group}"
+        found = look.read(resource, namespace, name)
+        manager = "--field-manager=flux-client-side-apply"
         yield Owner(
             "flux-helmrelease",
             f"Flux HelmRelease {namespace}/{name}",
@@ -225,7 +232,8 @@ def _hypershift(look: _Look) -> Iterator[Owner]:
     """A HostedCluster hands `pausedUntil` on to its HostedControlPlane (hostedcluster_controller.go, etcd_recovery.go)."""
     here = look.report.namespace
     for name in look.owned_by(_HYPERSHIFT):
-        found, resource = look.read(f"hostedcontrolplanes.{_HYPERSHIFT}", here, name), f"hostedclusters.{_HYPERSHIFT}"
+        found = look.read(f"hostedcontrolplanes.{_HYPERSHIFT}", here, name)
+        resource = f"hostedclusters.{_HYPERSHIFT}"
         cluster = (
             found.at("metadata", "annotations", f"{_HYPERSHIFT}/cluster") or f"{here.removesuffix(f'-{name}')}/{name}"
         )
@@ -252,10 +260,12 @@ def _hypershift(look: _Look) -> Iterator[Owner]:
 
 def _etcd_druid(look: _Look) -> Iterator[Owner]:
     """It goes by whether the annotations are there, whatever their values (etcd-druid, "Managing ETCD Clusters")."""
-    namespace, resource = look.report.namespace, f"etcds.{_DRUID}"
+    namespace = look.report.namespace
+    resource = f"etcds.{_DRUID}"
     wanted = {f"{_DRUID}/suspend-etcd-spec-reconcile": "", f"{_DRUID}/disable-etcd-component-protection": ""}
     for name in look.owned_by(_DRUID):
-        found, (pause, wake) = look.read(resource, namespace, name), _annotated(namespace, resource, name, wanted)
+        found = look.read(resource, namespace, name)
+        (pause, wake) = _annotated(namespace, resource, name, wanted)
         yield Owner(
             "etcd-druid",
             f"the Etcd resource {namespace}/{name} (etcd-druid)",
@@ -268,7 +278,8 @@ def _etcd_druid(look: _Look) -> Iterator[Owner]:
 
 def _etcd_operator(look: _Look) -> Iterator[Owner]:
     """It has no pause. Its Deployment is looked for where its own manifests put it (etcd-io/etcd-operator, config)."""
-    namespace, deployment = "etcd-operator-system", "etcd-operator-controller-manager"
+    namespace = "etcd-operator-system"
+    deployment = "etcd-operator-controller-manager"
     for name in look.owned_by(_ETCD_OPERATOR):
         found = look.read("deployments.apps", namespace, deployment)
         scale = _kubectl(namespace, "scale", "deployment", deployment)
@@ -303,7 +314,8 @@ def _other_controllers(look: _Look) -> Iterator[Owner]:
 def _script(look: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], list[str]]) -> Iterator[Owner]:
     """Yield a script of Bitnami's. Pods keep what they were made with: `disarm` returns the commands for those that run."""
     report = look.report
-    is_set, pods = setting.is_in_template(report), setting.pods_with_it(report)
+    is_set = setting.is_in_template(report)
+    pods = setting.pods_with_it(report)
     if not (is_set or pods or look.marked(SAID_PAUSED + setting.name)):
         return
     state = OwnerState.ACTIVE if is_set else OwnerState.UNKNOWN if pods else OwnerState.PAUSED
@@ -331,7 +343,8 @@ def _bitnami_prestop(look: _Look) -> Iterator[Owner]:
     """The hook does not run `member remove` where it cannot open its log. The next start takes the link away."""
 
     def disarm(pods: list[str]) -> list[str]:
-        command, container = look.statefulset.command(pods[0], look.report.values), look.statefulset.container["name"]
+        command = look.statefulset.command(pods[0], look.report.values)
+        container = look.statefulset.container["name"]
         volume = posixpath.dirname(command.environment.get("ETCD_DATA_DIR", "/bitnami/etcd/data").rstrip("/"))
         link = ("ln", "-sf", "/nonexistent/log", f"{volume}/member_removal.log")
         return [look.report.kubectl("exec", pod, "-c", container, "--", *link) for pod in pods]
@@ -369,7 +382,8 @@ def need_paused_owners(api: Reader, report: StatefulSetReport) -> None:
 def _with_statement(owner: Owner, look: _Look) -> Owner:
     if not owner.why_unknown:
         return owner
-    key, until = SAID_PAUSED + owner.name, f"{look.now + _STATEMENT_LASTS:%Y-%m-%dT%H}:00:00Z"
+    key = SAID_PAUSED + owner.name
+    until = f"{look.now + _STATEMENT_LASTS:%Y-%m-%dT%H}:00:00Z"
     say, take_back = _annotated(look.report.namespace, "statefulset", look.report.name, {key: until})
     is_said = owner.state is OwnerState.UNKNOWN and look.lasts(look.marked(key))
     return replace(

@@ -36,8 +36,12 @@ class PortForward:
     """
 
     def __init__(self, api: StatefulSetApi, pod: str, port: int, *, url: str, container: str, is_deaf: bool) -> None:
-        self._api, self._pod, self._port = api, pod, port
-        self._url, self._container, self._is_deaf = url, container, is_deaf
+        self._api = api
+        self._pod = pod
+        self._port = port
+        self._url = url
+        self._container = container
+        self._is_deaf = is_deaf
         self._kubectl = f"kubectl -n {api.namespace}"
         self._ended: EtcdError | None = None
         """Why the last connection ended, until another one brings data."""
@@ -114,7 +118,8 @@ class PortForward:
                 frame = far.receive(seconds=_STALL_SECONDS)
                 if frame is None:
                     return
-                channel, body = frame[:1], frame[1:]
+                channel = frame[:1]
+                body = frame[1:]
                 if body and channel not in greeted:
                     greeted.add(channel)
                 elif body and channel != _DATA:

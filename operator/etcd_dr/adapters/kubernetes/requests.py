@@ -75,7 +75,9 @@ class KubernetesLeases:
     """The leases of `clusters` in the namespace of `api`; `seconds` is the longest silence of one call."""
 
     def __init__(self, api: KubernetesApi, *, group: str, clusters: Iterable[str], seconds: float) -> None:
-        self._api, self._group, self._seconds = api, group, seconds
+        self._api = api
+        self._group = group
+        self._seconds = seconds
         self._clusters = {lease_name(group, cluster): cluster for cluster in clusters}
         self._path = f"/apis/coordination.k8s.io/v1/namespaces/{api.namespace}/leases"
 
@@ -138,7 +140,9 @@ class KubernetesRequestApi:
     """One namespace. `now` is asked for times that people read; `close` closes the client."""
 
     def __init__(self, api: KubernetesApi, *, now: Callable[[], datetime], holder: str) -> None:
-        self._api, self._now, self._holder = api, now, holder
+        self._api = api
+        self._now = now
+        self._holder = holder
 
     def close(self) -> None:
         """End the client's connections."""
@@ -152,7 +156,8 @@ class KubernetesRequestApi:
         version = ""
         for page in self._api.pages(self._path(kind)):
             if page["metadata"]["resourceVersion"] != version:  # the first page, or all of a list that began anew
-                found, version = [], str(page["metadata"]["resourceVersion"])
+                found = []
+                version = str(page["metadata"]["resourceVersion"])
             found += [parse(kind, each) for each in page.get("items") or ()]
         return RequestList(tuple(found), version)
 
@@ -237,7 +242,8 @@ def _changes(kind: RequestKind, watch: Watch) -> Iterator[RequestChange]:
 def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
     """Return what a document of the API says."""
     metadata = document["metadata"]
-    spec, status = _mapping(document.get("spec")), _mapping(document.get("status"))
+    spec = _mapping(document.get("spec"))
+    status = _mapping(document.get("status"))
     faults = _faults(spec)
     ttl = spec.get("ttlSecondsAfterFinished")
     request = Request(

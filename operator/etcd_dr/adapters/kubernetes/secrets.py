@@ -46,7 +46,8 @@ class ClientFiles:
         """Return what the members' certificate is checked by."""
         if told := self.at(etcd, etcd.etcdctl.get("cacert", "")):
             return told
-        trusted, served = self.at(etcd, etcd.get("trusted-ca-file")), None
+        trusted = self.at(etcd, etcd.get("trusted-ca-file"))
+        served = None
         try:
             served = self.at(etcd, etcd.get("cert-file"))
         except ApiDenied:
@@ -66,7 +67,8 @@ class ClientFiles:
         trusted = self.at(etcd, etcd.get("trusted-ca-file"))
         if trusted is None:
             return None
-        files, denied = [], None
+        files = []
+        denied = None
         try:
             for file in self._all(etcd):
                 files.append(file)  # noqa: PERF402 - those before the error count
@@ -92,7 +94,8 @@ class ClientFiles:
             if file := self._file(source) if source else self.at(etcd, variables.get("ETCD_ROOT_PASSWORD_FILE", "")):
                 return "root", file
             if "ETCD_ROOT_PASSWORD" in variables:
-                name, password = "root", variables["ETCD_ROOT_PASSWORD"]
+                name = "root"
+                password = variables["ETCD_ROOT_PASSWORD"]
         if name and password and user in (None, name) and "$(" not in password:
             return name, _held(f"the password in StatefulSet {self._api}", password.encode())
         return None

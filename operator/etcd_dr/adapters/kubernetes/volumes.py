@@ -61,7 +61,8 @@ class SetVolumes:
             found = self._api.get(f"{VOLUMES}/{volume}")
         except ResourceMissing:
             return ""
-        named, present = found["spec"].get("claimRef") or {}, self._set.find(_CLAIMS, claim)
+        named = found["spec"].get("claimRef") or {}
+        present = self._set.find(_CLAIMS, claim)
         if present is not None and _belongs_to(found, present):
             return self._delete(present)
         if (named.get("namespace"), named.get("name"), named.get("uid")) == (self._set.namespace, claim, None):
@@ -96,7 +97,8 @@ class SetVolumes:
 
     def _delete(self, claim: Document) -> str:
         """Delete a claim and the keepers on it, and keep its volume. Return what is waited for."""
-        name, users = claim["metadata"]["name"], []
+        name = claim["metadata"]["name"]
+        users = []
         if volume := claim["spec"].get("volumeName"):
             with suppress(ResourceMissing):
                 self._api.merge(f"{VOLUMES}/{volume}", {"spec": _RETAIN})
@@ -104,7 +106,8 @@ class SetVolumes:
             self._api.delete(self._set.path_of(_CLAIMS, name), uid=claim["metadata"]["uid"])
         for page in self._api.pages(self._set.path_of("pods")):
             for pod in page["items"]:
-                metadata, mounted = pod["metadata"], pod["spec"].get("volumes") or ()
+                metadata = pod["metadata"]
+                mounted = pod["spec"].get("volumes") or ()
                 claims = (each.get("persistentVolumeClaim", {}).get("claimName") for each in mounted)
                 if name not in claims or not pod["spec"].get("nodeName"):
                     continue
@@ -118,7 +121,8 @@ class SetVolumes:
 
     def _make_claim(self, name: str, volume: Document) -> None:
         """Make it as the set would, with the class and the size of the volume: the template's may have changed since."""
-        found, has = self._set.statefulset(), volume["spec"]
+        found = self._set.statefulset()
+        has = volume["spec"]
         if found is None:
             raise NodeFault(
                 "the StatefulSet no longer exists",

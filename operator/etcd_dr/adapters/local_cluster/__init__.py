@@ -382,8 +382,10 @@ class LocalCluster:
         names: Sequence[str] = ("m1", "m2", "m3"),
         valid_for: timedelta = timedelta(days=2),
     ) -> None:
-        self.directory, self.etcd = directory, etcd
-        self._flags, self._names = tuple(flags), names
+        self.directory = directory
+        self.etcd = etcd
+        self._flags = tuple(flags)
+        self._names = names
         self.members: list[EtcdProcess] = []
         now = datetime.now(UTC)
         self.authority = LocalAuthority(

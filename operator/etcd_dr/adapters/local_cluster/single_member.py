@@ -67,7 +67,8 @@ _ENDING_SECONDS = 20.0
 @contextmanager
 def _beside(data_dir: Path, clock: Clock) -> Iterator[tuple[Path, LocalAuthority]]:
     """Lend a directory for keys and logs beside the data, and an authority that lives as long as it."""
-    beside, now = data_dir.with_name(f"{data_dir.name}.run"), clock.now()
+    beside = data_dir.with_name(f"{data_dir.name}.run")
+    now = clock.now()
     beside.mkdir(mode=0o700)
     try:
         yield beside, LocalAuthority(beside / "pki", valid_from=now - timedelta(hours=1), valid_until=now + _VALID_FOR)
@@ -269,7 +270,9 @@ class _IsolatedEtcd:
     """Implements ports.machine.IsolatedMember."""
 
     def __init__(self, process: subprocess.Popen[bytes], directory: Path, replaced: Sequence[str]) -> None:
-        self._process, self._directory, self.replaced = process, directory, replaced
+        self._process = process
+        self._directory = directory
+        self.replaced = replaced
 
     @property
     def ended_with(self) -> int | None:

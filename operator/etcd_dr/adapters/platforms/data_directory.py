@@ -202,12 +202,14 @@ def archive_of(source: Path, difference: Difference | None = None) -> Feed:
         with tarfile.TarFile(
             fileobj=_Sink(write), mode="w", format=tarfile.GNU_FORMAT, copybufsize=_READ_BYTES
         ) as archive:
-            digests, sizes = [], []
+            digests = []
+            sizes = []
             for directory, names, files in os.walk(source):
                 names.sort()
                 where = Path(directory).relative_to(source)
                 entry = tarfile.TarInfo(str(where))
-                entry.type, entry.mode = tarfile.DIRTYPE, 0o700
+                entry.type = tarfile.DIRTYPE
+                entry.mode = 0o700
                 archive.addfile(entry)
                 for name in sorted(files):
                     if difference is not None and where / name == Path(DATABASE):
@@ -242,7 +244,8 @@ def _pieces(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
 
 def _summed(path: Path) -> tuple[list[bytes], str]:
     """Return the checksum of each block of a file, and the SHA-256 of all of it."""
-    checksums, digest = [], hashlib.sha256()
+    checksums = []
+    digest = hashlib.sha256()
     with path.open("rb") as file:
         while block := file.read(BLOCK_BYTES):
             checksums.append(checksum(block))
@@ -266,7 +269,8 @@ def _end_of_content(file: io.BufferedReader, size: int) -> int:
 
 def _file_entry(name: str, size: int) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(name)
-    entry.size, entry.mode = size, 0o600
+    entry.size = size
+    entry.mode = 0o600
     return entry
 
 
@@ -332,10 +336,13 @@ class DataDirectory:
             return replace(seen, data=data)
         lines = [line.partition("=")[::2] for line in output.splitlines()]
         found = dict(lines)
-        exists, has_wal = "exists" in found, "wal" in found
+        exists = "exists" in found
+        has_wal = "wal" in found
         size = int(found["database"]) if found.get("database", "").isdigit() else None
         unreadable: list[str] = []
-        identity, peeked, is_unused = None, None, False
+        identity = None
+        peeked = None
+        is_unused = False
         if has_wal:
             identity, problem = wal_identity(found.get("head", ""))
             if problem:
@@ -348,7 +355,8 @@ class DataDirectory:
             except NodeUnreachable:
                 if not is_hurried:
                     raise
-                peeked, problem = None, ""
+                peeked = None
+                problem = ""
             # The first WAL file of an unused one has its ids and nothing else.
             has_entries = has_wal and (identity is None or has_wal_entries(bytes.fromhex(found["head"])))
             is_unused = peeked == _UNUSED and not has_entries
@@ -533,7 +541,8 @@ def _peek(path: str, visit: Visit, *, size: int, is_in_use: bool) -> tuple[Datab
 
     def read_at(offset: int, count: int) -> bytes:
         unit = _PEEK_BLOCK_BYTES
-        first, last = offset // unit, -(-(offset + count) // unit)
+        first = offset // unit
+        last = -(-(offset + count) // unit)
         blocks = (path, str(first), str(last - first))
         raw = visit.output(scripts.READ_PART, *blocks)
         return raw[offset - first * unit :][:count]

@@ -231,7 +231,8 @@ class Probe:
         except NodeError as error:
             if not self.is_for_doctor:
                 raise
-            self.failure, self.silent_at = Failure.of(error), "its data"
+            self.failure = Failure.of(error)
+            self.silent_at = "its data"
             return seen
 
     def _with_files(self, seen: NodeReport, settings: Mapping[str, str], client_files: Mapping[str, str]) -> NodeReport:

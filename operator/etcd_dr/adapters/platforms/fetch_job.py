@@ -91,7 +91,11 @@ class FetchJob:
     def __init__(
         self, pods: StatefulSetApi, visit: Visit, *, image: str, keeper: Callable[[], dict[str, Any]], pause: Pause
     ) -> None:
-        self._pods, self._visit, self._image, self._keeper, self._pause = pods, visit, image, keeper, pause
+        self._pods = pods
+        self._visit = visit
+        self._image = image
+        self._keeper = keeper
+        self._pause = pause
         own = hashlib.sha256(f"{visit.node}/{visit.recovery_id}".encode()).hexdigest()[:8]
         self.name = f"{visit.node[:40].rstrip('.-')}-fetch-{own}"  # it becomes a label, which has 63 characters
         self._jobs = f"/apis/batch/v1/namespaces/{pods.namespace}/jobs"
@@ -130,7 +134,8 @@ class FetchJob:
 
     def _manifest(self, directory: str) -> Document:
         template = self._keeper()
-        spec, labels = template["spec"], {"app.kubernetes.io/name": "etcd-dr-fetch"}
+        spec = template["spec"]
+        labels = {"app.kubernetes.io/name": "etcd-dr-fetch"}
         [container] = spec["containers"]
         container |= {
             "name": _CONTAINER,
@@ -173,7 +178,8 @@ def why_failed(pod: Document | None, *, seconds: float) -> str | None:
     if pod is None:
         why = "the pod was deleted, or was rejected by a quota or policy (see `kubectl get events`)"
         return why if seconds > _SECONDS_FOR_A_POD else None
-    status, state = pod.get("status", {}), container_status(pod, _CONTAINER).get("state", {})
+    status = pod.get("status", {})
+    state = container_status(pod, _CONTAINER).get("state", {})
     if ended := state.get("terminated"):
         said = ended.get("message", "").strip().rpartition("\n")[2]
         if ("etcd_dr" in said and "No module named" in said) or ended.get("reason") == "StartError":

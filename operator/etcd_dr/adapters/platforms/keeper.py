@@ -92,7 +92,8 @@ def as_node_errors(node: str) -> Iterator[None]:
 
 def why_not_running(pod: Document, container: str) -> str:
     """Return what a pod waits for, in the words of the scheduler or the kubelet."""
-    status, state = pod.get("status", {}), container_status(pod, container).get("state", {})
+    status = pod.get("status", {})
+    state = container_status(pod, container).get("state", {})
     unmet = [each for each in status.get("conditions") or () if each["status"] == "False"]
     said = state.get("waiting") or state.get("terminated") or next(iter(unmet), status)
     return ": ".join(filter(None, (said.get("reason"), said.get("message")))) or str(status.get("phase", "Pending"))
@@ -107,7 +108,8 @@ def pod_beside_claims(
     """
     # What admission has added to the member's pod counts too, such as the user on OpenShift.
     own = report.pods.get(member) or statefulset.template
-    spec, etcd = own["spec"], statefulset.container_in(own)
+    spec = own["spec"]
+    etcd = statefulset.container_in(own)
     volumes: list[Document] = [
         {"name": name, "persistentVolumeClaim": {"claimName": claim, "readOnly": not writes}}
         for name, claim in statefulset.claims_of(member).items()
@@ -212,7 +214,8 @@ def _affinity(statefulset: StatefulSet, *, node: str | None) -> Document:
     required, preferred = (f"{how}DuringSchedulingIgnoredDuringExecution" for how in ("required", "preferred"))
     if node:
         return _on_node(node)
-    spec, keepers = statefulset.template["spec"], {"matchLabels": {KEEPER_OF: statefulset.name}}
+    spec = statefulset.template["spec"]
+    keepers = {"matchLabels": {KEEPER_OF: statefulset.name}}
     affinity = spec.get("affinity") or {}
     apart = affinity.get("podAntiAffinity") or {}
     terms = list(apart.get(required) or ())
@@ -358,7 +361,8 @@ class KeeperShell:
             raise
 
     def _delete(self) -> None:
-        keeper, self._keeper = self._keeper, ""
+        keeper = self._keeper
+        self._keeper = ""
         if keeper:
             with suppress(KubernetesError):  # it ends by itself, and the end of a recovery deletes what is left
                 self._pods.api.delete(self._pods.path_of("pods", keeper))
@@ -478,7 +482,8 @@ class KeeperShell:
         begun = time.monotonic()
         while True:
             pod = self._pods.api.get(self._pods.path_of("pods", self._keeper))
-            phase, why = pod["status"].get("phase"), why_not_running(pod, "keeper")
+            phase = pod["status"].get("phase")
+            why = why_not_running(pod, "keeper")
             if phase == "Running":
                 self._runs = True
                 return

@@ -225,7 +225,8 @@ class LocalProcessService(EtcdService):
                 raise self.visit.fault(f"cannot configure etcd to join the cluster: {settings.problem}")
             members = {name: list(urls) for name, urls in joins.items()}
             _write_json(self._joining, {"recovery_id": self.visit.recovery_id, "members": members})
-        command, environment = list(node.etcd), dict(node.environment)
+        command = list(node.etcd)
+        environment = dict(node.environment)
         joining = _read_json(self._joining)
         if joining:
             how = settings.joining(joining["members"])

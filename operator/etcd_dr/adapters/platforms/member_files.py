@@ -179,13 +179,16 @@ class ShellMemberFiles:
     they cannot be listed."""
 
     def __init__(self, visit: Visit, snap_dir: str, wal_dir: str) -> None:
-        self._visit, self._snap_dir, self._wal_dir = visit, snap_dir, wal_dir
+        self._visit = visit
+        self._snap_dir = snap_dir
+        self._wal_dir = wal_dir
         listed = [line.partition(" ")[::2] for line in visit.output(_LIST, snap_dir, wal_dir).decode().splitlines()]
         self.snapshots: Sequence[str] = [name for kind, name in listed if kind == "snap"]
         self.logs: Sequence[str] = [name for kind, name in listed if kind == "wal"]
 
     def database(self) -> DatabasePeek:
-        database, head = f"{self._snap_dir}/db", b""
+        database = f"{self._snap_dir}/db"
+        head = b""
 
         def read_at(offset: int, count: int) -> bytes:
             """The head is asked for before and behind every look at the pages: it comes with each
@@ -193,7 +196,8 @@ class ShellMemberFiles:
             nonlocal head
             if not offset and count <= len(head):
                 return head[:count]
-            first, last = offset // _BLOCK_BYTES, -(-(offset + count) // _BLOCK_BYTES)
+            first = offset // _BLOCK_BYTES
+            last = -(-(offset + count) // _BLOCK_BYTES)
             said = self._visit.output(
                 _READ_PAGE, database, str(first), str(last - first), str(single_pages.HEAD_BYTES // _BLOCK_BYTES)
             )

@@ -21,7 +21,11 @@ from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, Stream
 from etcd_dr.adapters.programs import Completed, Feed, Write
 
 _PROTOCOL = "v5.channel.k8s.io"
-_STDIN, _STDOUT, _STDERR, _STATUS, _CLOSE = b"\x00", b"\x01", b"\x02", b"\x03", b"\xff"
+_STDIN = b"\x00"
+_STDOUT = b"\x01"
+_STDERR = b"\x02"
+_STATUS = b"\x03"
+_CLOSE = b"\xff"
 _MESSAGE_BYTES = 1 << 16
 _STDERR_BYTES = 8192
 _NO_COMMAND = 97
@@ -111,7 +115,8 @@ class ExecSession:
         if message is None:
             self._is_closed = True
             return True
-        channel, payload = message[:1], message[1:]
+        channel = message[:1]
+        payload = message[1:]
         if channel == _STDOUT and payload:
             self._write(payload)
         elif channel == _STDERR:

@@ -391,10 +391,12 @@ class PodService(EtcdService):
 
     def log(self) -> tuple[str, ...]:
         """Return the end of etcd's log, each line behind the time at which it came."""
-        pod, status = self.report.pods.get(self._name), self.report.status(self._name)
+        pod = self.report.pods.get(self._name)
+        status = self.report.status(self._name)
         if not status:
             return tuple(pod["metadata"].get("annotations", {}).get(_LAST_LOG, "").splitlines()) if pod else ()
-        path, lines = f"{self._pods.path_of('pods', self._name)}/log", []
+        path = f"{self._pods.path_of('pods', self._name)}/log"
+        lines = []
         query = {"container": status["name"], "timestamps": "true", "tailLines": str(5 * LOG_LINES)}
         for previous in ("true", "false") if status.get("restartCount") and self.runs() else ("false",):
             with suppress(KubernetesError):  # a recovery does without a log that cannot be read
@@ -460,7 +462,8 @@ class PodService(EtcdService):
                 next_step=hint("Abort this recovery:", ShellCommand("etcd-dr recover abort")),
             )
         self.refuse_loss()
-        until, gate = self.visit.until, self._gate
+        until = self.visit.until
+        gate = self._gate
         joining = settings.joining(joins) if joins is not None else None
         with as_node_errors(self._name):
             statefulset = gate.hold(recovery_id=self.visit.recovery_id, report=self.report, scales_up=True, until=until)
@@ -564,7 +567,8 @@ class Gate:
         if not (waiting or report.statefulset.is_held or report.statefulset.notes):
             return ()
         own = self._change(lambda found: {"spec": {"template": _template(found, is_held=False)}}, until=until)
-        revision, updated = own.document["status"]["updateRevision"], 0
+        revision = own.document["status"]["updateRevision"]
+        updated = 0
         for name, pod in self.pods.report(with_volumes=False).pods.items():
             # One that was made of a template which has been edited since is the set's to replace.
             is_alike = annotation(pod).get("template") == _digest(own)
@@ -649,7 +653,8 @@ class Gate:
 
     def _replace(self, name: str, *, is_right: Callable[[Document], bool], until: float) -> None:
         def is_done() -> bool:
-            pod, found = self.pods.find("pods", name), self._need_set()
+            pod = self.pods.find("pods", name)
+            found = self._need_set()
             if name not in map(found.pod_name, range(found.replicas)):
                 return pod is None
             if not found.is_held:
@@ -684,7 +689,8 @@ class Gate:
             raise
 
     def _make(self, name: str, found: StatefulSet) -> None:
-        template, claims = found.spec["template"], found.claims_of(name)
+        template = found.spec["template"]
+        claims = found.claims_of(name)
         labels = {
             **template["metadata"].get("labels", {}),
             "statefulset.kubernetes.io/pod-name": name,
@@ -709,7 +715,8 @@ class Gate:
 
     def _make_claims(self, name: str, found: StatefulSet) -> None:
         for template in found.spec.get("volumeClaimTemplates") or ():
-            said, claim = template["metadata"], f"{template['metadata']['name']}-{name}"
+            said = template["metadata"]
+            claim = f"{template['metadata']['name']}-{name}"
             if self.pods.find("persistentvolumeclaims", claim) is None:
                 labels = {**said.get("labels", {}), **found.spec["selector"].get("matchLabels", {})}
                 metadata = {"name": claim, "labels": labels, "annotations": said.get("annotations")}
@@ -754,7 +761,8 @@ def _started_with(found: StatefulSet, joining: Joining | None, *, flags: Sequenc
 def _template(found: StatefulSet, *, is_held: bool, changed: Document | None = None) -> Document:
     """Return the merge patch that gives the set its own template, with or without the gate and `changed` fields of etcd."""
     template = found.template
-    etcd, spec = found.container_in(template), template["spec"]
+    etcd = found.container_in(template)
+    spec = template["spec"]
     note: dict[str, Any] = {"template": _digest(found)}
     if changed:
         note["container"] = {name: etcd.get(name) for name in changed}

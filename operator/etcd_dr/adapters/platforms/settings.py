@@ -305,7 +305,8 @@ class EtcdSettings:
 
         `files` are the texts that the settings are made in, by path, those that count last.
         """
-        name, in_config = self.get("name") or "default", self._in_config
+        name = self.get("name") or "default"
+        in_config = self._in_config
         data_dir = data_dir or self.get("data-dir") or f"{name}.etcd"
         path = self.config.path if self.config is not None else ""
         force_place, force_file = self._locate_force_flag(files or {})

@@ -214,7 +214,8 @@ class SshShell:
         self, script: str, *arguments: str, deadline: float, feed: Feed | None = None, write: Write | None = None
     ) -> Completed:
         token = secrets.token_hex(8)
-        began, ended = f"etcd-dr-began-{token}\n".encode(), f"etcd-dr-ended-{token}"
+        began = f"etcd-dr-began-{token}\n".encode()
+        ended = f"etcd-dr-ended-{token}"
         # Both marks are put together there, so that a command that is printed on the way has none of them. The subshell may
         # end in any way; the line after it is written in every case in which this shell lives.
         mark = f"printf '%s-%s\\n' etcd-dr-{{}} {token}"
@@ -336,9 +337,11 @@ class SshShell:
                 ShellCommand(f"{self.login} true"),
             )
         elif done.status in (_SSH_FAILED, -9, -15):
-            kind, message = NodeUnreachable, "cannot connect over ssh"
+            kind = NodeUnreachable
+            message = "cannot connect over ssh"
         else:
-            kind, message = NodeFault, "cannot run sh from the login shell"
+            kind = NodeFault
+            message = "cannot run sh from the login shell"
         context: dict[str, str | int | float | bool | None] = {"said": errors[-2000:], "status": done.status}
         return kind(f"{message}: {last}", subject=self.node, next_step=next_step, context=context)
 

@@ -260,7 +260,8 @@ class StaticPodService(EtcdService):
     def _move_away(self, *files: str, also_find: Sequence[str] = ()) -> tuple[list[str], dict[str, _Located]]:
         """Move these manifests away. Return those that were in place when this recovery did it first, and what `_find`
         says afterwards of them and of `also_find`."""
-        places, probe = (self._manifests_dir, self._beside, self.recovery_dir), Probe(self.visit, is_for_doctor=False)
+        places = (self._manifests_dir, self._beside, self.recovery_dir)
+        probe = Probe(self.visit, is_for_doctor=False)
         answers = probe.ask(pod_scripts.MOVE_AWAY, *places, str(len(also_find)), *also_find, *files)
         return [file for file, ran in zip(files, answers.lines("ran"), strict=True) if ran == "yes"], _found(answers)
 
@@ -386,7 +387,8 @@ def _with_runtime(seen: NodeReport, answers: Answers) -> NodeReport:
 
 
 def _containers(answers: Answers) -> Answer[tuple[ContainerStatus, ...]]:
-    text, status = answers.text("containers"), answers.status("containers")
+    text = answers.text("containers")
+    status = answers.status("containers")
     if text is None or status is None:
         return Answer()
     if status in _TIMED_OUT:

@@ -223,7 +223,8 @@ def read_settings(
     if server := unit.server(files.values()):
         said = read([server.distribution.settings, f"{server.distribution.settings}.d/*.yaml"])
         server = with_settings(server, map(settings_in, said.values()))
-        program, settings = "", EtcdSettings([f"--config-file={server.data_dir}/config"], {}, server=server)
+        program = ""
+        settings = EtcdSettings([f"--config-file={server.data_dir}/config"], {}, server=server)
     else:
         program, settings = unit.settings(files.values())
     script = read_script(program) if program else b""
@@ -289,10 +290,13 @@ def files_of(cat: str) -> dict[str, str]:
 
 def exec_start_as_written(cat: str, *, without: str) -> str:
     """Return the last ExecStart of `systemctl cat`, as written; files whose name holds `without` do not count."""
-    found, counts, section = "", True, ""
+    found = ""
+    counts = True
+    section = ""
     for line in cat.replace("\\\n", " ").splitlines():
         if line.startswith("# /"):
-            counts, section = without not in line, ""
+            counts = without not in line
+            section = ""
         elif line.startswith("["):
             section = line.strip()
         elif counts and section == "[Service]" and line.partition("=")[0].strip() == "ExecStart":
@@ -353,12 +357,14 @@ class SystemdService(EtcdService):
         answers, seen = probe.begin(_LOOK, *wanted)
         if not probe.is_for_doctor:  # a writer that systemd does not tell of may run
             for asked in ("unit", *(f"writer:{name}" for name in self._settings.writers)):
-                status, errors = answers.status(asked), answers.text(f"errors:{asked}") or ""
+                status = answers.status(asked)
+                errors = answers.text(f"errors:{asked}") or ""
                 checked(
                     Completed(1 if status is None else status, errors=errors), node=self.visit.node, doing=seen.place
                 )
         shown = answers.text("unit") or ""
-        unit, writers = Unit.parse(shown), [(name, Unit.parse(text)) for name, text in answers.below("writer:")]
+        unit = Unit.parse(shown)
+        writers = [(name, Unit.parse(text)) for name, text in answers.below("writer:")]
         seen = replace(
             seen,
             unit=unit_state(self._unit, shown),

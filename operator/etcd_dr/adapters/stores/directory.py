@@ -317,7 +317,9 @@ class DirectoryObjectStore(FileTree):
         **_rest: object,  # every kind of store is opened alike, and a directory never has to be waited for
     ) -> None:
         super().__init__(section if isinstance(section, Path) else section.path)
-        self._clock, self._tokens, self._prefix = clock, tokens, prefix
+        self._clock = clock
+        self._tokens = tokens
+        self._prefix = prefix
         self._probing = threading.Lock()
         self._guarantees: StoreGuarantees | None = None
 
@@ -506,7 +508,9 @@ class DirectoryUpload:
 
     def __init__(self, tree: FileTree, key: str, *, token: str, has_links: bool) -> None:
         self.hidden_path = _hidden_path(key, token)
-        self._tree, self._key, self._has_links = tree, key, has_links
+        self._tree = tree
+        self._key = key
+        self._has_links = has_links
         with tree.translating(key):
             self._descriptor = tree.make(self.hidden_path, lambda at, name: os.open(name, _CREATE, 0o600, dir_fd=at))
 
@@ -549,7 +553,8 @@ class DirectoryUpload:
             )
 
     def _close(self) -> None:
-        descriptor, self._descriptor = self._descriptor, -1
+        descriptor = self._descriptor
+        self._descriptor = -1
         if descriptor >= 0:
             os.close(descriptor)  # NFS reports a full disk here at the latest
 

@@ -139,10 +139,12 @@ def translate(
 
 
 def _from_answer(error: GRPCError, call: str, address: str, roles: Sequence[str], *, is_sensitive: bool) -> EtcdError:
-    detail, status = detail_of(error), error.status
+    detail = detail_of(error)
+    status = error.status
     context = {"call": call, "grpc_status": status.name, "detail": detail}
     if status is Status.PERMISSION_DENIED and "not authorized" in detail:
-        needed, own = missing_role(call, roles, is_sensitive=is_sensitive), ", ".join(roles) or "none"
+        needed = missing_role(call, roles, is_sensitive=is_sensitive)
+        own = ", ".join(roles) or "none"
         return AccessDenied(
             f"permission denied: {call} requires the role {needed} (client certificate roles: {own})",
             subject=address,
@@ -154,20 +156,20 @@ def _from_answer(error: GRPCError, call: str, address: str, roles: Sequence[str]
             ),
             context={**context, "needed_role": str(needed), "own_roles": own, "reason": "role"},
         )
-    kind, said, next_step = (
-        EtcdError,
-        detail or status.name.lower(),
-        hint("Check the nodes:", ShellCommand("etcd-dr doctor")),
-    )
+    kind = EtcdError
+    said = detail or status.name.lower()
+    next_step = hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
     if status in (Status.PERMISSION_DENIED, Status.UNAUTHENTICATED):
-        kind, said = AccessDenied, detail
+        kind = AccessDenied
+        said = detail
         next_step = hint(
             "See `etcd-dr docs talos-support/roles` for the role that this request requires. To show the roles of your "
             "certificate, run:",
             ShellCommand("talosctl config info"),
         )
     elif status is Status.UNAVAILABLE:
-        kind, said = MemberUnreachable, detail or "the node is unavailable"
+        kind = MemberUnreachable
+        said = detail or "the node is unavailable"
         next_step = hint(
             "Try again when the node is available. To check its status, run:", ShellCommand("etcd-dr doctor")
         )

@@ -89,7 +89,9 @@ class TalosMemberFiles:
     """`left` returns the seconds that are left for everything together."""
 
     def __init__(self, node: TalosNode, *, left: Callable[[], float], cancellation: Cancellation) -> None:
-        self._node, self._left, self._cancellation = node, left, cancellation
+        self._node = node
+        self._left = left
+        self._cancellation = cancellation
         self._sizes = {"snap": self._listed("snap"), "wal": self._listed("wal")}
         self.snapshots: Sequence[str] = [name for name in self._sizes["snap"] if name.endswith(".snap")]
         self.logs: Sequence[str] = [name for name in self._sizes["wal"] if name.endswith(".wal")]
@@ -122,7 +124,8 @@ class TalosMemberFiles:
 
     def _pieces(self, name: str) -> Generator[bytes]:
         """Yield a file as it arrives. Raises EtcdError behind the last piece where that was not all."""
-        directory, count = "wal" if name.endswith(".wal") else "snap", 0
+        directory = "wal" if name.endswith(".wal") else "snap"
+        count = 0
         path = f"{_MEMBER}/{directory}/{name}"
         with (
             self._node.read_stream(path, stall_deadline=_STALL_SECONDS, total_deadline=self._left()) as stream,
@@ -165,12 +168,14 @@ def _last_mark(pieces: Iterable[bytes]) -> int | None:
         last = begin + at if at >= 0 else last
         while record + 8 <= begin + len(held):
             at = record - begin
-            size, padding = int.from_bytes(held[at : at + 7], "little"), held[at + 7]
+            size = int.from_bytes(held[at : at + 7], "little")
+            padding = held[at + 7]
             if not size:
                 return last
             record += 8 + size + (padding & 7 if padding >> 7 else 0)
         done = max(0, min(record - begin, len(held) - _LONGEST_MARK + 1))
-        held, begin = held[done:], begin + done
+        held = held[done:]
+        begin = begin + done
     return last
 
 
@@ -305,7 +310,8 @@ class TalosConnector:
         return tuple(f"talos://{node}" for node in self.fleet.nodes())
 
     def connect(self, endpoint: str) -> TalosMember:
-        node, cluster_id = self.fleet.open(endpoint), self.fleet.cluster_id()
+        node = self.fleet.open(endpoint)
+        cluster_id = self.fleet.cluster_id()
         etcd = None
         if self.etcd is not None:
             host = parse_address(endpoint).host
@@ -474,13 +480,15 @@ class MachineConfigs:
             return GatheredFiles(missing=(MissingCompanion(name=f"talos{_CONFIG_PATH}", reason=error.message),))
         for address in addresses:
             raise_if_cancelled(cancellation)
-            body, reason = b"", "the node has no machine configuration"
+            body = b""
+            reason = "the node has no machine configuration"
             try:
                 body = _machine_config(self.fleet, address)
             except (EtcdError, ConfigError) as error:
                 reason = error.message
             if body and (len(body) > left or len(files) >= limits.files):
-                body, reason = b"", "the size or count limit for companion files was exceeded"
+                body = b""
+                reason = "the size or count limit for companion files was exceeded"
             host = _host_of(address)
             if body:
                 files.append(CompanionFile(companion_name(host, _CONFIG_PATH), 0o600, body))

@@ -198,7 +198,8 @@ class GrpclibTalosNode:
             ) from error
 
     def clock_reading(self, *, deadline: float) -> ClockReading:
-        clock, word = self._connection.clock, secrets.token_hex(8)
+        clock = self._connection.clock
+        word = secrets.token_hex(8)
         ends = clock.monotonic() + deadline
         # In this order: whatever holds us up after the second line counts as a part of the round trip.
         before = clock.monotonic()
@@ -331,7 +332,8 @@ def kubeconfig_in(packed: bytes) -> bytes:
     Talos writes no padding and no closing blocks after it (v1alpha1_server.go, Kubeconfig), so nothing is read
     beyond the file. Raises ValueError, which says what is wrong with the archive.
     """
-    unzipping, has_begun = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16), False
+    unzipping = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16)
+    has_begun = False
     try:
         tar = unzipping.decompress(packed, _KUBECONFIG_BYTES)
         with tarfile.open(fileobj=io.BytesIO(tar), mode="r:") as archive:
@@ -380,7 +382,8 @@ def _service(row: machine_pb2.ServiceInfo) -> ServiceReport:
 def _in_short(text: str) -> str:
     """Return a text as one line, and of a long one both ends: Talos lists every error of many
     attempts, and the last one says how it ended."""
-    text, half = one_line(text), _TEXT_LIMIT // 2
+    text = one_line(text)
+    half = _TEXT_LIMIT // 2
     return text if len(text) <= _TEXT_LIMIT else f"{text[:half]}…{text[-half:]}"
 
 
@@ -406,7 +409,9 @@ def _first_field(body: bytes) -> bytes:
     """Return field 1 of a protobuf message where that is bytes; empty for anything else."""
     if len(body) < 2 or body[0] != 0x0A:
         return b""
-    size, shift, at = 0, 0, 1
+    size = 0
+    shift = 0
+    at = 1
     while at < len(body) and shift < 35:
         size |= (body[at] & 0x7F) << shift
         shift += 7

@@ -62,7 +62,9 @@ class MessageCutter:
     def cut(self, data: bytes) -> list[bytes]:
         """Return the messages that are whole by now. Raises BrokenFraming."""
         whole = self._rest + data if self._rest else data
-        found, at, size = [], 0, len(whole)
+        found = []
+        at = 0
+        size = len(whole)
         while size - at >= _HEADER_BYTES:
             length = int.from_bytes(whole[at + 1 : at + _HEADER_BYTES], "big")
             if whole[at] or length > _LARGEST_MESSAGE:
@@ -94,7 +96,9 @@ class BulkSource:
         """Return all that has arrived, waiting for the first of it; None at the end."""
         with self.guard:
             first = await self.queue.get()
-        pieces, acknowledged, is_ended = [first.data], first.ack_size, not first.ack_size
+        pieces = [first.data]
+        acknowledged = first.ack_size
+        is_ended = not first.ack_size
         while not is_ended and not self.queue.empty():
             item = self.queue.get_nowait()
             if item.ack_size:
@@ -217,9 +221,13 @@ class TalosStream:
         self._handover.finish(failure)
 
     async def _receive(self, watch: _Watch) -> None:
-        channel, path = await self._connection.channel(), f"/machine.MachineService/{self._call}"
+        channel = await self._connection.channel()
+        path = f"/machine.MachineService/{self._call}"
         method: UnaryStreamMethod[Any, Any] = UnaryStreamMethod(channel, path, type(self._request), RawChunk)
-        handover, pending, pending_bytes, least = self._handover, [], 0, 1
+        handover = self._handover
+        pending = []
+        pending_bytes = 0
+        least = 1
         left = max(0.001, self._ends_at - self._connection.clock.monotonic())
         async with asyncio.timeout(left), method.open(timeout=left, metadata=self._connection.metadata) as stream:
             await stream.send_message(self._request, end=True)
@@ -230,7 +238,9 @@ class TalosStream:
                 if pending_bytes >= least:
                     self._received_bytes += pending_bytes
                     handover.put(pending, pending_bytes)
-                    pending, pending_bytes, least = [], 0, _BATCH_BYTES
+                    pending = []
+                    pending_bytes = 0
+                    least = _BATCH_BYTES
                     if handover.is_full:
                         watch.is_paused = True
                         await handover.wait_for_room()
@@ -260,7 +270,8 @@ class TalosStream:
                 reason="deadline",
             )
         if isinstance(error, GRPCError) and received:
-            said, status = detail_of(error), error.status.name
+            said = detail_of(error)
+            status = error.status.name
             return self._failed(
                 StreamBroken,
                 f"the node aborted the {self._call} stream after {received} bytes: {said or status.lower()}",
@@ -368,7 +379,8 @@ class _Handover:
         """Let the consumer come to the end; the first call counts."""
         with self._changed:
             if not self._is_finished:
-                self._is_finished, self.failure = True, failure
+                self._is_finished = True
+                self.failure = failure
                 self._changed.notify()
 
     def take(self) -> list[bytes] | None:

@@ -198,7 +198,8 @@ def parse_address(text: str) -> NodeAddress:
         written = f"[{written}]"  # a bare IPv6 address
     with contextlib.suppress(ValueError):
         parts = urlsplit(written if "://" in written else f"//{written}")
-        host, port = parts.hostname, parts.port
+        host = parts.hostname
+        port = parts.port
         if host and "@" not in parts.netloc and parts.path in ("", "/"):
             default = 443 if parts.scheme == "https" else API_PORT
             return NodeAddress(host, API_PORT if port == 2379 else port or default)

@@ -47,7 +47,8 @@ def hold(run: Run) -> None:
 
 def release(run: Run, options: RecoverRelease) -> None:
     with open_session(run) as session:
-        plane, cluster = _need_set(session), session.layout.cluster
+        plane = _need_set(session)
+        cluster = session.layout.cluster
         if (unfinished := _unfinished(session)) is not None:
             raise UsageError(
                 f"cannot unblock pod scheduling, because recovery {unfinished} has not finished. The members would "
@@ -81,7 +82,8 @@ def agree_while_held(
     session: Session, questions: Questions, choice: Choice, *, agree: Callable[[Session, Questions, Choice], Agreement]
 ) -> Agreement:
     """Return the result of `agree`; a StatefulSet is held first if the user wants, and released where no plan comes of it."""
-    plane, screen = session.control_plane, questions.screen
+    plane = session.control_plane
+    screen = questions.screen
     if plane is None or not platform_named(plane.platform).makes_members_anew:
         return agree(session, questions, choice)
     if session.is_statefulset_held():
@@ -95,7 +97,8 @@ def agree_while_held(
     is_wanted = (
         questions.choose(f"Block pod scheduling for {_name(session)} now?", ("yes", "no"), default="yes") == "yes"
     )
-    has_held, agreed = is_wanted and plane.hold(stops_failing=True, deadline=_SECONDS), None
+    has_held = is_wanted and plane.hold(stops_failing=True, deadline=_SECONDS)
+    agreed = None
     try:
         agreed = agree(session, questions, choice)
     finally:

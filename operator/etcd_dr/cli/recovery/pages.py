@@ -428,7 +428,8 @@ def outcome_document(outcome: RecoveryOutcome, present: Present | None = None) -
 def status_document(status: RecoveryStatus) -> dict[str, object]:
     """Return one recovery as `recover status` answers it."""
     entry = {"number", "at", "kind", "step", "detail", "by"}
-    last, failure = status.last_entry, status.last_failure
+    last = status.last_entry
+    failure = status.last_failure
     return {
         **chosen_document(status, "recovery_id cluster way state plan_digest made_by begun_at ended_at"),
         "journal_lag": status.lag,
@@ -451,7 +452,8 @@ def plan_page(plan: Plan, *, known: Collection[str] = (), in_full: bool = False)
 
     `known` are sentences that stand elsewhere on the page.
     """
-    chosen, given_up = plan.chosen, plan.chosen.given_up
+    chosen = plan.chosen
+    given_up = plan.chosen.given_up
     yield _warnings(chosen.warnings)
     yield _effects(chosen)
     yield _manual_steps(chosen.manual_steps)
@@ -532,7 +534,9 @@ def _listed(heading: str, hints: Sequence[str], *, style: str = "") -> list[Part
 
 def outcome_page(outcome: RecoveryOutcome, *, report_path: str, paste: Paste = _AS_IT_IS) -> Page:
     """Yield the end of a recovery: what was measured and lost, and what is left to do. Its report is at `report_path`."""
-    plan, report, is_finished = outcome.plan, outcome.report, outcome.state is RecoveryState.FINISHED
+    plan = outcome.plan
+    report = outcome.report
+    is_finished = outcome.state is RecoveryState.FINISHED
     if not is_finished:
         yield f"recovery {plan.recovery_id} was aborted, and the previous state was restored", "doubtful"
     elif plan.way is Way.RESERVE and not report.verification:
@@ -553,7 +557,8 @@ def outcome_page(outcome: RecoveryOutcome, *, report_path: str, paste: Paste = _
 
 
 def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -> Iterator[tuple[str, Cell]]:
-    report, found = outcome.report, outcome.report.verification
+    report = outcome.report
+    found = outcome.report.verification
     yield "recovery", outcome.plan.recovery_id
     if report.recovery_seconds is not None:
         yield "recovery time", _recovery_time(report)
@@ -581,7 +586,8 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -
 
 def past_page(outcome: RecoveryOutcome, present: Present | None, *, now: datetime) -> Page:
     """Yield a recovery that was over before this command, as history, and below it what is seen now."""
-    plan, ended_at = outcome.plan, outcome.report.ended_at
+    plan = outcome.plan
+    ended_at = outcome.report.ended_at
     when = f" {ago(ended_at, now=now)} ({moment(ended_at)})" if ended_at is not None else ""
     yield (
         (

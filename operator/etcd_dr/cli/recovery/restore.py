@@ -150,7 +150,8 @@ def _restore_candidate(look: Look) -> Candidate:
 
 
 def _alternatives(look: Look) -> list[Candidate]:
-    candidate, snapshot = _restore_candidate(look), look.restored_snapshot
+    candidate = _restore_candidate(look)
+    snapshot = look.restored_snapshot
     revision = snapshot.manifest.database.revision if snapshot is not None else None
     if candidate.moment is not None:
         revision = candidate.moment.revision
@@ -159,7 +160,8 @@ def _alternatives(look: Look) -> list[Candidate]:
 
 def _choose_method(look: Look, questions: Questions) -> Candidate:
     """Return the restore, unless another method loses less data and the user chooses that method."""
-    snapshot_restore, alternatives = _restore_candidate(look), _alternatives(look)
+    snapshot_restore = _restore_candidate(look)
+    alternatives = _alternatives(look)
     if not alternatives:
         return snapshot_restore
     methods = [*alternatives, snapshot_restore] if snapshot_restore.is_possible else alternatives

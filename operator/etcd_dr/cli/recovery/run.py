@@ -77,7 +77,8 @@ from etcd_dr.workflows.recovery.status import read_recoveries, read_recovery
 def said_again(choice: Choice, chosen: Candidate) -> str:
     """Return the options that choose the same plan in another command, each behind a space. What is restored is
     named, since another snapshot may be the newest by then."""
-    options, restores = choice.options, chosen.way is Way.RESTORE
+    options = choice.options
+    restores = chosen.way is Way.RESTORE
     named = flags_naming(options.selector, chosen.target, chosen.moment) if restores else ""
     words = named.split()
     if not named and options.way is not None and (options.way is Way.RESERVE or not options.roll_back):
@@ -106,7 +107,8 @@ def plan(run: Run, options: RecoverPlan) -> None:
     with open_session(run, nodes=NodeSearch.OPTIONAL) as session:
         look = session.look(choice)
         made = session.plan(look, choice.options)
-        said, known = said_again(choice, made.chosen), said_of_members(look.assessment)
+        said = said_again(choice, made.chosen)
+        known = said_of_members(look.assessment)
         if look.key_error is not None and made.way is Way.RESTORE:
             said += f" {NAME_A_KEY}"
         ways: list[Part] = [
@@ -157,7 +159,8 @@ def run_recovery(run: Run, options: RecoverRun) -> None:
         nodes=NodeSearch.OPTIONAL,
     ) as opened:
         session = opened
-        cluster, cancellation = session.layout.cluster, session.context.cancellation
+        cluster = session.layout.cluster
+        cancellation = session.context.cancellation
         if made is not None:
             if made.cluster != cluster:
                 raise UsageError(
@@ -220,7 +223,8 @@ def _open_unfinished(run: Run, options: RecoverResume | RecoverAbort) -> Abstrac
 
 def resume(run: Run, options: RecoverResume) -> int:
     with _open_unfinished(run, options) as session:
-        cluster, cancellation = session.layout.cluster, session.context.cancellation
+        cluster = session.layout.cluster
+        cancellation = session.context.cancellation
         questions = Questions(run.stdin, Screen(run.stderr), subject=cluster, cancellation=cancellation)
         ask_for_hands = questions.has_done if run.stdin.isatty() else None
         ports = session.ports(trust_unsigned=options.trust_unsigned or (), ask_for_hands=ask_for_hands)
@@ -261,7 +265,8 @@ def resume(run: Run, options: RecoverResume) -> int:
 def abort(run: Run, options: RecoverAbort) -> int:
     look_first = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
     with _open_unfinished(run, options) as session:
-        ports, cluster = session.ports(trust_unsigned=options.trust_unsigned or ()), session.layout.cluster
+        ports = session.ports(trust_unsigned=options.trust_unsigned or ())
+        cluster = session.layout.cluster
         recovery_id = session.unfinished(options.recovery)
         if recovery_id is None:
             past = past_recovery(max(session.journal().recovery_ids()), session.journal())
@@ -303,7 +308,9 @@ def abort(run: Run, options: RecoverAbort) -> int:
 
 def status(run: Run, options: RecoverStatus) -> int:
     with open_session(run, state_dir=options.state_dir) as session:
-        journal, cluster, now = session.journal(), session.layout.cluster, session.context.clock.now()
+        journal = session.journal()
+        cluster = session.layout.cluster
+        now = session.context.clock.now()
         archive = session.archive if session.store is not None else None
         if options.recovery is not None:
             meant = session.unfinished(options.recovery) or options.recovery
@@ -329,7 +336,8 @@ def status(run: Run, options: RecoverStatus) -> int:
 
 def _tell_past(run: Run, session: Session, outcome: RecoveryOutcome) -> int:
     """Tell of a recovery that was over before, and of what is there now; the status is not 0 where that is not well."""
-    present, now = session.look_now(), session.context.clock.now()
+    present = session.look_now()
+    now = session.context.clock.now()
     copies = find_local_copies(recoveries_dir(session.state_dir, session.layout.cluster))
     document = outcome_document(outcome, present) | copies_document(copies)
     run.answer(document, [_with_options(run, past_page(outcome, present, now=now)), copies_page(copies)])

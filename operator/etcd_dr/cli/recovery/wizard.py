@@ -146,7 +146,8 @@ def agree_on_plan(session: Session, questions: Questions, choice: Choice) -> tup
     look = _look(session, questions, choice)
     asked = ask_about_unseen(look, questions, choice)
     if asked != choice:
-        choice, look = asked, _look(session, questions, asked)
+        choice = asked
+        look = _look(session, questions, asked)
     if any(each.way is Way.RESTORE and each.is_recommended for each in look.candidates):
         session, look = _ask_for_key(session, look, questions, choice)
     candidate = _choose(look, questions, choice.options)
@@ -293,7 +294,8 @@ def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
 
 def confirm_needs(candidate: Candidate, questions: Questions, choice: Choice) -> Choice:
     """Have each option confirmed that a way needs, and return the choice with them. Raises Cancelled."""
-    statements, options = dict(choice.statements), replace(choice.options, way=candidate.way)
+    statements = dict(choice.statements)
+    options = replace(choice.options, way=candidate.way)
     if candidate.way is Way.RESTORE and options.selector is None:
         # What was shown, though a newer one may be there by now.
         shown = AtTime(candidate.moment.at) if candidate.moment is not None else parse_selector(candidate.target)

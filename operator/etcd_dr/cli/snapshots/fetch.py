@@ -116,7 +116,8 @@ def _answer(
     is_piped: bool,
 ) -> None:
     """Say what was fetched, and how the file is restored by hand."""
-    chosen, built = moment.snapshot, fetched.built if fetched is not None else None
+    chosen = moment.snapshot
+    built = fetched.built if fetched is not None else None
     revision = fetched.revision if fetched is not None else chosen.manifest.database.revision
     raised_by = fetched.raised_by if fetched is not None else 0
     restore = None
@@ -178,7 +179,8 @@ def _fetch(
 
     `known` are snapshots whose hashes it is compared with, where it has their revisions.
     """
-    to, overwrite = Path(options.to or "-"), options.overwrite
+    to = Path(options.to or "-")
+    overwrite = options.overwrite
     if not moment.segments and not options.raised:
         file = fetch_file(place, moment.snapshot, to, overwrite=overwrite, files=files)
         return _Fetched(file.path, file.size_bytes, file.digest, moment.snapshot.manifest.database.revision)
@@ -247,7 +249,8 @@ def _restore_by_hand(place: Place, fetched: _Fetched, snapshot: Snapshot, catalo
             "file with --raised. Alternatively, restore it with etcd 3.4.27, 3.5.10 or later, and add "
             f"--bump-revision {bump} --mark-compacted."
         )
-    topology, token = snapshot.manifest.topology, f"restored-{place.context.clock.now():%Y%m%dT%H%M%SZ}"
+    topology = snapshot.manifest.topology
+    token = f"restored-{place.context.clock.now():%Y%m%dT%H%M%SZ}"
     if sum(not member.is_learner for member in topology) < 2:
         return _ByHand(command, note + left)
     of_members = {name: " ".join([command, *words]) for name, words in membership_options(topology, token).items()}

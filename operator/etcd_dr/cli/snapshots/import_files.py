@@ -119,7 +119,8 @@ def _dated(order: ImportOrder, files: Iterable[FoundFile]) -> dict[str, ImportOr
 
 
 def _facts(name: str, outcome: ImportOutcome) -> Iterator[tuple[str, Cell]]:
-    manifest, database = outcome.snapshot.manifest, outcome.snapshot.manifest.database
+    manifest = outcome.snapshot.manifest
+    database = outcome.snapshot.manifest.database
     yield "file", f"{name}, {' in '.join(reversed(outcome.layers))}" if outcome.layers else name
     yield "snapshot", manifest.id if outcome.is_new else f"{manifest.id} (already in the store)"
     yield "taken", moment(manifest.taken_at)

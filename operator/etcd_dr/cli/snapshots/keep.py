@@ -161,7 +161,8 @@ def _prune(
     # A machine whose configuration does not record cannot know how long the log is to be kept.
     changes = place.target.changes if place.target.changes.enabled else None
     retain = partial(apply_retention, archive, catalogue, policy=policy, changes=changes)
-    planned, leftovers = retain(dry_run=True), sweep(dry_run=True)
+    planned = retain(dry_run=True)
+    leftovers = sweep(dry_run=True)
     if changes is None and planned.removed:
         gone = {decision.id for decision in planned.removed}
         if lost := moments_without(read_change_log(archive), catalogue.snapshots, gone):
@@ -202,7 +203,8 @@ def delete(run: Run, options: SnapshotDelete) -> None:
         return
     selector = parse_choice(options.meant)
     with open_place(run, run.context(with_events=False)) as place:
-        archive, now = place.archive, place.context.clock.now()
+        archive = place.archive
+        now = place.context.clock.now()
         catalogue = read_catalogue(archive)
         if options.meant.snapshot is not None and options.meant.snapshot in catalogue.lost_ids:
             _acknowledge(run, place, SnapshotId.parse(options.meant.snapshot), options)

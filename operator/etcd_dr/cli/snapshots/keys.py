@@ -120,7 +120,8 @@ def _encryption_pair(*, post_quantum: bool) -> tuple[str, str]:
         from pyrage import x25519
 
         made = x25519.Identity.generate()
-        public, identity = str(made.to_public()), str(made)
+        public = str(made.to_public())
+        identity = str(made)
     now = time_document(SystemClock().now())  # no context of the run: the configuration may not be there yet
     return public, f"# created: {now}\n# public key: {public}\n{identity}\n"
 
@@ -182,7 +183,8 @@ def sign(run: Run, options: SnapshotSign) -> int:
     ):
         vouching = None if options.dry_run else check_signer(place.store.signatures)
         ports = place.ports.with_identities()
-        now, by = place.context.clock.now(), whoami()
+        now = place.context.clock.now()
+        by = whoami()
         chosen, signed_before, removed = _choose(run, place, options.snapshots or (), by=by)
         examined: list[Examined] = []
         for each in chosen:

@@ -184,7 +184,8 @@ def _destination(
             next_step="Specify a file in an existing directory that you have permission to write to.",
         ) from error
     with hidden as directory:
-        section, wanted = parse_store_url(directory), run.target()
+        section = parse_store_url(directory)
+        wanted = run.target()
         target = replace(
             wanted,
             talos=wanted.talos and wanted.talos.model_copy(update={"machine_configs": False}),

@@ -184,7 +184,8 @@ def moment_facts(found: Moment) -> Iterator[tuple[str, Cell]]:
     """Yield what leads from the snapshot to the moment that was named, if anything does."""
     if not found.segments:
         return
-    first, last = found.segments[0].name.first, found.segments[-1].name.last
+    first = found.segments[0].name.first
+    last = found.segments[-1].name.last
     yield "point in time", f"{moment(found.at)} (the snapshot below plus later changes)"
     upto = (
         f"up to revision {found.revision}"
@@ -366,7 +367,8 @@ def show(run: Run, options: SnapshotShow) -> None:
         url, said = (named(place.layout.data(chosen.id)) for named in (place.store.url, place.shell_url))
         needed = [each for each in _needed_keys(place, catalogue.everything) if str(chosen.id) in each.snapshot_ids]
     now = place.context.clock.now()
-    manifest, stored = chosen.manifest, {"manifest": chosen.manifest, "proofs": chosen.proofs, "pin": chosen.pin}
+    manifest = chosen.manifest
+    stored = {"manifest": chosen.manifest, "proofs": chosen.proofs, "pin": chosen.pin}
     usage = manifest.usage.table if manifest.usage is not None else None
     caution = catalogue.cautions.get(manifest.id)
 
@@ -414,12 +416,10 @@ def show(run: Run, options: SnapshotShow) -> None:
 
 
 def _facts(snapshot: Snapshot, now: datetime) -> Iterator[tuple[str, Cell]]:
-    manifest, database, source, pin = (
-        snapshot.manifest,
-        snapshot.manifest.database,
-        snapshot.manifest.source,
-        snapshot.pin,
-    )
+    manifest = snapshot.manifest
+    database = snapshot.manifest.database
+    source = snapshot.manifest.source
+    pin = snapshot.pin
     compacted = "never compacted" if database.compact_revision < 0 else f"compacted at {database.compact_revision}"
     yield "snapshot", manifest.id
     yield "cluster", f"{manifest.cluster} (etcd cluster {source.cluster_id or 'unknown'})"
@@ -519,9 +519,11 @@ def _damage(run: Run, manifest: Manifest) -> Page:
     from etcd_dr.domain.health.membership import advise
     from etcd_dr.domain.nodes.platforms import platform_named
 
-    source, database = manifest.source, manifest.database
+    source = manifest.source
+    database = manifest.database
     owner = source.member_name or source.member_id or "this snapshot"
-    version, commands = EtcdVersion.parse(source.etcd_version or ""), platform_named(source.platform)
+    version = EtcdVersion.parse(source.etcd_version or "")
+    commands = platform_named(source.platform)
     for advice in advise(database.misrecorded_members, owner=owner, version=version, commands=commands):
         yield f"{'note' if advice.is_note else 'warning'}: {advice.summary}"
         yield hint_block(run.paste.completed(advice.next_step))

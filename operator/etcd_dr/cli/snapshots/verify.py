@@ -227,15 +227,14 @@ def run_drill(run: Run, options: DrillRun) -> int:
         )
         differences = find_differences(outcome.snapshot, target, place.archive)
     drilled = outcome.record
-    verdict, status = "inconclusive: a comparison could not be performed", Busy.exit_status
+    verdict = "inconclusive: a comparison could not be performed"
+    status = Busy.exit_status
     if outcome.is_restorable:
         verdict = f"restorable: restored with {drilled.restored_with}, started with etcd {drilled.started_with}"
         status = SLOWER_THAN_OBJECTIVE if drilled.meets_objective is False else 0
     elif outcome.proof.result is ProofResult.FAILED:
-        verdict, status = (
-            hint("NOT RESTORABLE. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
-            ProofFailed.exit_status,
-        )
+        verdict = hint("NOT RESTORABLE. Choose another snapshot:", ShellCommand("etcd-dr snapshot list"))
+        status = ProofFailed.exit_status
     if outcome.failed_moment is not None:
         status = ProofFailed.exit_status
 

@@ -110,7 +110,8 @@ class StoreSection(Section):
         path = self.prefix if self.directory is None else str(self.directory.path)
         parts = path.split("/")
         for at in range(len(parts) - 2, -1, -1):
-            above, (version, name, *below) = parts[:at], parts[at:]
+            above = parts[:at]
+            (version, name, *below) = parts[at:]
             if version == FORMAT_VERSION and is_cluster_name(name) and below[:1] in ([], ["snapshots"]):
                 root = "/".join(above)
                 if self.directory is None:
@@ -153,7 +154,8 @@ def read_store(text: str, *, known: Sequence[StoreSection] = ()) -> SaidStore:
     scheme = _SCHEME.match(word)
     if scheme is None or (is_directory(word) and scheme[1].lower() != "s3"):
         return _read_path(text, word, known=known)
-    kind, rest = scheme[1].lower(), word[scheme.end() :]
+    kind = scheme[1].lower()
+    rest = word[scheme.end() :]
     found = next((each for each in KINDS if each.url_example.startswith(f"{kind}://")), None)
     if found is not None and (kind == "file" or rest.startswith("//")):
         url = f"{kind}:{rest}"
@@ -222,7 +224,8 @@ def _read_path(text: str, word: str, *, known: Sequence[StoreSection]) -> SaidSt
 
 def _read_name(word: str, directory: StoreSection, named: StoreSection) -> SaidStore:
     """Return which of the two is meant: the directory of that name, or the store of the configuration."""
-    here, configured = f"the directory ./{word}", f"the configured store {word}"
+    here = f"the directory ./{word}"
+    configured = f"the configured store {word}"
     if not is_directory(word) or named.directory == directory.directory:
         return SaidStore(named)
     if is_directory(Path(word) / FORMAT_VERSION):  # it is in use, and stays so
@@ -245,7 +248,8 @@ def _folder_of(section: StoreSection, *, is_url: bool = False) -> tuple[StoreSec
     outer = section.around()
     if outer is None or outer[0].directory is None or section.directory is None:
         return None
-    path, folder = section.directory.path, outer[0].directory.path / FORMAT_VERSION / outer[1]
+    path = section.directory.path
+    folder = outer[0].directory.path / FORMAT_VERSION / outer[1]
     is_one = is_directory(folder / "snapshots") or (is_url and not is_directory(folder))
     return outer if is_one and not is_directory(path / FORMAT_VERSION) else None
 
@@ -257,7 +261,8 @@ def _with_settings(section: StoreSection, *, known: Sequence[StoreSection]) -> S
     """
     if (outer := section.around()) is None:
         return section
-    place, said = getattr(outer[0], section.kind), getattr(section, section.kind)
+    place = getattr(outer[0], section.kind)
+    said = getattr(section, section.kind)
     for store in known:
         there = getattr(store, section.kind)
         if there is None or store.prefix != outer[0].prefix:

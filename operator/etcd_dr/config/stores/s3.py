@@ -202,7 +202,8 @@ class S3Section(KindSection):
         protocol, separator, path = (rest if scheme == "s3" else f"{scheme}:{rest}").rpartition("://")
         host, _, bucket = path.partition("?")[0].strip("/").partition("/")
         if separator and (found := _IN_HOST.fullmatch(host)):
-            host, bucket = found["server"], f"{found['bucket']}/{bucket}".rstrip("/")
+            host = found["server"]
+            bucket = f"{found['bucket']}/{bucket}".rstrip("/")
         if not separator and not re.search(r"[.:]", host):
             return f"s3://{host or 'BUCKET'}/{bucket}".rstrip("/")
         bucket = bucket or "BUCKET/PREFIX"

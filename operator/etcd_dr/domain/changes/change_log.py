@@ -249,7 +249,8 @@ class Span:
         if compared is not None and compared.stretch == str(self.stretch):
             # Where it refutes what leads to it, the span begins at its revision; a restored cluster's has nothing to do with it.
             return compared.agrees or own is None or is_one_history(own, snapshot)
-        began, ended = self.segments[0].name.since, self.segments[-1].name.until
+        began = self.segments[0].name.since
+        ended = self.segments[-1].name.until
         return (
             snapshot.manifest.source.kind != "import"
             and began <= snapshot.taken_at <= ended
@@ -343,7 +344,8 @@ class ChangeLog:
         """Return the last moment that can be built; None: there is none, or the newest snapshot is as new."""
         for span in reversed(self.believing(snapshots).spans):
             if bases := span.bases(snapshots):
-                base, newest = bases[-1], next(each for each in reversed(snapshots) if not each.is_damaged)
+                base = bases[-1]
+                newest = next(each for each in reversed(snapshots) if not each.is_damaged)
                 is_newer = span.last > revision_of(base) and (newest is base or newest.taken_at < span.until)
                 return _moment(span, base, at=span.until, revision=span.last) if is_newer else None
         return None
@@ -414,7 +416,8 @@ def _without(span: Span, stretch: str, after: int, up_to: int) -> Iterator[Span]
 def _moment(span: Span, base: Snapshot, *, at: datetime, revision: int | None = None) -> Moment:
     """Return the base with the segments up to there, in order and without a hole. Those of a quiet
     time have nothing to read."""
-    begin, end = revision_of(base), span.last if revision is None else revision
+    begin = revision_of(base)
+    end = span.last if revision is None else revision
     behind: Iterable[Segment] = (s for s in span.segments if s.name.last > begin and s.name.first <= end)
     if revision is None:
         behind = takewhile(lambda each: each.name.since < at and span.is_dated(each), behind)
@@ -438,7 +441,8 @@ def _runs(segments: Iterable[Segment]) -> list[tuple[Segment, ...]]:
     for segment in segments:
         if best is not None and segment.name.first > reached[0] + 1:
             runs[-1].append(best)
-            reached, best = _reach(best), None
+            reached = _reach(best)
+            best = None
         if not runs or segment.name.first > reached[0] + 1:
             runs.append([])
             reached = (segment.name.first - 1, segment.name.since)

@@ -83,7 +83,8 @@ class _Choice:
         return self.log.covered(self.catalogue.snapshots)
 
     def select(self, selector: AtTime | AtRevision, *, uses_content: bool) -> MomentSelection:
-        usable, own = self.catalogue.snapshots, None
+        usable = self.catalogue.snapshots
+        own = None
         if isinstance(selector, AtTime):
             self._need_past(selector.moment)
             found = self.log.at_time(selector.moment, usable)
@@ -92,7 +93,8 @@ class _Choice:
             found = self.log.at_revision(selector.revision, usable, by=selector.by)
         if found is not None:
             return MomentSelection(found, is_exact=found.unsure is None, note=hint(*self._remarks(found, selector)))
-        before, selection = self._last_before(selector, usable, own), None
+        before = self._last_before(selector, usable, own)
+        selection = None
         try:
             selection = select(self.catalogue, selector, uses_content=uses_content)
         except SnapshotNotFound as error:
@@ -163,7 +165,8 @@ class _Choice:
 
     def _from_revision(self, selector: AtRevision, before: Moment) -> Iterator[str]:
         """Yield what is taken instead, how far it is from what was asked, and where the log goes on."""
-        asked, at = selector.revision, before.revision or 0
+        asked = selector.revision
+        at = before.revision or 0
         missing = revisions_between(written_in(self.catalogue.snapshots), after=at, up_to=asked)
         if missing is None:
             yield (
@@ -184,7 +187,8 @@ class _Choice:
         if selector.assumption:
             yield f"interpreted the time as {time_document(selector.moment)} (assuming {selector.assumption})"
         earlier = long_duration(selector.moment - before.at.replace(microsecond=0))
-        wanted, taken = time_document(selector.moment), f"Using {time_document(before.at)}, which is {earlier} earlier"
+        wanted = time_document(selector.moment)
+        taken = f"Using {time_document(before.at)}, which is {earlier} earlier"
         is_newest = selector.moment > max(span.until for span in self.log.spans)
         if is_newest and self.now is not None and self.log.is_followed(now=self.now):
             yield (
@@ -220,7 +224,8 @@ class MomentToDrill:
     @classmethod
     def of(cls, moment: Moment, log: ChangeLog, catalogue: Catalogue) -> MomentToDrill:
         """Return a moment with the next snapshot of its history."""
-        base, usable = moment.snapshot, catalogue.snapshots
+        base = moment.snapshot
+        usable = catalogue.snapshots
         last = moment.revision if moment.revision is not None else moment.segments[-1].name.last
         for span in log.believing(usable).spans:
             bases = span.bases(usable)
@@ -233,14 +238,17 @@ class MomentToDrill:
 def moment_by_chance(catalogue: Catalogue, log: ChangeLog, chance: random.Random) -> MomentToDrill | None:
     """Return a moment between the last two proven snapshots, or behind the only one; None where the
     log does not lead from them."""
-    newest, usable = catalogue.newest_proven, catalogue.snapshots
+    newest = catalogue.newest_proven
+    usable = catalogue.snapshots
     for span in reversed(log.believing(usable).spans):
         bases = [each for each in span.bases(usable) if each.is_proven and catalogue.counts(each)]
         if newest is None or not bases or newest.taken_at - span.until > STILL_RECORDED:
             continue
-        base, end = bases[-1], span.last
+        base = bases[-1]
+        end = span.last
         if len(bases) > 1 and (base is newest or end <= revision_of(base)):
-            base, end = bases[-2], revision_of(bases[-1])
+            base = bases[-2]
+            end = revision_of(bases[-1])
         if end <= revision_of(base):
             return None
         moment = log.at_revision(chance.randint(revision_of(base) + 1, end), [base])

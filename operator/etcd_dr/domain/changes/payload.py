@@ -27,9 +27,13 @@ from numpy.typing import NDArray
 
 from etcd_dr.domain.protobuf import Malformed, encoded_field, encoded_varint, fields, message_of, signed, varint
 
-_EVENTS, _LEASE, _RECEIVED, _GROUP = 11, 100, 101, 102
+_EVENTS = 11
+_LEASE = 100
+_RECEIVED = 101
+_GROUP = 102
 _EVENT_TAG = _EVENTS << 3 | 2
-_KEY_TAG, _RECORD_TAG = 0x0A, 0x12
+_KEY_TAG = 0x0A
+_RECORD_TAG = 0x12
 _SIZES = {1: 8, 5: 4}  # of fixed-width fields, by wire type
 _LATEST_MS = 253_402_300_799_999  # the last one of the year 9999
 _BYTES_AT_ONCE = 1 << 20
@@ -88,7 +92,8 @@ class Changes:
         return len(self.start)
 
     def __iter__(self) -> Iterator[Change]:
-        times, at = dict(self.times), None
+        times = dict(self.times)
+        at = None
         places = zip(self.main.tolist(), self.marked_sub.tolist(), strict=True)
         for row, ((main, marked_sub), record) in enumerate(zip(places, self.records, strict=True)):
             at = times.get(row, at)
@@ -119,7 +124,9 @@ class Changes:
 
     def having(self, words: Sequence[bytes]) -> Changes:
         """Return those in whose record one of the words occurs; an empty word is in none."""
-        starts, ends, found = self.start.tolist(), self.end.tolist(), set[int]()
+        starts = self.start.tolist()
+        ends = self.end.tolist()
+        found = set[int]()
         for word in filter(None, words):
             at = self.payload.find(word)
             while at >= 0 and (row := bisect_right(ends, at)) < len(ends):
@@ -180,10 +187,12 @@ class _Walk:
 
     def events(self) -> tuple[Ints, Ints]:
         """Return where the next events begin and end."""
-        payload, at = self._payload, self.at
+        payload = self._payload
+        at = self.at
         ends: list[int] = []
         begins = [(0, at)]  # of those that do not follow another event
-        add, stop = ends.append, min(at + _BYTES_AT_ONCE, len(payload))
+        add = ends.append
+        stop = min(at + _BYTES_AT_ONCE, len(payload))
         while at < stop:
             if payload[at] == _EVENT_TAG:
                 size = payload[at + 1]
@@ -212,7 +221,8 @@ class _Walk:
         """Take in a field that is no event, before the event of this number. Return where it ends."""
         payload = self._payload
         tag, at = varint(payload, at)
-        number, wire_type = tag >> 3, tag & 7
+        number = tag >> 3
+        wire_type = tag & 7
         if wire_type == 0:
             value, at = varint(payload, at)
             if number == _RECEIVED:
@@ -239,7 +249,8 @@ def _records(payload: bytes, begin: Ints, end: Ints) -> tuple[Ints, Ints, Ints]:
     """Return where the record of each event begins and ends, and whether it is a deletion."""
     if not len(end):
         return begin, end, end
-    image, last = np.frombuffer(payload, dtype=np.uint8), len(payload) - 1
+    image = np.frombuffer(payload, dtype=np.uint8)
+    last = len(payload) - 1
     event = np.minimum(begin + 2 + (image[begin + 1] >= 0x80), last)
     # `type: DELETE` comes first. A put leaves out its type, which is 0.
     is_deletion = (image[event] == 0x08) & (image[np.minimum(event + 1, last)] == 1)
@@ -254,11 +265,13 @@ def _records(payload: bytes, begin: Ints, end: Ints) -> tuple[Ints, Ints, Ints]:
         end[deleted] = np.where(is_odd[deleted], end[deleted], key + size)
     others = np.flatnonzero(is_odd)
     if len(others):
-        end, is_deletion = end.copy(), is_deletion.copy()
+        end = end.copy()
+        is_deletion = is_deletion.copy()
         for row in others.tolist():
             inner = varint(payload, int(begin[row]) + 1)[1]
             first, behind, is_deletion[row] = _record(payload[inner : int(end[row])])
-            start[row], end[row] = inner + first, inner + behind
+            start[row] = inner + first
+            end[row] = inner + behind
     return start, end, is_deletion.astype(np.int64)
 
 

@@ -92,7 +92,8 @@ def last_change_of(events: Sequence[bytes]) -> str | None:
     store in clear, so there are no values in it, and of each key one byte of its digest: whoever guesses the name of an
     object learns next to nothing.
     """
-    digest, is_known = hashlib.sha256(), False
+    digest = hashlib.sha256()
+    is_known = False
     for event in events:
         found = message_of(event)
         if 1 not in found.integers:  # a put
@@ -113,16 +114,19 @@ def covered_times(
 
 def _with_recorded(log: ChangeLog, snapshots: Sequence[Snapshot], recording: RecordingState) -> ChangeLog:
     """Return the log with what this process has stored since it was listed, as one more segment."""
-    stretch, until = recording.stretch, recording.covered_until
+    stretch = recording.stretch
+    until = recording.covered_until
     base = next((snapshot for snapshot in snapshots if snapshot.id == stretch), None)
     if stretch is None or until is None:
         return log
     last = max((span for span in log.spans if span.stretch == stretch), key=lambda span: span.until, default=None)
     if last is not None:
         end = last.segments[-1].name
-        reached, since = end.last, end.until
+        reached = end.last
+        since = end.until
     elif base is not None:
-        reached, since = revision_of(base), base.taken_at
+        reached = revision_of(base)
+        since = base.taken_at
     else:
         return log
     if until <= since or recording.revision < reached:
@@ -145,7 +149,8 @@ class ComparedSnapshot:
 def compared_times(snapshots: Iterable[ComparedSnapshot]) -> tuple[tuple[datetime, datetime], ...]:
     """Return the times between snapshots in which changes were recorded without a hole, as each later
     one showed, in order."""
-    in_order, found = sorted(snapshots, key=lambda each: each.taken_at), list[tuple[datetime, datetime]]()
+    in_order = sorted(snapshots, key=lambda each: each.taken_at)
+    found = list[tuple[datetime, datetime]]()
     for place, each in enumerate(in_order):
         begun = each.taken_at
         if each.recorded_after is not None:
@@ -346,7 +351,10 @@ def judge_changes(known: KnownChanges, *, proven_at: datetime | None) -> Iterato
 
 
 def _standstill(known: KnownChanges, proven_at: datetime) -> Iterator[Finding]:
-    age, until, failure, limit = known.age, known.covered_until, known.failure, known.terms.behind_after
+    age = known.age
+    until = known.covered_until
+    failure = known.failure
+    limit = known.terms.behind_after
     ends = f"change log ends at {moment(until)} ({long_duration(age or timedelta(0))} ago)" if until else ""
     is_old = age is not None and age > limit
     evidence: dict[str, EvidenceValue] = {
@@ -354,26 +362,31 @@ def _standstill(known: KnownChanges, proven_at: datetime) -> Iterator[Finding]:
         "age_seconds": round(age.total_seconds()) if age is not None else None,
         "interval_seconds": known.terms.interval.total_seconds(),
     }
-    code, severity, said, next_step = "changes.behind", Severity.WARNING, "", _SEE
+    code = "changes.behind"
+    severity = Severity.WARNING
+    said = ""
+    next_step = _SEE
     if failure is not None:
         said = "changes are buffered on disk because they cannot be written to the store"
         if not _is_the_store(failure):
-            code, said = "changes.stopped", "changes are not being recorded"
+            code = "changes.stopped"
+            said = "changes are not being recorded"
         said += f": {failure.message}{f'. The {ends}' if ends else ''}"
-        next_step, evidence["error_code"] = failure.next_step or _SEE, failure.code
+        next_step = failure.next_step or _SEE
+        evidence["error_code"] = failure.code
     elif until is not None and known.is_ahead:
         said = f"cannot determine the coverage of the change log: it ends at {ahead_words(until, now=known.seen_at)}"
         next_step = COMPARE_CLOCKS
     elif not known.terms.is_enabled:
         if until is not None and is_old:
-            code, severity, said = "changes.stopped", Severity.INFO, f"continuous recording is disabled. The {ends}"
+            code = "changes.stopped"
+            severity = Severity.INFO
+            said = f"continuous recording is disabled. The {ends}"
             next_step = "If this was not intended, set `changes: {enabled: true}` in etcd-dr.yaml."
     elif until is None:
         if known.seen_at - proven_at > limit:
-            code, said = (
-                "changes.stopped",
-                ("continuous recording is enabled, but the change log or its base snapshot is missing from the store"),
-            )
+            code = "changes.stopped"
+            said = "continuous recording is enabled, but the change log or its base snapshot is missing from the store"
             next_step = (
                 "Check that the operator is running, and check its log for errors about the change log. See "
                 f"`{_RUNBOOK}`."
@@ -395,7 +408,9 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
     goes_on = gap is not None and gap.until is None
     last = known.gaps[-1] if known.gaps else None
     if gap is not None and goes_on:
-        begin, end, severity = gap.since, known.seen_at, Severity.WARNING
+        begin = gap.since
+        end = known.seen_at
+        severity = Severity.WARNING
         length = long_duration(max(end - begin, timedelta(0)))
         said = f"point-in-time recovery is not available after {moment(begin)} ({length} ago): {gap.reason}"
         next_step = hint(
@@ -404,7 +419,8 @@ def _gap(known: KnownChanges) -> Iterator[Finding]:
             ShellCommand("etcd-dr snapshot save"),
         )
     elif last is not None and known.seen_at - last[1] < _RECENT:
-        (begin, end), severity = last, Severity.INFO
+        (begin, end) = last
+        severity = Severity.INFO
         why = f": {gap.reason}" if gap is not None and gap.until is not None and abs(gap.until - end) < _RECENT else ""
         said = f"the change log has a gap from {moment(begin)} to {moment(end)} ({long_duration(end - begin)}){why}"
         next_step = hint(
@@ -442,7 +458,8 @@ def _disagreement(snapshot: Snapshot) -> Finding:
 
 
 def _waiting(known: KnownChanges) -> Iterator[Finding]:
-    waiting, limit = known.recording.waiting_bytes if known.recording is not None else 0, known.terms.max_waiting_bytes
+    waiting = known.recording.waiting_bytes if known.recording is not None else 0
+    limit = known.terms.max_waiting_bytes
     if waiting >= _NEARLY_FULL * limit:
         yield Finding(
             "changes.waiting",

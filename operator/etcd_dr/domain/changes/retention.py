@@ -87,18 +87,24 @@ def removable_segments(
     if newest is None:
         return ()
     since = newest.taken_at - keep
-    listed, removals = sorted(segments), []
+    listed = sorted(segments)
+    removals = []
     for span in ChangeLog.of(listed).spans:
         first = _first_base(span, span.bases(snapshots), since)
-        end, until, reason = span.last + 1, span.until, "older than changes.keep"
+        end = span.last + 1
+        until = span.until
+        reason = "older than changes.keep"
         if first is not None:
-            end, until = revision_of(first), first.taken_at
+            end = revision_of(first)
+            until = first.taken_at
         if span.until < since and span.last <= revision_of(newest):  # else a clock was behind when it was recorded
-            end, until = span.last + 1, span.until
+            end = span.last + 1
+            until = span.until
         elif first is None or span.came_by(revision_of(first)) > since:
             if any(name == str(span.stretch) or _is_within(name, span) for name in doubtful):
                 continue
-            until, reason = min(until, newest.taken_at - _SETTLED), "its base snapshot no longer exists"
+            until = min(until, newest.taken_at - _SETTLED)
+            reason = "its base snapshot no longer exists"
         gone = tuple(
             segment
             for segment in listed
@@ -134,7 +140,8 @@ def covered_segments(segments: Iterable[Segment]) -> Iterator[tuple[Segment, Seg
     """Yield each segment of which another one has all revisions and all of the time, with that one."""
     listed = sorted(segments)
     for span in ChangeLog.of(listed).spans:
-        used, reaches = set(span.segments), [(each.name.last, each.name.until) for each in span.segments]
+        used = set(span.segments)
+        reaches = [(each.name.last, each.name.until) for each in span.segments]
         for segment in listed:
             if segment.stretch != span.stretch or segment in used:
                 continue

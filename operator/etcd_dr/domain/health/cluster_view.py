@@ -246,7 +246,8 @@ def _votes(observation: Observation, misrecorded: Iterable[MisrecordedMember]) -
         if each.is_really is not Misrecorded.REMOVED
     }
     for endpoint in observation.endpoints:
-        status, metrics = endpoint.status.value, endpoint.http.metrics.value
+        status = endpoint.status.value
+        metrics = endpoint.http.metrics.value
         # A gauge of 0 proves nothing: it is that of a learner, too, which joined or started from a raft snapshot. And one that calls
         # itself a learner in its first answer may be promoted before its second one.
         if status is not None and not status.is_learner and metrics is not None and metrics.is_learner:
@@ -276,7 +277,8 @@ def _disputed(shown: MemberList, votes: _Votes) -> Iterator[DisputedVote]:
 
 def waits_for_majority(endpoint: EndpointObservation) -> bool:
     """Whether it runs without a leader: then etcd refuses every login, the right one, too. Neither page needs one."""
-    health, metrics = endpoint.http.health.value, endpoint.http.metrics.value
+    health = endpoint.http.health.value
+    metrics = endpoint.http.metrics.value
     return bool(health and NO_LEADER in health.reason) or bool(metrics and metrics.has_leader is False)
 
 
@@ -296,7 +298,8 @@ def status_of(endpoint: EndpointObservation) -> MemberStatus:
 
 def _choose_cluster(answered: Sequence[EndpointObservation], expected: frozenset[int]) -> tuple[int | None, bool]:
     statuses = [status_of(endpoint) for endpoint in answered]
-    counts, led = Counter(status.cluster_id for status in statuses), {s.cluster_id for s in statuses if s.leader_id}
+    counts = Counter(status.cluster_id for status in statuses)
+    led = {s.cluster_id for s in statuses if s.leader_id}
     if not counts:
         return None, False
     candidates = [c for c in counts if c in expected] or list(counts)
@@ -344,7 +347,8 @@ def _listed(
         return bool(urls) and all(is_loopback(url) and places[place_of(url)] > 1 for url in urls)
 
     def listed(member: Member) -> ListedMember:
-        endpoint, others = seen.get(member.id), tried[member.id]
+        endpoint = seen.get(member.id)
+        others = tried[member.id]
         return ListedMember(member, endpoint, others, endpoint is None and not others and is_at_home(member))
 
     return tuple(map(listed, members))

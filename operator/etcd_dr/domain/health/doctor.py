@@ -199,7 +199,8 @@ class DoctorReport:
     @property
     def summary(self) -> str:
         """The report in one line."""
-        nodes, answering = self.observation.control_planes, self.observation.answering
+        nodes = self.observation.control_planes
+        answering = self.observation.answering
         text = f"{len(answering)} of {count(len(nodes), 'control plane node')} reachable"
         worst = [f for f in self.findings if f.severity.rank > Severity.INFO.rank]
         if worst:

@@ -68,7 +68,8 @@ _MOST_LINES = 3
 _LAST_LINES = 6
 _CRASH = re.compile(r"panic: |fatal error: ")
 """What a Go program says before the trace of a crash, which is longer than what anybody is shown."""
-_DATE, _CLOCK = r"\d{4}-\d\d-\d\d", r"\d\d:\d\d:\d\d(?:\.\d+)?"
+_DATE = r"\d{4}-\d\d-\d\d"
+_CLOCK = r"\d\d:\d\d:\d\d(?:\.\d+)?"
 _BEHIND_UTC = timedelta(hours=12)  # the westernmost zone, whose clocks show the least
 _YEARS = 9  # 29 February may be that long ago: 1896 to 1904, 2096 to 2104
 _AHEAD = timedelta(days=30)
@@ -720,7 +721,9 @@ def _in_utc(said: str) -> datetime:
 
 
 def _of_klog(found: re.Match[str], read_at: datetime) -> datetime:
-    month, day, clock = int(found[1]), int(found[2]), found[3]
+    month = int(found[1])
+    day = int(found[2])
+    clock = found[3]
     latest = (read_at + _AHEAD).astimezone(UTC)
     for year in range(latest.year, latest.year - _YEARS, -1):
         try:

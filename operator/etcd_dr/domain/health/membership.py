@@ -64,7 +64,8 @@ def raft_members_in_log(lines: Iterable[str], *, own_id: int) -> RaftMembers | N
     found = settled = None
     for line in lines:
         if (said := _SWITCHED.search(line)) is not None and int(said[1], 16) == own_id:
-            found, settled = RaftMembers(*(frozenset(map(int, (ids or "").split())) for ids in said.groups()[1:])), None
+            found = RaftMembers(*(frozenset(map(int, (ids or "").split())) for ids in said.groups()[1:]))
+            settled = None
         elif found is not None and _HAS_SETTLED.search(line):
             settled = found
     return settled

@@ -72,7 +72,8 @@ class ClockReading:
 
         `unit_seconds` is what the other side cuts its time off to: 1 for `date +%s` and HTTP's Date header.
         """
-        half_way, half_unit = (answered_at - asked_at) / 2, unit_seconds / 2
+        half_way = (answered_at - asked_at) / 2
+        half_unit = unit_seconds / 2
         return cls(theirs + half_unit - (asked_at + half_way), half_unit + half_way)
 
     @property
@@ -260,16 +261,21 @@ class EndpointObservation:
 
         `other_members` has their ids. The certificate is that of the URL, whoever shows it.
         """
-        first, again, metrics = self.status.value, self.status_again.value, self.http.metrics.value
+        first = self.status.value
+        again = self.status_again.value
+        metrics = self.http.metrics.value
         if first is None or not first.member_id:
             return self
         if first.via_proxy:  # each response may come from another member, and the HTTP pages from the proxy itself
             return replace(self, status_again=NOT_ASKED, http=HttpProbe(self.http.certificate))
-        kept, others = self, dict.fromkeys(self.other_members)
+        kept = self
+        others = dict.fromkeys(self.other_members)
         if again is not None and again.member_id != first.member_id:
-            kept, others = replace(kept, status_again=NOT_ASKED), others | {again.member_id: None}
+            kept = replace(kept, status_again=NOT_ASKED)
+            others = others | {again.member_id: None}
         if metrics is not None and metrics.member_id not in (None, first.member_id):
-            kept, others = replace(kept, http=HttpProbe(self.http.certificate)), others | {metrics.member_id: None}
+            kept = replace(kept, http=HttpProbe(self.http.certificate))
+            others = others | {metrics.member_id: None}
         return replace(kept, other_members=tuple(others)) if others else kept
 
     @property
@@ -284,7 +290,8 @@ class EndpointObservation:
     @property
     def is_settled(self) -> bool:
         """Whether nothing was applied between the two status calls."""
-        first, second = self.status.value, self.status_again.value
+        first = self.status.value
+        second = self.status_again.value
         if first is None or second is None:
             return False
         return (first.revision, first.raft_applied_index) == (second.revision, second.raft_applied_index)
@@ -298,8 +305,10 @@ class EndpointObservation:
         updateCommittedIndex). A member that was restarted and has no leader may not know yet how much is committed: it
         is not judged.
         """
-        ours, committed = self.status.value, self.status_again.value
-        applied, theirs = other.status.value, other.status_again.value
+        ours = self.status.value
+        committed = self.status_again.value
+        applied = other.status.value
+        theirs = other.status_again.value
         if ours is None or committed is None or applied is None or theirs is None:
             return 0
         if not (theirs.revision and ours.leader_id and applied.leader_id):

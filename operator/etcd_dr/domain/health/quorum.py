@@ -120,7 +120,8 @@ def judge_quorum(view: ClusterView, *, is_our_fault: bool = False, ask_the_nodes
 def _worse_reading(view: ClusterView) -> Quorum:
     """Return the verdict with raft's voters, or with those of the member list where that is worse,
     and name who is in dispute."""
-    by_raft, by_list = decide(count_ballot(view)), decide(count_ballot(replace(view, members=view.shown)))
+    by_raft = decide(count_ballot(view))
+    by_list = decide(count_ballot(replace(view, members=view.shown)))
     are_counted = by_raft.tolerance is not None and by_list.tolerance is not None
     worse = by_list if are_counted and (by_list.tolerance or 0) < (by_raft.tolerance or 0) else by_raft
     told = (
@@ -183,7 +184,8 @@ def decide(ballot: Ballot, *, inspect_nodes: str = _ASK_THE_NODES) -> Quorum:
     """Return the verdict that the counts allow. `inspect_nodes` is the hint to give if no member responds."""
     if ballot.any_answers and ballot.reads_proven:
         return _held(ballot)
-    voters, needed = ballot.voters, quorum_size(ballot.voters or 0)
+    voters = ballot.voters
+    needed = quorum_size(ballot.voters or 0)
     answer = f"{_out_of(ballot.answering, voters or 0)} responded"
     cases = (  # the first that holds counts; one that says what would tell more leaves the verdict open
         (

@@ -244,7 +244,8 @@ class MemberHealth:
 
 def quota_bytes(endpoint: EndpointObservation) -> int | None:
     """Return the member's database quota: from its status (3.6 and newer), else from its metrics, else None."""
-    status, metrics = endpoint.latest_status, endpoint.http.metrics.value
+    status = endpoint.latest_status
+    metrics = endpoint.http.metrics.value
     if status and status.db_quota_bytes:
         return status.db_quota_bytes
     return int(metrics.db_quota_bytes) if metrics and metrics.db_quota_bytes else None
@@ -280,7 +281,8 @@ def member_rows(observation: Observation, view: ClusterView) -> tuple[MemberHeal
 def _answering(
     endpoint: EndpointObservation, member: Member, newest: MemberStatus | None, *, is_listed: bool = True
 ) -> MemberHealth:
-    status, clock = status_of(endpoint), endpoint.http.clock.value
+    status = status_of(endpoint)
+    clock = endpoint.http.clock.value
     role = MemberRole.LEADER if status.is_leader else MemberRole.FOLLOWER
     if not is_listed or status.is_learner:
         role = MemberRole.LEARNER if is_listed else MemberRole.UNLISTED

@@ -75,10 +75,8 @@ class PodEtcd:
     @property
     def names(self) -> list[str]:
         """The pod's names in its headless Service; the first one holds in every namespace and cluster domain."""
-        short, namespace = (
-            f"{self.pod}.{self.statefulset.spec.get('serviceName') or self.statefulset.name}",
-            self.statefulset.namespace,
-        )
+        short = f"{self.pod}.{self.statefulset.spec.get('serviceName') or self.statefulset.name}"
+        namespace = self.statefulset.namespace
         return [f"{short}.{namespace}.svc", f"{short}.{namespace}.svc.cluster.local", f"{short}.{namespace}", short]
 
     @property

@@ -179,7 +179,9 @@ class Server:
 
         `others` are the other servers, and whether they have data. `fetch` writes the file, without `--to`.
         """
-        own, here, file = self.distribution, f"{node}: " if node else "", "/root/etcd.db"
+        own = self.distribution
+        here = f"{node}: " if node else ""
+        file = "/root/etcd.db"
         there = "" if node else " on the server that you are restoring"
         settings = f"$(ls {own.settings} {own.settings}.d/*.yaml 2>/dev/null)"
         yield hint(

@@ -34,7 +34,8 @@ def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
             flags[name] = value if equals else "true"
             waiting = None if equals or name in _SWITCHES else name
         elif waiting is not None:
-            flags[waiting], waiting = argument, None
+            flags[waiting] = argument
+            waiting = None
     return flags
 
 

@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
     from cryptography.x509 import Certificate
 
-SIGNS, ACCEPTS = "service-account-signing-key-file", "service-account-key-file"
+SIGNS = "service-account-signing-key-file"
+ACCEPTS = "service-account-key-file"
 ENCRYPTS = "encryption-provider-config"
 FLAGS = (
     "service-account-issuer",
@@ -86,7 +87,8 @@ def describe_files(node: str, files: Mapping[str, bytes], *, token_paths: Iterab
     for body in files.values():
         flags |= read_flags(body)
     named = {*token_paths, *flags.get(ACCEPTS, ()), *flags.get(SIGNS, ())}
-    tokens, authorities = [], []
+    tokens = []
+    authorities = []
     for path, body in sorted(files.items()):
         parts = read_public_parts(body)
         if not parts:
@@ -138,9 +140,11 @@ def _parts(body: bytes) -> Iterator[PublicPart]:
     from cryptography.x509 import load_pem_x509_certificate  # noqa: PLC0415
 
     for block in _BLOCK.finditer(body):
-        kind, text = block[1], block[0]
+        kind = block[1]
+        text = block[0]
         key: PublicKeyTypes
-        certificate, is_authority = "", False
+        certificate = ""
+        is_authority = False
         try:
             if kind == b"CERTIFICATE":
                 read = load_pem_x509_certificate(text)

@@ -226,8 +226,12 @@ class Local(Platform):
 
     takes_built_files = True
     timings: ClassVar[Mapping[str, float]] = {
-        "place_bytes_per_second": 400e6, "fence_seconds": 1, "stop_seconds": 1, "start_seconds": 1, "election_seconds": 2
-    }  # fmt: skip
+        "place_bytes_per_second": 400e6,
+        "fence_seconds": 1,
+        "stop_seconds": 1,
+        "start_seconds": 1,
+        "election_seconds": 2,
+    }
 
     def run_release(self, release: str, *, program: str = "") -> str:
         return f"Stop etcd, then start etcd {release}{f' ({program})' if program else ''} with the same settings."
@@ -340,8 +344,12 @@ class Pods(Platform):
     makes_members_anew = True
     look_seconds = 90.0  # a keeper's image may have to be pulled, and a volume attached
     timings: ClassVar[Mapping[str, float]] = {
-        "place_bytes_per_second": 15e6, "fence_seconds": 0, "stop_seconds": 8, "start_seconds": 10, "election_seconds": 20
-    }  # fmt: skip
+        "place_bytes_per_second": 15e6,
+        "fence_seconds": 0,
+        "stop_seconds": 8,
+        "start_seconds": 10,
+        "election_seconds": 20,
+    }
     settings = "the StatefulSet's pod template or the Helm chart's values"
     start_and_log = "kubectl -n NAMESPACE get pod POD -o yaml\nkubectl -n NAMESPACE logs POD --tail=50"
     process_and_log = "kubectl -n NAMESPACE describe pod POD\nkubectl -n NAMESPACE logs POD --tail=50"

@@ -214,7 +214,8 @@ class NodeReport:
         - The cluster id in a data directory is not told: Talos' cluster is known by its authority (adapters/talos),
           which is the same before and after a recovery, and so is no evidence here.
         """
-        launch, mount = talos.launch, talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
+        launch = talos.launch
+        mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
         image = _IMAGE_TAG.search(str(mapping(talos.etcd_spec.value).get("image") or ""))
         return cls(
             talos.address,

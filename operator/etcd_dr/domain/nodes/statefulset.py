@@ -91,7 +91,9 @@ class StatefulSet:
     def template(self) -> dict[str, Any]:
         """A copy of the set's own template: without our gate, and without what lets one member join."""
         template: dict[str, Any] = copy.deepcopy(self.spec["template"])
-        spec, metadata, before = template["spec"], template["metadata"], annotation(template).get("container", {})
+        spec = template["spec"]
+        metadata = template["metadata"]
+        before = annotation(template).get("container", {})
         metadata["annotations"] = {name: text for name, text in metadata.get("annotations", {}).items() if name != GATE}
         spec["schedulingGates"] = [gate for gate in spec.get("schedulingGates", ()) if gate["name"] != GATE]
         etcd = self.container_in(template)
@@ -130,7 +132,8 @@ class StatefulSet:
 
         def likeness(container: Document) -> tuple[bool, ...]:
             program = posixpath.basename(next(iter(container.get("command") or ()), ""))
-            name, image = container["name"], container.get("image", "")
+            name = container["name"]
+            image = container.get("image", "")
             return name == self.container_name, name == "etcd", program == "etcd", "etcd" in image
 
         found: dict[str, Any] = max(pod["spec"]["containers"], key=likeness)
@@ -194,7 +197,8 @@ class StatefulSet:
     @property
     def references(self) -> frozenset[tuple[str, str]]:
         """The ConfigMaps and Secrets that determine etcd's variables and flags, as keys of `Values`."""
-        container, found = self.container, set()
+        container = self.container
+        found = set()
         for kind in ("configMap", "secret"):
             sources = [entry.get(f"{kind}Ref") for entry in container.get("envFrom") or ()]
             sources += [entry.get("valueFrom", {}).get(f"{kind}KeyRef") for entry in container.get("env") or ()]
@@ -205,7 +209,8 @@ class StatefulSet:
 
     def command(self, pod: str, values: Values, *, running: Document | None = None) -> Command:
         """Return what etcd is started with in this pod. `running` is the pod as it is now, which knows its address."""
-        container, environment = self.container, {"HOSTNAME": pod}
+        container = self.container
+        environment = {"HOSTNAME": pod}
         for name, value in self._variables(container, pod, values, running or {}):
             environment[name] = expanded(value, environment) if isinstance(value, _Written) else value
         if self._has_bitnami_config_file(values, environment):

@@ -273,7 +273,8 @@ def _changed_flags(
     The first issuer signs, all are accepted; without audiences of its own, an API server takes its issuers for them
     (kube-apiserver, --service-account-issuer, --api-audiences).
     """
-    issuers, accepted = then.get("service-account-issuer", ()), now.get("service-account-issuer", ())
+    issuers = then.get("service-account-issuer", ())
+    accepted = now.get("service-account-issuer", ())
     if issuers and accepted and issuers[0] not in accepted:
         yield "service-account-issuer", "existing tokens are rejected (401)"
     elif issuers and accepted:

@@ -24,7 +24,8 @@ DATA_DIRECTORY = "/var/lib/etcd"
 DATABASE_FILE = "/var/lib/etcd/member/snap/db"
 BOOT_ID_FILE = "/proc/sys/kernel/random/boot_id"
 API_PORT = 50000
-EPHEMERAL, ETCD_VOLUME = "EPHEMERAL", "ETCD"
+EPHEMERAL = "EPHEMERAL"
+ETCD_VOLUME = "ETCD"
 RECOVERABLE_STATES = ("Preparing", "Failed", "Finished")
 """Of its service etcd, with an empty data directory: it has not begun; found no cluster to join within 30 minutes;
 or never joined (Talos: internal/app/machined, etcd service)."""
@@ -287,7 +288,8 @@ class TalosReport:
     @property
     def launch(self) -> Launch | None:
         """How Talos starts etcd there; None where it does not tell."""
-        name, hosts = mapping(self.etcd_spec.value).get("name"), self.advertised_addresses
+        name = mapping(self.etcd_spec.value).get("name")
+        hosts = self.advertised_addresses
         if not name or not hosts:
             return None
         return Launch(

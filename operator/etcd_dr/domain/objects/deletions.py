@@ -193,7 +193,8 @@ def taken_along_by(place: KeyPlace, holders: Holders) -> Iterator[tuple[ObjectDe
 
 def _gone_together(deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys) -> Mapping[bytes, ObjectDeletion]:
     """Return the deletions; what went with a namespace or a definition has its state from before that went."""
-    together, holders = dict(deletions), holders_among(deletions, keys)
+    together = dict(deletions)
+    holders = holders_among(deletions, keys)
     for key, deletion in deletions.items():
         place = keys.place_of(key)
         for holder, name in taken_along_by(place, holders) if place is not None else ():

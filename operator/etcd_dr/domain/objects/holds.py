@@ -21,11 +21,9 @@ from etcd_dr.hints import ShellCommand, hint, hint_parts
 _API = re.compile(r"([a-z0-9][a-z0-9.-]*\.[a-z0-9.-]+)/(v[0-9][a-z0-9]*)")
 _REMAINING = re.compile(r"(\S+?)\.? has (\d+) resource instances")
 _FINALIZER = re.compile(r"(\S+) in (\d+) resource instances")
-_DISCOVERY, _CONTENT, _FINALIZERS = (
-    "NamespaceDeletionDiscoveryFailure",
-    "NamespaceContentRemaining",
-    "NamespaceFinalizersRemaining",
-)
+_DISCOVERY = "NamespaceDeletionDiscoveryFailure"
+_CONTENT = "NamespaceContentRemaining"
+_FINALIZERS = "NamespaceFinalizersRemaining"
 SLOW_WAY_ON = hint(
     "Check which admission webhooks the API server calls:",
     ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations"),
@@ -142,7 +140,8 @@ def what_holds(live: Mapping[str, Any], resource: Resource) -> Hold:
 
 
 def _in_namespace(told: Mapping[str, str], name: str) -> Hold:
-    causes, ways = [], []
+    causes = []
+    ways = []
     if message := told.get(_DISCOVERY):
         services = [f"{version}.{group}" for group, version in dict.fromkeys(_API.findall(message))]
         if services:

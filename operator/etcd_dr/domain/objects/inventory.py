@@ -47,14 +47,19 @@ _FOLDERS_WITHOUT_OBJECTS = 10_000
 _NOTABLE_SHARE = 0.1
 _MOST_TRIED = 5
 """So many values of a collection are read until one is an object."""
-_ADDRESSES, _NODES, _WEBHOOKS = b"/masterleases/", b"/minions/", b"webhookconfigurations/"
-_SERVICES, _ENDPOINTS, _SLICES = b"/services/specs/", b"/services/endpoints/", b"/endpointslices/"
+_ADDRESSES = b"/masterleases/"
+_NODES = b"/minions/"
+_WEBHOOKS = b"webhookconfigurations/"
+_SERVICES = b"/services/specs/"
+_ENDPOINTS = b"/services/endpoints/"
+_SLICES = b"/endpointslices/"
 WORDS = (_ADDRESSES, _NODES, _WEBHOOKS, _SERVICES, _ENDPOINTS, _SLICES)
 """What is in the keys that `find_left` is given."""
 _CONTROL_PLANE = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master")
 _LABELS_WITHIN = 16_384
 _LEASE = 6  # mvccpb.KeyValue
-_CLIENT, _SERVICE = Step(2, "clientConfig"), Step(1, "service")
+_CLIENT = Step(2, "clientConfig")
+_SERVICE = Step(1, "service")
 
 
 class Collection(NamedTuple):

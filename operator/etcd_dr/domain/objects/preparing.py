@@ -58,7 +58,9 @@ _TOKEN_DATA = ("token", "ca.crt", "namespace")
 _TOKEN_VOLUME = re.compile(r"kube-api-access-[a-z0-9]{5}|.+-token-[a-z0-9]{5}")
 STAND_IN = "default"
 _SECRETS = Step(2, "secrets")
-CLUSTER_IP, CLUSTER_IPS, HEALTH_PORT = Step(3, "clusterIP"), Step(18, "clusterIPs"), Step(12, "healthCheckNodePort")
+CLUSTER_IP = Step(3, "clusterIP")
+CLUSTER_IPS = Step(18, "clusterIPs")
+HEALTH_PORT = Step(12, "healthCheckNodePort")
 NODE_PORTS = Step(1, "ports"), Step(5, "nodePort")
 _ADDRESSES = (CLUSTER_IP, CLUSTER_IPS, HEALTH_PORT)
 _REFUSED_ADDRESS = re.compile(r"provided (IP|port) is |does not match the current range")
@@ -159,7 +161,8 @@ def waits_for_volume(found: StoredObject, live: Mapping[str, Any]) -> bool:
 
     One that gets a new volume must not be led to the old one: a volume whose claim is bound elsewhere is given to any other.
     """
-    name, spec = found.body.text(SPEC, VOLUME_NAME), live.get("spec") or {}
+    name = found.body.text(SPEC, VOLUME_NAME)
+    spec = live.get("spec") or {}
     phase = (live.get("status") or {}).get("phase")
     if found.own_kind != "PersistentVolumeClaim" or not name or phase not in ("Pending", "Lost"):
         return False

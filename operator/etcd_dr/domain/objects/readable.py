@@ -33,7 +33,8 @@ from etcd_dr.domain.protobuf import Malformed, fields, signed
 from etcd_dr.domain.text import for_count
 
 _DATA = Step(2, "data")
-_BINARY, _IMMUTABLE = Step(3, "binaryData"), {"ConfigMap": Step(4, "immutable"), "Secret": Step(5, "immutable")}
+_BINARY = Step(3, "binaryData")
+_IMMUTABLE = {"ConfigMap": Step(4, "immutable"), "Secret": Step(5, "immutable")}
 _OF_ITS_LIFE = (
     *("deletionGracePeriodSeconds", "deletionTimestamp", "generation"),
     *("managedFields", "resourceVersion", "selfLink", "uid"),
@@ -88,7 +89,8 @@ def _encoded(body: Body, step: Step) -> dict[str, str]:
     found = {}
     for entry in body.parts(step):
         said = dict(fields(entry.content))
-        key, value = said.get(1, b""), said.get(2, b"")
+        key = said.get(1, b"")
+        value = said.get(2, b"")
         if isinstance(key, bytes) and isinstance(value, bytes):
             found[key.decode(errors="replace")] = b64encode(value).decode()
     return found
@@ -206,7 +208,8 @@ def changes_between(then: Document, now: Document) -> tuple[FieldChange, ...]:
 def _said(document: Document) -> dict[str, Any]:
     """Return what people say in an object."""
     metadata = {name: value for name, value in document["metadata"].items() if name not in _OWN_METADATA}
-    annotations, labels = metadata.pop("annotations", None) or {}, metadata.pop("labels", None) or {}
+    annotations = metadata.pop("annotations", None) or {}
+    labels = metadata.pop("labels", None) or {}
     kept = {name: value for name, value in annotations.items() if name not in _OWN_ANNOTATIONS}
     marked = {name: value for name, value in labels.items() if name not in JOB_LABELS}
     rest = {name: value for name, value in document.items() if name not in ("status", "metadata", "apiVersion")}
@@ -243,7 +246,8 @@ def _by_name(value: Any) -> dict[str, Any] | None:
 
 def _masked_numbers(said: Document) -> dict[str, Any]:
     """Return what was read without a schema, with what is or may be secret hidden."""
-    kind, path = str(said["kind"]), _SECRETIVE_FIELDS.get(str(said["kind"]), ())
+    kind = str(said["kind"])
+    path = _SECRETIVE_FIELDS.get(str(said["kind"]), ())
     is_secretive = _SECRETIVE.search(kind) is not None
     metadata = _without_texts(said["metadata"], is_hidden=False)
     if is_secretive or path:

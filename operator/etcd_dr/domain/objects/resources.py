@@ -59,7 +59,9 @@ _BACKENDS = ((SPEC.number, 1), (SPEC.number, 3, 2, 1, 1, 2))
 _DEVICES_MOVED = {("resource.k8s.io", "v1beta1", version) for version in ("v1beta2", "v1")}
 # ResourceClaimSpec: 1 devices; DeviceClaim: 1 requests. A template has the claim in its own spec (2).
 _REQUESTS = {"ResourceClaim": (SPEC.number, 1, 1), "ResourceClaimTemplate": (SPEC.number, 2, 1, 1)}
-_SLICE_NODE, _SLICE_ALL_NODES, _SLICE_DEVICES = 3, 5, 6
+_SLICE_NODE = 3
+_SLICE_ALL_NODES = 5
+_SLICE_DEVICES = 6
 # By their numbers in v1beta1 (resource/v1beta1 and v1, generated.proto).
 _EXACTLY = {2: 1, 3: 2, 4: 3, 5: 4, 6: 5, 8: 6, 9: 7, 10: 8}
 _FIRST_AVAILABLE = {**{number: number for number in range(1, 6)}, 7: 6, 8: 7, 9: 8}
@@ -207,7 +209,9 @@ def _conversion_v1(said: dict[str, Any]) -> dict[str, Any]:
 def _backend_v1(raw: bytes) -> bytes:
     """Return `service: {name, port}` for `serviceName` (1) and `servicePort` (2); `resource` (3) stays."""
     said = dict(fields(raw))
-    name, port, resource = said.get(1), said.get(2), said.get(3)
+    name = said.get(1)
+    port = said.get(2)
+    resource = said.get(3)
     kept = encoded_field(3, resource) if resource is not None else b""
     if not isinstance(name, bytes) or not name:
         return kept or raw

@@ -25,7 +25,8 @@ _TOKEN_ACCOUNT = "kubernetes.io/service-account.name"  # noqa: S105 - the name o
 _MIRROR = "kubernetes.io/config.mirror"
 JOB_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
 """A Job has its own uid there, in some releases: another one in each life."""
-PHASE, SECRET_TYPE = Step(1, "phase"), Step(3, "type")
+PHASE = Step(1, "phase")
+SECRET_TYPE = Step(3, "type")
 SELECTOR = Step(2, "selector")
 
 _CONTROLLERS = frozenset(
@@ -72,7 +73,9 @@ before, and a webhook what its own workload needs."""
 _STAGE = {resource: stage for stage, resources in enumerate(_ORDER) for resource in resources}
 _ELSE = _ORDER.index(())
 _COMPLETED = Step(3, "completionTime")
-_CONDITIONS, _CONDITION_TYPE, _CONDITION_STATUS = Step(1, "conditions"), Step(1, "type"), Step(2, "status")
+_CONDITIONS = Step(1, "conditions")
+_CONDITION_TYPE = Step(1, "type")
+_CONDITION_STATUS = Step(2, "status")
 _ENDED_AT = re.compile(
     r"((restore)?complet(e|ed|ion)|end(ed)?|executed|finish(ed)?|succeeded|termination)(at|date|time|timestamp)?"
     r"|lastManualSync",
@@ -144,7 +147,8 @@ def made_again(found: StoredObject, *, has_selector: Callable[[str, str], bool])
     """
     if found.own_resource in _NEVER and not (found.own_resource == "endpointslices" and not found.owners):
         return _NEVER[found.own_resource]
-    controller, kind = found.controller, found.own_kind
+    controller = found.controller
+    kind = found.own_kind
     if controller is not None and (controller.group, controller.kind) in _CONTROLLERS and not is_adopted(found):
         return f"recreated by its {controller.kind}"
     cases = (
@@ -268,7 +272,8 @@ def _signs(found: StoredObject, status: Mapping[str, Any]) -> Iterator[str]:
             yield f"status.{path}: {value}"
     answers = _ANSWERS.get((found.group, found.kind), frozenset())
     for each in conditions:
-        name, answer = _plain(each.get("type")), each.get("status")
+        name = _plain(each.get("type"))
+        answer = each.get("status")
         # Tekton says of a run that failed that it has not succeeded; while it runs, that is unknown.
         is_end = name in _ENDS or (name == "failed" and name in over)
         has_ended = is_end and (answer == "True" or (name == "succeeded" and answer == "False"))

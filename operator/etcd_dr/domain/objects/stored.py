@@ -56,7 +56,9 @@ class Step(NamedTuple):
 
 
 Path = tuple[Step, ...]
-METADATA, SPEC, STATUS = Step(1, "metadata"), Step(2, "spec"), Step(3, "status")
+METADATA = Step(1, "metadata")
+SPEC = Step(2, "spec")
+STATUS = Step(3, "status")
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,15 +204,18 @@ def _changed(content: Any, path: Path, change: Callable[[Any], Any], *, makes: b
     return {key: each for key, each in content.items() if key != name}
 
 
-NAME, NAMESPACE, UID = Step(1, "name"), Step(3, "namespace"), Step(5, "uid")
-RESOURCE_VERSION, CREATED, DELETION = (
-    Step(6, "resourceVersion"),
-    Step(8, "creationTimestamp"),
-    Step(9, "deletionTimestamp"),
-)
-LABELS, ANNOTATIONS = Step(11, "labels"), Step(12, "annotations")
+NAME = Step(1, "name")
+NAMESPACE = Step(3, "namespace")
+UID = Step(5, "uid")
+RESOURCE_VERSION = Step(6, "resourceVersion")
+CREATED = Step(8, "creationTimestamp")
+DELETION = Step(9, "deletionTimestamp")
+LABELS = Step(11, "labels")
+ANNOTATIONS = Step(12, "annotations")
 _GENERATION = Step(7, "generation")
-OWNERS, FINALIZERS, MANAGERS = Step(13, "ownerReferences"), Step(14, "finalizers"), Step(17, "managedFields")
+OWNERS = Step(13, "ownerReferences")
+FINALIZERS = Step(14, "finalizers")
+MANAGERS = Step(17, "managedFields")
 
 
 class Identity(NamedTuple):
@@ -382,7 +387,8 @@ def read_object(key: bytes, value: bytes, *, revision: int = 0, keys: ClusterKey
     sealed = _ENCRYPTED.match(value)
     if sealed is None:
         return None
-    provider, key_name = sealed[1].decode(), sealed[3].decode(errors="replace")
+    provider = sealed[1].decode()
+    key_name = sealed[3].decode(errors="replace")
     return sealed_object(place, f"{provider} {key_name}", revision=revision)
 
 

@@ -207,7 +207,9 @@ class KeyStates:
         if before is None:
             created, version, lease = (revision, 1, 0) if self._is_gone(put.key) else (UNKNOWN, UNKNOWN, 0)
         else:
-            created, version, lease = before.created, before.version, before.lease
+            created = before.created
+            version = before.version
+            lease = before.lease
             version += version != UNKNOWN
             if put.size_bytes < 0:
                 put = put._replace(place=before.put.place, size_bytes=before.put.size_bytes, digest=before.put.digest)
@@ -252,21 +254,27 @@ class KeyStates:
     @contextmanager
     def tried(self) -> Iterator[Trial]:
         """Take back afterwards whatever is carried out inside, unless the trial says that it stays."""
-        ended, alarms, self._before = set(self._ended), set(self._alarms), {}
+        ended = set(self._ended)
+        alarms = set(self._alarms)
+        self._before = {}
         trial = Trial()
         try:
             yield trial
         finally:
-            before, self._before = self._before, None
+            before = self._before
+            self._before = None
             if trial.stays:
-                before, ended, alarms = {}, self._ended, self._alarms
+                before = {}
+                ended = self._ended
+                alarms = self._alarms
             for key, (was_known, life, was_doubtful) in before.items():
                 if was_known:
                     self.known[key] = life
                 else:
                     self.known.pop(key, None)
                 (self._doubtful.add if was_doubtful else self._doubtful.discard)(key)
-            self._ended, self._alarms = ended, alarms
+            self._ended = ended
+            self._alarms = alarms
 
     def _set(self, key: bytes, life: Life | None) -> None:
         if self._before is not None:
@@ -556,7 +564,8 @@ class _Stretch:
                     self.keys.pass_by(step)
             trial.stays = before in (None, revision)
         if trial.stays:
-            self.followed.changes, self.followed.end = changes, revision
+            self.followed.changes = changes
+            self.followed.end = revision
         return trial.stays
 
     def judged(self, places: range, *, after: int | None) -> list[bool | None]:
@@ -577,7 +586,8 @@ class _Stretch:
 
     def carry_out(self, first: int, answers: Sequence[bool | None], *, after: int, counts_open: bool = False) -> None:
         """Do what is known to write, and doubt the keys of what is open."""
-        revision, is_open = after, False
+        revision = after
+        is_open = False
         for place, answer in enumerate(answers, first):
             step = self.steps[place]
             if answer:
@@ -596,7 +606,8 @@ class _Stretch:
 
 def _settled(answers: list[bool | None], wanted: int | None) -> list[bool | None]:
     """Decide what is open by the number of revisions that there are; None: that is not known."""
-    certain, is_open = answers.count(True), answers.count(None)
+    certain = answers.count(True)
+    is_open = answers.count(None)
     if wanted is None or certain < wanted < certain + is_open:
         return answers
     if wanted in (certain, certain + is_open):

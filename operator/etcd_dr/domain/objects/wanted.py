@@ -19,7 +19,32 @@ _SHORT_NAMES = (
     "sa=serviceaccounts sc=storageclasses sts=statefulsets svc=services"
 )
 """What kubectl's users call the built-in kinds."""
-_TAKEN = frozenset(["configmaps", "cronjobs", "daemonsets", "deployments", "endpoints", "events", "ingresses", "jobs", "leases", "namespaces", "networkpolicies", "nodes", "persistentvolumeclaims", "persistentvolumes", "pods", "replicasets", "rolebindings", "roles", "secrets", "serviceaccounts", "services", "statefulsets"])  # fmt: skip
+_TAKEN = frozenset(
+    [
+        "configmaps",
+        "cronjobs",
+        "daemonsets",
+        "deployments",
+        "endpoints",
+        "events",
+        "ingresses",
+        "jobs",
+        "leases",
+        "namespaces",
+        "networkpolicies",
+        "nodes",
+        "persistentvolumeclaims",
+        "persistentvolumes",
+        "pods",
+        "replicasets",
+        "rolebindings",
+        "roles",
+        "secrets",
+        "serviceaccounts",
+        "services",
+        "statefulsets",
+    ]
+)
 """Words that mean Kubernetes' own kind unless a group is said: `service` is not Knative's, to kubectl neither."""
 _DEFINITIONS = "customresourcedefinitions"
 _RESOURCE_OF = dict(pair.split("=") for pair in _SHORT_NAMES.split())
@@ -62,15 +87,18 @@ class Wanted:
 
     def may_be_at(self, place: KeyPlace) -> bool:
         """Whether an object can be meant of which only the key is known, as of one that was deleted; its labels are not."""
-        inside, own = place.rest[0] if len(place.rest) > 1 else "", place.rest[-1]
-        collection, is_namespace = f"{place.resource}.{place.group}", place.own_resource == "namespaces"
+        inside = place.rest[0] if len(place.rest) > 1 else ""
+        own = place.rest[-1]
+        collection = f"{place.resource}.{place.group}"
+        is_namespace = place.own_resource == "namespaces"
         return self._means(
             inside, own, collection, lambda word: _is_kind_of_key(word, place), is_namespace=is_namespace
         )
 
     def has(self, found: StoredObject) -> bool:
         """Whether an object is meant. What belongs to no namespace is meant where it is named."""
-        collection, is_namespace = f"{found.resource}.{found.group}", found.own_kind == "Namespace"
+        collection = f"{found.resource}.{found.group}"
+        is_namespace = found.own_kind == "Namespace"
         return self._means(
             found.namespace, found.name, collection, lambda word: is_kind(word, found), is_namespace=is_namespace
         ) and all(found.labels.get(name) == value for name, value in self.labels)

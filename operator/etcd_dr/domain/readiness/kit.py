@@ -29,7 +29,10 @@ from etcd_dr.domain.text import count, long_duration, moment
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
-CONFIG_NAME, PAGE_NAME, SUMS_NAME, FACTS_NAME = "etcd-dr.yaml", "RECOVER.md", "SHA256SUMS", "kit.json"
+CONFIG_NAME = "etcd-dr.yaml"
+PAGE_NAME = "RECOVER.md"
+SUMS_NAME = "SHA256SUMS"
+FACTS_NAME = "kit.json"
 SCRIPT_NAME = "moment.py"
 NODES_CHECK = "nodes"
 """The name of the check that is a warning if node access could not be checked."""
@@ -147,7 +150,8 @@ def key_file_check(newest: Snapshot, closed: ClosedSecrets | None) -> KitCheck |
 def signer_check(catalogue: Catalogue) -> KitCheck:
     """Judge whether the kit trusts whoever signs today's snapshots; only where it trusts signers by
     name, or they are signed."""
-    newest, others = catalogue.newest_proven, catalogue.unsigned
+    newest = catalogue.newest_proven
+    others = catalogue.unsigned
     if catalogue.is_signed_unasked:
         return warned(
             "signers",
@@ -228,7 +232,8 @@ def other_keys_check(
 
 def topology_check(then: Sequence[str], now: Sequence[str]) -> KitCheck:
     """Compare the members (by their peer URLs) that the kit's page names with those of the newest snapshot."""
-    gone, new = sorted(set(then) - set(now)), sorted(set(now) - set(then))
+    gone = sorted(set(then) - set(now))
+    new = sorted(set(now) - set(then))
     if not gone and not new:
         return passed("members", f"{PAGE_NAME} matches the newest snapshot ({count(len(now), 'member')})")
     changes = [f"{what}: {', '.join(urls)}" for what, urls in (("removed", gone), ("added", new)) if urls]

@@ -119,7 +119,9 @@ def judge_rpo(
     `watching_since`: since when snapshots were due; None: there was no first one yet. A store without a proven snapshot
     breaks the objective only when as much time has passed since then, so that an installation raises no alarm.
     """
-    ahead, newest, takes = outlook or Outlook(), catalogue.newest_proven, _snapshot_takes(catalogue)
+    ahead = outlook or Outlook()
+    newest = catalogue.newest_proven
+    takes = _snapshot_takes(catalogue)
     schedule_takes = ahead.longest_gap + takes if ahead.longest_gap is not None else None
     if changes is not None and changes.terms.is_enabled:
         schedule_takes = changes.terms.interval  # where nothing is recorded all the same, `changes.stopped` says it
@@ -144,9 +146,12 @@ def judge_rpo(
             COMPARE_CLOCKS,
         )
     ready_at = max(ahead.next_start_at, now) + takes if ahead.next_start_at is not None else None
-    until, log = newest.taken_at, None
+    until = newest.taken_at
+    log = None
     if changes is not None and not changes.is_ahead and changes.covered_until and changes.covered_until > until:
-        log, until, age = changes, changes.times[-1].until, changes.age or timedelta(0)
+        log = changes
+        until = changes.times[-1].until
+        age = changes.age or timedelta(0)
         judged = partial(judged, covered_until=until, schedule_takes=schedule_takes if log.terms.is_enabled else None)
     projected = ready_at - until if ready_at is not None else None
     if changes is not None and (log.goes_on if log is not None else changes.begins_behind(newest)):
@@ -173,7 +178,8 @@ def _step(status: ObjectiveStatus, ahead: Outlook, log: KnownChanges | None) -> 
 
 
 def _recorded_status(changes: KnownChanges, age: timedelta, objective: timedelta) -> tuple[ObjectiveStatus, str]:
-    text, interval = _loss_words(age, objective), changes.terms.interval
+    text = _loss_words(age, objective)
+    interval = changes.terms.interval
     if interval > objective:
         every = exceeding_duration(interval, objective)
         return ObjectiveStatus.AT_RISK, f"{text}, and changes are uploaded to the store only every {every}"
@@ -261,11 +267,13 @@ def judge_rto(catalogue: Catalogue, objective: timedelta | None) -> RtoStatus:
     if drilled is None:
         return _estimated(newest, objective)
     snapshot, record, at = drilled
-    basis, measured = RtoBasis.DRILL, record.rto_seconds
+    basis = RtoBasis.DRILL
+    measured = record.rto_seconds
     if measured is None:
         basis = RtoBasis.DRILL_WITHOUT_FETCHING
         measured = _fetching_seconds(snapshot) + sum(record.phases[name] for name in RECOVERY_PHASES[1:])
-    then, today = snapshot.manifest.database, newest.manifest.database
+    then = snapshot.manifest.database
+    today = newest.manifest.database
     pairs = ((today.size_bytes, then.size_bytes), (today.all_records, then.all_records))
     growth = max([1.0, *(now / before for now, before in pairs if before > 0)])
     expected = timedelta(seconds=round(measured * growth, 3))
@@ -304,7 +312,8 @@ def _rto_status(
 
 
 def _estimated(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
-    database, rates = newest.manifest.database, Rates()
+    database = newest.manifest.database
+    rates = Rates()
     building = rates.build_seconds(plain_bytes=database.size_bytes)
     seconds = _fetching_seconds(newest) + building + rates.serve_seconds(keys=database.live_keys)
     expected = timedelta(seconds=round(seconds, 3))
@@ -393,7 +402,8 @@ def judge_objectives(
             policy=policy or RetentionPolicy(),
             watching_since=watching_since,
         )
-        since, share = now - objectives.window, objectives.rpo_share
+        since = now - objectives.window
+        share = objectives.rpo_share
         history = rpo_history(past, objective=objectives.rpo, share_wanted=share, since=since, until=now, now=now)
     rpo = judge_rpo(catalogue, objectives.rpo, now=now, outlook=outlook, watching_since=watching_since, changes=changes)
     return ObjectivesReport(catalogue.cluster, now, rpo, judge_rto(catalogue, objectives.rto), history)

@@ -90,11 +90,13 @@ class Month:
 
     def days(self) -> Iterator[tuple[datetime, datetime]]:
         """Yield when each day begins and ends; one with a change of summer time has 23 or 25 hours."""
-        number, begin = 1, self.begin
+        number = 1
+        begin = self.begin
         while begin < self.end:
             after = self._midnight(number + 1) if begin + timedelta(days=1, hours=2) < self.end else self.end
             yield begin, after
-            number, begin = number + 1, after
+            number = number + 1
+            begin = after
 
     def local(self, moment: datetime) -> datetime:
         """Return a moment as the clocks of the time zone show it."""
@@ -113,7 +115,8 @@ class Month:
     def parse(cls, text: str, *, now: datetime, time_zone: str) -> Month:
         """Return the month that `text` names: `2026-12`, `12/2026`, `december` or `Dec 2026`. A name without a year is
         the last such month that has begun. Raises ValueError for what is none, and for one that has not begun."""
-        said, current = text.strip(), cls.of(now, time_zone)
+        said = text.strip()
+        current = cls.of(now, time_zone)
         year, number = _numbers(said, current)
         if not (1 <= number <= 12 and 2000 <= year <= 9998):
             raise ValueError(f"invalid month {text[:40]!r}: use the format YYYY-MM, such as {current.previous}")
@@ -369,7 +372,8 @@ class MonthlyReport:
     def _gap_words(self) -> str:
         if self.history is None:
             return "It is unknown whether there were gaps in coverage."
-        unknown, gaps = sum((gap.length for gap in self.unknown), _NOTHING), self.gaps
+        unknown = sum((gap.length for gap in self.unknown), _NOTHING)
+        gaps = self.gaps
         longest = long_duration(max((gap.length for gap in gaps), default=_NOTHING))
         words = f"There was one gap in coverage, lasting {longest}." if gaps else "No gaps in coverage were found."
         if len(gaps) > 1:
@@ -382,7 +386,8 @@ class MonthlyReport:
         return tuple(self._limits())
 
     def _limits(self) -> Iterator[str]:
-        since, lines_since = self.since, self.lines_since or self.made_at
+        since = self.since
+        lines_since = self.lines_since or self.made_at
 
         def when(moment: datetime) -> str:
             return f"{self.month.local(moment):%Y-%m-%d %H:%M}"

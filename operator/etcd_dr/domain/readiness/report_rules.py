@@ -101,7 +101,9 @@ def _shared(reason: str) -> str:
 
 def judge_month(facts: MonthFacts, terms: ReportTerms) -> MonthlyReport:
     """Return what can be said of the month."""
-    month, until, catalogue = facts.month, min(facts.month.end, facts.now), facts.catalogue
+    month = facts.month
+    until = min(facts.month.end, facts.now)
+    catalogue = facts.catalogue
     known = _all_taken(facts)
     taken = [each for each in known if each.point.taken_at in month]
     there = [snapshot for snapshot in catalogue.snapshots if snapshot.taken_at in month]

@@ -142,7 +142,8 @@ def rpo_history(
     begun = min(filter(None, (past.watching_since, *(point.finished_at for point in points))), default=None)
     if begun is None or begun >= until:
         return None
-    window, since = until - since, max(begun, since)
+    window = until - since
+    since = max(begun, since)
     memory = _Memory.of(past, objective)
     kept = missed = unknown = worst = _NOTHING
     breaches = 0
@@ -211,10 +212,12 @@ class _Span:
 
 def _spans(points: Sequence[RestorePoint], *, begun: datetime, until: datetime) -> Iterator[_Span]:
     """Yield the spans in order. Before the first snapshot all that is lost is what came since it was first due."""
-    start, best = begun, min([begun, *(point.taken_at for point in points[:1])])
+    start = begun
+    best = min([begun, *(point.taken_at for point in points[:1])])
     for point in points:
         yield _Span(start, point.finished_at, best, point.taken_at)
-        start, best = point.finished_at, max(best, point.taken_at)
+        start = point.finished_at
+        best = max(best, point.taken_at)
     yield _Span(start, until, best)
 
 
@@ -226,7 +229,8 @@ def _with_log(spans: Iterable[_Span], points: Sequence[RestorePoint], changes: K
         return
     finished_at = {point.taken_at: point.finished_at for point in points}
     recorded = [(finished_at.get(since, since), until) for since, until in changes.recorded]
-    lag, covered_until = changes.terms.interval, _EVER
+    lag = changes.terms.interval
+    covered_until = _EVER
     for span in spans:
         place = span.start
         for begin, end in recorded:
@@ -234,7 +238,8 @@ def _with_log(spans: Iterable[_Span], points: Sequence[RestorePoint], changes: K
                 continue
             if begin > place:
                 yield _Span(place, begin, max(span.taken_at, covered_until), span.next_taken_at)
-            recorded_from, place = max(begin, place), min(end, span.end)
+            recorded_from = max(begin, place)
+            place = min(end, span.end)
             covered_until = place
             yield _Span(recorded_from, place, place - lag, lag=lag)
         if place < span.end or span.start == span.end:
@@ -259,7 +264,8 @@ class _Memory:
 
     @classmethod
     def of(cls, past: Past, objective: timedelta) -> _Memory:
-        policy, newest_first = past.policy, sorted(past.kept_at, reverse=True)
+        policy = past.policy
+        newest_first = sorted(past.kept_at, reverse=True)
         forgotten = past.changes.forgotten if past.changes is not None else None
         if policy.is_empty or not newest_first:  # without a proven snapshot nothing is removed at all
             return cls(objective, _EVER, past.doubtful, forgotten)

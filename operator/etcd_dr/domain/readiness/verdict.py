@@ -203,7 +203,8 @@ _OBJECTIVES = {ObjectiveStatus.BROKEN: _reservation, ObjectiveStatus.AT_RISK: _n
 
 @_rule
 def _store(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    failure, read_at = facts.store_failure, facts.read_at
+    failure = facts.store_failure
+    read_at = facts.read_at
     if failure is not None:
         since = f" (last read {read_at:%Y-%m-%d %H:%M:%S} UTC)" if read_at else ""
         summary = f"cannot read the store{since}: {failure.message}"
@@ -230,7 +231,8 @@ def _hidden_snapshots(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 def _nothing_proven(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if facts.catalogue is None or facts.source is not None:
         return
-    stored, limits = facts.catalogue, facts.terms.thresholds
+    stored = facts.catalogue
+    limits = facts.terms.thresholds
     judged = judge_nothing_proven(stored, now=facts.now, interval=facts.schedule_gap, thresholds=limits)
     judged = judged.where_watched(is_watched=facts.terms.is_watched)
     code = "snapshot.none_proven" if stored.snapshots else "signature.none" if stored.unsigned else "snapshot.none"
@@ -298,7 +300,8 @@ def _clock(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 @_on_source
 def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
-    gap, is_watched = facts.schedule_gap, facts.terms.is_watched
+    gap = facts.schedule_gap
+    is_watched = facts.terms.is_watched
     judged = judge_age(
         source.taken_at, now=facts.now, interval=gap, thresholds=facts.terms.thresholds, is_external=is_watched
     )
@@ -384,7 +387,8 @@ def _surroundings(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 @_on_source
 def _drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
     stored = facts.stored
-    drilled_at, recovered = stored.last_good_drill_at, stored.recovered
+    drilled_at = stored.last_good_drill_at
+    recovered = stored.recovered
     judged = judge_drills(stored, now=facts.now, max_age=facts.terms.drill_max_age)
     if not judged.is_well:
         yield _judged(judged)
@@ -401,7 +405,8 @@ def _drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReaso
 def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     """Whatever key opened a stored object was one of its recipients; so where those are all
     recipients of `source`, it opens that, too."""
-    keys, recovered = recipients_of(source.manifest.stages), facts.stored.recovered
+    keys = recipients_of(source.manifest.stages)
+    recovered = facts.stored.recovered
     opened = (
         s for s in facts.stored.snapshots if s.opened_at or (recovered and recovered.snapshot_id == s.manifest.id)
     )
@@ -423,7 +428,9 @@ def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readin
 def _keys_not_at_hand(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     """An older snapshot under another key is a note: keys are rotated. That a recovery would need a
     key from elsewhere is more."""
-    stored, source, keys = facts.stored, facts.source, facts.keys_at_hand
+    stored = facts.stored
+    source = facts.source
+    keys = facts.keys_at_hand
     kept = facts.changes.kept if facts.changes is not None else None
     for needed in needed_keys(stored.snapshots, keys):
         ids = needed.snapshot_ids
@@ -448,7 +455,8 @@ def _keys_not_at_hand(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 @_on_source
 def _companions(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
-    kept, server = source.manifest.companions, facts.terms.server
+    kept = source.manifest.companions
+    server = facts.terms.server
     if server is not None and server.token_file:
         yield _server_token(server, kept, is_watched=facts.terms.is_watched)
     if kept is not None and kept.missing:
@@ -481,11 +489,9 @@ def _companions(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessRe
 def _server_token(server: Server, kept: CompanionsFacts | None, *, is_watched: bool) -> ReadinessReason:
     """k3s and RKE2 keep all certificates in the database, closed with the token. Of another tool's
     files the token is compared."""
-    code, file, steps = (
-        "restore.server_token",
-        server.token_file,
-        "See `etcd-dr docs restore-an-external-backup` for the restore procedure.",
-    )
+    code = "restore.server_token"
+    file = server.token_file
+    steps = "See `etcd-dr docs restore-an-external-backup` for the restore procedure."
     told = f"restoring requires the {server.distribution.name} restore command and the server token"
     if is_watched or any(entry.name.endswith(file) for entry in (kept.files if kept else ())):
         return _note(code, told, steps)
@@ -629,7 +635,8 @@ class Readiness:
 
 def judge_readiness(facts: ReadinessFacts) -> Readiness:
     """Return the verdict that the facts allow: that of the weightiest reason, `yes` where there is none."""
-    source, terms = facts.source, facts.terms
+    source = facts.source
+    terms = facts.terms
     rpo = rto = estimate = None
     if facts.catalogue is not None and source is not None:
         outlook = Outlook(facts.next_start_at, facts.schedule_gap, facts.failures)

@@ -210,7 +210,8 @@ def list_members(gathered: Gathered, view: ClusterView, *, cluster_id: int | Non
     """
     manifest = None
     if view.members is not None:
-        members, source = view.members.members, f"the response of {view.members_from}"
+        members = view.members.members
+        source = f"the response of {view.members_from}"
     else:
         manifest = next((s.manifest for s in reversed(gathered.snapshots) if s.manifest.topology), None)
         members = _topology(manifest) if manifest else ()
@@ -222,7 +223,8 @@ def list_members(gathered: Gathered, view: ClusterView, *, cluster_id: int | Non
         # Without raft's word only one that never started is sure to be none.
         stored = StoredMembers.of(newest.members, newest.raft)
         voting = tuple(replace(member, is_learner=member.is_learner and not member.name) for member in newest.members)
-        members, source = voting if stored.raft is None else stored.corrected, "the newest database on the nodes"
+        members = voting if stored.raft is None else stored.corrected
+        source = "the newest database on the nodes"
     wrong = gathered.misrecorded(cluster_id) if _raft_ignores_lists(view) else ()
     ids = {member.id for member in members}
     removed = tuple(each for each in wrong if each.is_really is Misrecorded.REMOVED and each.id in ids)
@@ -336,7 +338,8 @@ def _signs(member: Member, look: NodeLook, cluster_id: int | None) -> tuple[bool
 
     Peer URLs come first because a member that was replaced has a new id on the same node.
     """
-    launch, data = look.launch, look.data
+    launch = look.launch
+    data = look.data
     hosts = {urlsplit(url).hostname for url in (*member.peer_urls, *member.client_urls)}
     return (
         launch is not None and any(same_place(a, b) for a in launch.peer_urls for b in member.peer_urls),
@@ -351,13 +354,15 @@ def _signs(member: Member, look: NodeLook, cluster_id: int | None) -> tuple[bool
 def _row(member: Member | None, look: NodeLook | None, view: ClusterView, *, is_voter: bool) -> MemberAssessment:
     """Return one member, or one node without one, before it is judged."""
     launch = look.launch if look else None
-    listed_urls, urls = member.client_urls if member else (), launch.client_urls if launch else ()
+    listed_urls = member.client_urls if member else ()
+    urls = launch.client_urls if launch else ()
     places = (*listed_urls, *urls)
     if member is not None:
         seen = next((e for e in view.answering if view.member_id(e) == member.id), None)
         listed = next((row.tried for row in view.listed if row.member.id == member.id), ())
     else:
-        seen, listed = next(_at(view.answering, places), None), ()
+        seen = next(_at(view.answering, places), None)
+        listed = ()
     foreign = next(_at(view.foreign, places), None)
     tried = tuple({e.endpoint: e for e in (*listed, *_at(view.silent, places))}.values())
     asked = seen or foreign or next(iter(tried), None)
@@ -388,12 +393,11 @@ def _at(endpoints: Iterable[EndpointObservation], urls: Sequence[str]) -> Iterat
 def _gather_evidence(gathered: Gathered, view: ClusterView, cluster_id: int | None) -> tuple[ClusterEvidence, str]:
     quorum = judge_quorum(view)
     alarms = alarm_kinds(view)
-    is_held, because = quorum.verdict.is_held, quorum.reason
+    is_held = quorum.verdict.is_held
+    because = quorum.reason
     if not is_held and _follows_though_corrupt(view, alarms):
-        is_held, because = (
-            True,
-            "the cluster has a leader and quorum, but it rejects reads because of the CORRUPT alarm",
-        )
+        is_held = True
+        because = "the cluster has a leader and quorum, but it rejects reads because of the CORRUPT alarm"
     ids = tuple(dict.fromkeys([*gathered.marker_cluster_ids, *([cluster_id] if cluster_id is not None else [])]))
     evidence = ClusterEvidence(
         gathered=gathered,

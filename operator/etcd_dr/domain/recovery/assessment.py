@@ -595,7 +595,8 @@ def _about(members: Sequence[MemberAssessment], singular: str, plural: str) -> s
 
 
 def _would_tell(member: MemberAssessment) -> str:
-    name, state = member.name, member.node_state.value
+    name = member.name
+    state = member.node_state.value
     lost = f"If the member is permanently lost, specify --lost {name}."
     intact = f"If its data is intact, specify --intact {name}."
     if state is not None:
@@ -642,7 +643,9 @@ class Present:
 
     @classmethod
     def of(cls, assessment: Assessment) -> Present:
-        seen_at, quorum, reason = assessment.assessed_at, assessment.quorum, assessment.reason
+        seen_at = assessment.assessed_at
+        quorum = assessment.quorum
+        reason = assessment.reason
         problem = assessment.setback.finding if assessment.setback else problem_summary(assessment.dispute)
         if quorum is QuorumStatus.HELD and not problem:
             return cls(seen_at, quorum, reason, data_warning=assessment.data_warning)

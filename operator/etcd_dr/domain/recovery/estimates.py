@@ -128,7 +128,8 @@ def shortages(talos: TalosReport, *, source_bytes: int, is_wiped: bool) -> list[
     partition of its own. Room is counted as it will be when the snapshot arrives: a node that the plan wipes
     (`is_wiped`) has its whole partition by then.
     """
-    upload, restored = int(source_bytes * _SLACK), built_bytes(source_bytes)
+    upload = int(source_bytes * _SLACK)
+    restored = built_bytes(source_bytes)
     needs = [(talos.mount("/var"), upload + restored, _IMAGE_BYTES)]
     if talos.has_etcd_volume:
         needs = [(talos.mount("/var"), upload, _IMAGE_BYTES), (talos.mount(DATA_DIRECTORY), restored, 0)]

@@ -96,7 +96,8 @@ def revisions_of_its_own(assessment: Assessment, member: MemberAssessment) -> in
 
 def histories(assessment: Assessment) -> tuple[History, ...]:
     """Return the histories that the seen data is of, this cluster's own first; none where there is only one."""
-    others, own = _others(assessment), _own(assessment)
+    others = _others(assessment)
+    own = _own(assessment)
     ours = [History.of(own, assessment.cluster_id)] if own else []
     return (*ours, *others) if others else ()
 
@@ -159,7 +160,8 @@ def loss_of_going_back(assessment: Assessment, rival: MemberAssessment) -> Loss:
     unapplied = f"Any write that {rival.name} had not yet applied is lost"
     if not own:
         return Loss(text=f"possibly the most recent writes. {unapplied}")
-    names, revision = ", ".join(m.name for m in own), _highest(own)
+    names = ", ".join(m.name for m in own)
+    revision = _highest(own)
     if revision == UNWRITTEN:
         return Loss(
             text=f"possibly the most recent writes. {unapplied}. The current database on {names} contains no keys"

@@ -114,7 +114,8 @@ class JournalProgress:
     @classmethod
     def of(cls, entries: Iterable[JournalEntry]) -> JournalProgress:
         """Fold the entries, which are in order of number."""
-        state, failure = RecoveryState.NEW, None
+        state = RecoveryState.NEW
+        failure = None
         done: set[str] = set()
         waited_for: set[str] = set()
         touched: list[str] = []

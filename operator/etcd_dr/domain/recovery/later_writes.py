@@ -136,7 +136,8 @@ def _cluster_snapshots(assessment: Assessment, snapshots: Sequence[Snapshot]) ->
 
 
 def _continues(assessment: Assessment, older: Snapshot, newer: Snapshot) -> bool:
-    before, after = _Position.of_snapshot(older), _Position.of_snapshot(newer)
+    before = _Position.of_snapshot(older)
+    after = _Position.of_snapshot(newer)
     return before.revision <= after.revision and _fit_one_history(assessment, before, after)
 
 

@@ -299,7 +299,8 @@ class LaterChanges:
         found = self._keys.get(key)
         if found is None:
             found = self._keys[key] = _Key(was_there=change.is_deletion or created <= self._first)
-        found.is_there, found.revision = not change.is_deletion, change.revision
+        found.is_there = not change.is_deletion
+        found.revision = change.revision
 
     def given_up(self, *, since: datetime, until: datetime, notes: Iterable[str] = ()) -> GivenUp:
         """Return what all of it comes to."""

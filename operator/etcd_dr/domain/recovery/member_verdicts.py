@@ -92,10 +92,12 @@ class ClusterEvidence:
         as the first node of kubeadm does, whose --initial-cluster names only itself. A member that runs may be ahead
         by what was written since the quorum was asked, unless that was asked last.
         """
-        live, is_stopped = [status for _, status in self.view.statuses if status.revision], state.is_running is False
+        live = [status for _, status in self.view.statuses if status.revision]
+        is_stopped = state.is_running is False
         if not self.is_held or data.peek is None or not live or not (is_stopped or self.gathered.is_observed_last):
             return ""
-        revision, term = max(s.revision for s in live), max(s.raft_term for s in live)
+        revision = max(s.revision for s in live)
+        term = max(s.raft_term for s in live)
         # What the others have logged and not yet applied may be a revision for each entry.
         logged = max(s.revision + (0 if is_stopped else max(0, s.raft_index - s.raft_applied_index)) for s in live)
         if data.peek.revision <= logged and (data.peek.term or 0) <= term:
@@ -112,13 +114,16 @@ class ClusterEvidence:
         A member that was replaced has a new id. One that has the id which follows from its flags, and data that was
         begun when the cluster had been running for long, was started on an empty disk: as a StatefulSet does unasked.
         """
-        gathered, begun_at = self.gathered, data.begun_at
+        gathered = self.gathered
+        begun_at = data.begun_at
         if not self.is_held or begun_at is None or not platform_named(gathered.platform).makes_members_anew:
             return ""
         saved = (s.taken_at for s in own_snapshots(gathered.snapshots, [data.cluster_id or 0]) if s.taken_at > begun_at)
-        ran_at, young = min([begun_at + _FIRST_START, *saved]), []
+        ran_at = min([begun_at + _FIRST_START, *saved])
+        young = []
         for look in gathered.looks:
-            launch, theirs = look.launch, look.data
+            launch = look.launch
+            theirs = look.data
             if launch is not None and theirs is not None and theirs.begun_at is not None and theirs.begun_at > ran_at:
                 token = launch.settings.get("initial-cluster-token", "etcd-cluster")
                 young += [look.node] if theirs.member_id == member_id(launch.peer_urls, token) else []
@@ -199,11 +204,9 @@ class _Case:
         self._refuses_us = any(e.status.failure is not None and e.status.failure.is_refusal for e in row.tried)
 
     def assessment(self) -> MemberAssessment:
-        row, state, status = (
-            self._row,
-            self._row.node_state.value,
-            self._row.seen.latest_status if self._row.seen else None,
-        )
+        row = self._row
+        state = self._row.node_state.value
+        status = self._row.seen.latest_status if self._row.seen else None
         if state is not None and state.etcd is not None and state.etcd.forces_new_cluster:
             # Its next start would end the others, whatever else is wrong with it.
             self._note(noted(Cause.FORCES_NEW_CLUSTER, place=state.etcd.forces_new_cluster))
@@ -262,8 +265,10 @@ class _Case:
 
     def _doubt(self, status: MemberStatus) -> None:
         """A CORRUPT alarm and a hash of its own: believed, unless its hash is known to be the majority's."""
-        kinds, divergence = self._cluster.alarms.get(status.member_id, ()), self._cluster.divergence
-        differs, data = status.member_id in divergence.odd or divergence.dispute, self._row.data
+        kinds = self._cluster.alarms.get(status.member_id, ())
+        divergence = self._cluster.divergence
+        differs = status.member_id in divergence.odd or divergence.dispute
+        data = self._row.data
         if differs and data is not None and (older := self._cluster.older_than_the_quorum(data)):
             # It takes the entries of a cluster that began anew once that has as many as it had, and serves with both.
             self._found["is_outlived"] = True
@@ -312,7 +317,9 @@ class _Case:
     # 3.
     def judge_seen(self, state: NodeReport) -> None:
         self._note_silence()
-        data, findings, member = state.data, self._read_log(state), self._row.member
+        data = state.data
+        findings = self._read_log(state)
+        member = self._row.member
         if data is None:
             reason = f": {state.problem}" if state.problem else ""
             self._evidence.append(f"node {state.name} is reachable, but its data directory cannot be inspected{reason}")
@@ -367,7 +374,9 @@ class _Case:
     def _with_data(self, state: NodeReport, data: DataState, findings: Sequence[LogFinding]) -> None:
         self._read_numbers(data)
         self._found["history"] = data.cluster_id
-        cluster, place, damage = self._cluster, f"{state.name}: {data.directory}", find_damage(findings)
+        cluster = self._cluster
+        place = f"{state.name}: {data.directory}"
+        damage = find_damage(findings)
         if None not in (data.cluster_id, cluster.cluster_id) and data.cluster_id != cluster.cluster_id:
             self._of_another_cluster(data.cluster_id or 0, f"{place} belongs to")
         elif ahead := cluster.ahead_of_the_quorum(state, data):
@@ -398,15 +407,14 @@ class _Case:
 
         Only a live list is evidence of a removal: a manifest's may be older than the data.
         """
-        removal, live = find_removal(findings), self._cluster.view.members
+        removal = find_removal(findings)
+        live = self._cluster.view.members
         if removal is not None:
             return f"the member was removed from the cluster: {removal.line}"
         if live is None or data.member_id in (None, self._row.id):
             return ""
-        data_of, listed = (
-            f"the data directory belongs to member {id_text(data.member_id or 0)}",
-            live.by_id(data.member_id or 0),
-        )
+        data_of = f"the data directory belongs to member {id_text(data.member_id or 0)}"
+        listed = live.by_id(data.member_id or 0)
         if listed is None:
             return f"{data_of}, which was removed from the cluster"
         return f"{data_of} ({listed.label}). The directory is a copy of that member's data"
@@ -466,7 +474,8 @@ class _Case:
     # 4.
     def judge_unseen(self) -> None:
         self._note_silence()
-        look, member = self._row.look, self._row.member
+        look = self._row.look
+        member = self._row.member
         if look is None:
             self._evidence.append("the member does not match any configured node")
         elif look.node_state.failure is not None:
@@ -531,7 +540,8 @@ class _Case:
 
     def _expired_certificate(self, endpoint: EndpointObservation) -> Noted | None:
         """Return which certificate has expired of those that it shows to clients or peers."""
-        gathered, failure = self._cluster.gathered, endpoint.status.failure
+        gathered = self._cluster.gathered
+        failure = endpoint.status.failure
         peers = [p for p in gathered.observation.peer_certificates if p.member_id == self._row.id]
         shown = [endpoint.http.certificate.value, *(p.certificate.value for p in peers)]
         expired = next((c for c in shown if c is not None and c.not_after <= gathered.at), None)
@@ -544,7 +554,8 @@ class _Case:
 
     def _changed_address(self) -> Noted | None:
         """Return whether the others look for it where it is not."""
-        row, state = self._row, self._row.node_state.value
+        row = self._row
+        state = self._row.node_state.value
         if state is None or state.etcd is None:
             return None
         listed = row.member.peer_urls if self._cluster.view.members is not None and row.member else None

@@ -78,14 +78,17 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
     if not any(old.node for old in assessment.members):
         unknown = Terms("the nodes that run etcd are not configured", hands=(_naming_nodes(assessment),))
         return NewMembers((), terms=unknown)
-    members, excluded = [], {}
+    members = []
+    excluded = {}
     for old in assessment.members:
-        state, launch = old.node_state.value, old.launch
+        state = old.node_state.value
+        launch = old.launch
         if reason := _why_left_out(old):
             excluded[old.name] = reason
         elif state is not None and launch is not None:
             urls = launch.client_urls or old.client_urls
-            endpoint, writers = old.endpoint or next(iter(urls), ""), tuple(state.writers)
+            endpoint = old.endpoint or next(iter(urls), "")
+            writers = tuple(state.writers)
             members.append(NewMember(launch.member_name, old.node, launch.peer_urls, urls, endpoint, writers))
     names = Counter(member.name for member in members)
     members = [replace(m, name=f"{m.name}-{m.node}") if names[m.name] > 1 else m for m in members]
@@ -206,7 +209,10 @@ def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
        one of them for long; let the store know the new id, take the first snapshot. Where a kubelet runs the control
        plane, go on until Kubernetes works.
     """
-    assessment, members, nodes, survivor = plan.assessment, new.planned.members, new.planned.nodes, new.survivor
+    assessment = plan.assessment
+    members = new.planned.members
+    nodes = new.planned.nodes
+    survivor = new.survivor
     is_held_open = survivor is not None and survivor.data is not None and survivor.data.lives_in_process
     is_stopped = survivor is not None and not survivor.verdict.answers and not is_held_open
     copied = _members_to_copy(assessment, new.planned)
@@ -260,7 +266,8 @@ def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
 
 def _bytes_here(assessment: Assessment, new: NewCluster, *, copied: Sequence[MemberAssessment]) -> int:
     """Return the room that is needed on this machine."""
-    source_bytes, count = new.source.plain_size_bytes or 0, len(new.planned.members)
+    source_bytes = new.source.plain_size_bytes or 0
+    count = len(new.planned.members)
     # All have one database here, where no etcd goes on with these very files.
     shares = count - 1 if not platform_named(assessment.platform).takes_built_files else 0
     built = built_bytes(source_bytes) * (count - shares) + built_bytes(0) * shares
@@ -319,7 +326,8 @@ def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
 
 def _verify_and_finish(plan: StepList, new: NewCluster) -> None:
     # 5.
-    members, nodes = new.planned.members, api_nodes(plan.assessment, new.planned.nodes)
+    members = new.planned.members
+    nodes = api_nodes(plan.assessment, new.planned.nodes)
     plan.add(
         steps.AwaitCluster,
         endpoints=[member.endpoint for member in members],
@@ -444,8 +452,11 @@ def end_alarms(plan: StepList, new: NewCluster) -> None:
     the alarm. Changes that are put behind a snapshot make its database larger than the cluster's was, because room
     that etcd would have used again stays free.
     """
-    kinds, members = sorted({alarm.partition(":")[0] for alarm in new.source.alarms}), new.planned.members
-    size, behind, survivor = new.source.plain_size_bytes or 0, new.moment, new.survivor
+    kinds = sorted({alarm.partition(":")[0] for alarm in new.source.alarms})
+    members = new.planned.members
+    size = new.source.plain_size_bytes or 0
+    behind = new.moment
+    survivor = new.survivor
     is_full = "NOSPACE" in (kinds if survivor is None else plan.assessment.alarms)
     if is_full:
         why = "the database has reached its quota, so the first write would raise the NOSPACE alarm again"

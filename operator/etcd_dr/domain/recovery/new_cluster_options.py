@@ -133,7 +133,8 @@ class Situation:
         """Return how long it takes on top of having the source; None on Talos, where nothing was measured."""
         if self.assessment.is_talos:
             return None
-        rates, members = self.rates, len(self.planned.members)
+        rates = self.rates
+        members = len(self.planned.members)
         built = rates.build_seconds(plain_bytes=plain_bytes)
         placed = plain_bytes * members / rates.place_bytes_per_second
         before = rates.fence_seconds + rates.stop_seconds
@@ -155,7 +156,9 @@ class Situation:
 
 def new_cluster_options(case: Situation) -> NewClusterOptions:
     """Return the options. Raises SnapshotNotFound, SnapshotAmbiguous where a snapshot is named that is not there."""
-    assessment, options, catalogue = case.assessment, case.options, case.catalogue
+    assessment = case.assessment
+    options = case.options
+    catalogue = case.catalogue
     if catalogue.value is None:
         why = f"cannot read the store: {catalogue.failure.message}" if catalogue.failure else "no store is configured"
         choice = SnapshotChoice(None, terms=Terms(why))
@@ -173,7 +176,8 @@ def new_cluster_options(case: Situation) -> NewClusterOptions:
 
 
 def _rebuild(case: Situation, choice: SurvivorChoice, stored: SnapshotChoice) -> Candidate:
-    assessment, survivor = case.assessment, choice.survivor
+    assessment = case.assessment
+    survivor = choice.survivor
     given_up = _given_up(assessment)
     old_cluster = Terms(assessment.blinded or given_up) if given_up else _old_cluster_terms(assessment, roll_back=False)
     if survivor is None:
@@ -256,7 +260,8 @@ def _from_data_of(
 
 def _go_back(case: Situation) -> Iterator[Candidate]:
     """Yield the way back to each other history: from the member with most of it, on a node that lets its data be taken."""
-    assessment, told = case.assessment, history_text(case.assessment)
+    assessment = case.assessment
+    told = history_text(case.assessment)
     best: dict[tuple[int | None, bool], MemberAssessment] = {}
     for member in rivals(assessment):
         known = best.get((member.history, member.began_anew))
@@ -275,7 +280,9 @@ def _go_back(case: Situation) -> Iterator[Candidate]:
 
 
 def _restore(case: Situation, choice: SnapshotChoice, survivors: SurvivorChoice) -> Candidate:
-    assessment, options, snapshot = case.assessment, case.options, choice.snapshot
+    assessment = case.assessment
+    options = case.options
+    snapshot = choice.snapshot
     goes_back = isinstance(options.selector, AtTime | AtRevision)
     old_cluster = _old_cluster_terms(assessment, roll_back=options.roll_back, goes_back=goes_back)
     if snapshot is None:
@@ -355,7 +362,8 @@ def _discarded_changes(choice: SnapshotChoice, later: LaterWrites) -> GivenUp | 
 
 
 def _restore_loss(case: Situation, choice: SnapshotChoice, snapshot: Snapshot, later: LaterWrites) -> Loss:
-    assessment, setback = case.assessment, case.assessment.setback
+    assessment = case.assessment
+    setback = case.assessment.setback
     if setback is not None and not case.is_of_emptied_cluster(snapshot):
         return restore_loss_after_data_loss(assessment, setback, at=choice.at or snapshot.taken_at)
     if choice.logged is None or choice.moment is None or choice.moment.at == snapshot.taken_at:
@@ -432,7 +440,8 @@ def _is_newer(survivor: MemberAssessment | None, stored: SnapshotChoice) -> bool
 def _against_stored(
     assessment: Assessment, survivor: MemberAssessment | None, choice: SnapshotChoice
 ) -> tuple[str, ...]:
-    stored, snapshot = choice.revision, choice.snapshot
+    stored = choice.revision
+    snapshot = choice.snapshot
     if survivor is None or survivor.revision is None or stored is None or snapshot is None:
         return ()
     if follows_recovery(assessment, survivor, snapshot):

@@ -81,7 +81,8 @@ class PlanFacts(KeptRecord):
             )
         before, after = ({m.name: m for m in facts.members} for facts in (self, now))
         for name in sorted(before.keys() | after.keys()):
-            old, new = before.get(name), after.get(name)
+            old = before.get(name)
+            new = after.get(name)
             if old is None or new is None:
                 found.append(f"member {name} {'is new' if old is None else 'is no longer listed'}")
             elif old != new:
@@ -293,9 +294,11 @@ class StepList(list[steps.Step]):
         """
         if not (step.shares_phase or beside):
             self.begin_phase()
-        kind, others = get_args(step.model_fields["kind"].annotation)[0], step.of_talos
+        kind = get_args(step.model_fields["kind"].annotation)[0]
+        others = step.of_talos
         if self.assessment.is_talos:
-            kind, others = get_args(step.model_fields["kind"].annotation)[-1], step.of_etcd
+            kind = get_args(step.model_fields["kind"].annotation)[-1]
+            others = step.of_etcd
         fields = {name: value for name, value in fields.items() if name not in others}
         parts = (f"{len(self) + 1:02d}", kind, fields.get(step.named_after))
         self.append(step(id="-".join(filter(None, parts)), kind=kind, phase=self._phase, **fields).with_texts())

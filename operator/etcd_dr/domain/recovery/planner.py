@@ -50,7 +50,10 @@ def propose(case: Situation) -> tuple[Candidate, ...]:
 
     Raises SnapshotNotFound, SnapshotAmbiguous where a snapshot is named that is not there.
     """
-    assessment, options, rates, new = case.assessment, case.options, case.rates, new_cluster_options(case)
+    assessment = case.assessment
+    options = case.options
+    rates = case.rates
+    new = new_cluster_options(case)
     if assessment.is_talos:
         found = [*talos.options_without_new_cluster(assessment, options), new.rebuild, new.restore]
     else:
@@ -71,7 +74,8 @@ def propose(case: Situation) -> tuple[Candidate, ...]:
     if volumes is not None and best is not None and volumes.stands_before(best):
         best = None
     if reserve is not None:
-        found, best = [reserve, *found], reserve if reserve.is_ready else best
+        found = [reserve, *found]
+        best = reserve if reserve.is_ready else best
     marked = [c.model_copy(update={"is_recommended": True}) if c is best else c for c in found]
     marked = [by_own_commands(candidate, assessment) for candidate in marked]
     return sort_methods((_with_setback(candidate, assessment) for candidate in marked), case)
@@ -93,7 +97,8 @@ def _recommended(assessment: Assessment, candidates: Sequence[Candidate], new: N
             return None if assessment.dispute else _while_held(assessment, ready)
         case QuorumStatus.MAY_RETURN:
             is_open = blocking_rivals(assessment) or assessment.setback
-            start, repair = _first(ready, Way.START), _first(ready, Way.REPAIR)
+            start = _first(ready, Way.START)
+            repair = _first(ready, Way.REPAIR)
             return None if is_open else repair if _waits_in_vain(assessment, start, repair) else start or repair
         case QuorumStatus.LOST_FOR_GOOD:
             if new.has_unread or assessment.dispute or blocking_rivals(assessment):
@@ -269,7 +274,8 @@ def make_plan(
     `refused` are the other candidates, kept for people. Raises NothingPossible for a candidate with an obstacle,
     UsageError for the one that has nothing to do.
     """
-    assessment, knows_store = case.assessment, case.catalogue.value is not None
+    assessment = case.assessment
+    knows_store = case.catalogue.value is not None
     if not candidate.is_possible:
         raise NothingPossible(
             f"the {candidate.way} method cannot be used: {problem_summary(candidate.obstacle)}",
@@ -288,7 +294,8 @@ def make_plan(
                 "To check its health in detail, run:", ShellCommand(f"etcd-dr health --cluster {assessment.cluster}")
             ),
         )
-    new, makes_new = None, candidate.way in (Way.REBUILD, Way.RESTORE)
+    new = None
+    makes_new = candidate.way in (Way.REBUILD, Way.RESTORE)
     if makes_new and assessment.server is None:
         new = _new_cluster(case, candidate, token=origin.token, lost_files=lost_files)
     is_watched = any(s.manifest.watched is not None for s in case.snapshots)
@@ -379,12 +386,17 @@ def _restarts(steps: StepList, recovery_id: str) -> Iterator[str]:
 
 
 def _new_cluster(case: Situation, candidate: Candidate, *, token: str, lost_files: LostFiles) -> NewCluster:
-    assessment, planned, stored, no_bump = case.assessment, case.planned, case.snapshots, case.options.no_bump
+    assessment = case.assessment
+    planned = case.planned
+    stored = case.snapshots
+    no_bump = case.options.no_bump
     if candidate.way is Way.REBUILD:
         survivor = assessment.member(candidate.target)
-        source, like = survivor_source(survivor), stored[-1] if stored else None
+        source = survivor_source(survivor)
+        like = stored[-1] if stored else None
     else:
-        survivor, like = None, next((s for s in stored if str(s.id) == candidate.target), None)
+        survivor = None
+        like = next((s for s in stored if str(s.id) == candidate.target), None)
         if like is None:
             raise NothingPossible(
                 f"snapshot {candidate.target} is no longer in the store",
@@ -397,7 +409,8 @@ def _new_cluster(case: Situation, candidate: Candidate, *, token: str, lost_file
         target, problem = talos.choose_target(assessment, planned, source.plain_size_bytes or 0)
         if target is None:
             raise NothingPossible(problem, subject=assessment.cluster)
-        members, token = (target,), talos.TOKEN
+        members = (target,)
+        token = talos.TOKEN
     highest = assessment.highest_revision_seen
     revision = source.revision or 0  # not known of a survivor on Talos: then the bump is the revision to reach
     bump = bump_for(revision, highest_seen=highest, snapshots=stored, until=assessment.assessed_at)
@@ -480,7 +493,8 @@ def _own_commands(candidate: Candidate, assessment: Assessment, server: Server) 
 
 
 def _start(candidate: Candidate, assessment: Assessment, server: Server) -> Iterator[str]:
-    name, named = server.distribution.name, candidate.target.split(",")
+    name = server.distribution.name
+    named = candidate.target.split(",")
     down = [m for m in assessment.members if m.verdict in _DOWN or m.name in named]
     for member in down:
         yield hint(f"{member.node or member.name}: Start {name}, which also starts etcd:", ShellCommand(server.start))
@@ -492,7 +506,8 @@ def _start(candidate: Candidate, assessment: Assessment, server: Server) -> Iter
 
 
 def _restore(fetch: str, member: MemberAssessment | None, assessment: Assessment) -> Iterator[str]:
-    server, node = (_server_of(member) if member else None) or assessment.server, member.node if member else ""
+    server = (_server_of(member) if member else None) or assessment.server
+    node = member.node if member else ""
     beside = {each.node or each.name: _has_data(each) for each in assessment.members if each is not member}
     # Where no node is known, it is open which of them is restored.
     others = beside if member is not None else {} if len(beside) == 1 else None

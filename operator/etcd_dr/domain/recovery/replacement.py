@@ -95,7 +95,8 @@ def _is_replaceable(assessment: Assessment, member: MemberAssessment) -> bool:
 def _candidate(
     assessment: Assessment, members: Sequence[MemberAssessment], rates: Rates, options: PlanOptions
 ) -> Candidate:
-    size, first = assessment.live_database_bytes, members[0]
+    size = assessment.live_database_bytes
+    first = members[0]
     names = ", ".join(m.name for m in members)
     act = f"replace {names}" if first.id is not None else f"add node {first.node} as a member"
     along = ", ".join(m.name for m in removed_along(assessment, members))
@@ -182,7 +183,9 @@ def _no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment
     learner = next((m for m in assessment.members if not m.is_voter and m not in members and m.id is not None), None)
     if learner is None or learner.id is None:
         return NO_TERMS
-    platform, name, learner_id = platform_named(assessment.platform), learner.name, id_text(learner.id)
+    platform = platform_named(assessment.platform)
+    name = learner.name
+    learner_id = id_text(learner.id)
     promote = hint(
         # The leader would also promote a stopped learner, which would then count as a missing vote.
         f"Promote learner {name} after it has caught up:"
@@ -301,7 +304,8 @@ def _too_old(assessment: Assessment, member: MemberAssessment) -> str:
 def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles) -> None:
     """Add the steps for the members that the candidate names, one after the other."""
     assessment = plan.assessment
-    members, size = replaced_members(assessment, candidate.target), assessment.live_database_bytes
+    members = replaced_members(assessment, candidate.target)
+    size = assessment.live_database_bytes
     plan.add(steps.Preflight, node_bytes_needed={member.node: size + WAL_BYTES for member in members})
     save_before(plan, members)
     others = [m for m in assessment.voters if m.verdict.answers and m not in members and m.endpoint]
@@ -310,7 +314,9 @@ def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles
         _remove(plan, member, through=others)
     nodes = api_nodes(assessment, [member.node for member in members])
     for member in members:
-        node, name, joins = member.node, member.launched_name, joined_members(assessment, member, without=along)
+        node = member.node
+        name = member.launched_name
+        joins = joined_members(assessment, member, without=along)
         if node in nodes:
             why = (
                 "if kube-apiserver keeps running while the local etcd is down, it hangs and prevents the kubelet "

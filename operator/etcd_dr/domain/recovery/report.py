@@ -209,8 +209,10 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     def by_node(fact: str, *kinds: str) -> dict[str, str]:
         return {step.node: str(facts[fact]) for step, facts in done if step.kind in kinds and facts.get(fact)}
 
-    begun_at, verified_at = progress.begun_at, _verified_at(plan, entries, progress)
-    kubernetes, saved = last["await-nodes"] | last["verify-kubernetes"], last["take-snapshot"]
+    begun_at = progress.begun_at
+    verified_at = _verified_at(plan, entries, progress)
+    kubernetes = last["await-nodes"] | last["verify-kubernetes"]
+    saved = last["take-snapshot"]
     worked_at = datetime.fromisoformat(str(kubernetes["pod_ran_at"])) if kubernetes.get("pod_ran_at") else None
     verification = last["verify-cluster"] or last["talos-verify"]
     fetched = last["fetch-snapshot"] | last["fetch-survivor"]
@@ -331,7 +333,8 @@ def _left_in_kubernetes(found: Facts) -> Iterator[str]:
 
 def still_out(plan: Plan) -> tuple[MemberFact, ...]:
     """Return the members, and the nodes without one, that the plan does not bring back."""
-    names, nodes = set[str](), {member.node for member in plan.expected.members} if plan.expected else set[str]()
+    names = set[str]()
+    nodes = {member.node for member in plan.expected.members} if plan.expected else set[str]()
     for step in plan.steps:
         match step:
             case AwaitCluster():
@@ -356,7 +359,8 @@ def what_is_left(plan: Plan, out: Sequence[MemberFact], served: Facts) -> tuple[
         return ()
     names = ", ".join(f"{m.name or m.node} ({_verdict_label(m.verdict)})" for m in out)
     tolerance = ""
-    members, voters = served.get("members"), served.get("voters")
+    members = served.get("members")
+    voters = served.get("voters")
     if isinstance(members, int) and isinstance(voters, int):
         spare = max(0, members - quorum_size(voters))
         failures = count(spare, "more failure")
@@ -462,7 +466,8 @@ def afterwards(
     is_restore: bool = False,
 ) -> tuple[str, ...]:
     """Return full sentences. `new` is None where the cluster was kept; on the nodes `emptied` old data is set aside, if there is any."""
-    cluster, is_talos = assessment.cluster, assessment.is_talos
+    cluster = assessment.cluster
+    is_talos = assessment.is_talos
     leaves_data = any(m.node in emptied and not m.is_empty for m in assessment.members)
     found = _after_new_cluster(assessment, new) if new is not None else []
     if new is not None and not is_talos and not knows_store:

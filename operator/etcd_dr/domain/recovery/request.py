@@ -187,8 +187,11 @@ def answer_of(request: Request) -> RecoveryAnswer:
 
 def next_move(request: Request) -> Move:
     """Return what to do about a request that no thread works on. A spec that cannot be read says no word."""
-    spec, answer, phase = spec_of(request), answer_of(request), request.phase
-    seen, is_read = answer.observed_spec, not request.malformed
+    spec = spec_of(request)
+    answer = answer_of(request)
+    phase = request.phase
+    seen = answer.observed_spec
+    is_read = not request.malformed
     if request.is_going:
         return Move.WAIT
     if phase in (RequestPhase.RUNNING, RequestPhase.FAILED):
@@ -214,7 +217,8 @@ def next_move(request: Request) -> Move:
 
 def why_outdated(request: Request, plan: Plan | None, *, now: datetime) -> str:
     """Return why an approved plan, as it was kept, is not begun any more; empty: the last look decides."""
-    spec, seen = spec_of(request), answer_of(request).observed_spec
+    spec = spec_of(request)
+    seen = answer_of(request).observed_spec
     if plan is None or str(plan.digest) != seen.approved:
         return "the approved plan is missing from the state directory"
     if (spec.choice, spec.approved) != (seen.choice, seen.approved):
@@ -250,7 +254,8 @@ def _choosing(request: Request, candidate: Candidate) -> str:
     for flag, *values in map(shlex.split, candidate.command.split(" --")[1:]):
         name = "way" if flag == "method" else flag.removeprefix("at-").replace("-", "_")
         if name in PlanWords.model_fields:
-            key, default = to_camel(name), PlanWords.model_fields[name].default
+            key = to_camel(name)
+            default = PlanWords.model_fields[name].default
             if default == ():
                 words[key] = [*(words.get(key, said.get(key)) or ()), *values]
             else:
@@ -332,21 +337,19 @@ def reported(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bo
 
 def awaiting_approval(request: Request, answer: RecoveryAnswer, *, is_new: bool) -> RequestStatus:
     """Return the status that offers the answer's plan, and says why `spec.approved` does not approve it."""
-    said, digest = spec_of(request).approved, answer.plan.digest if answer.plan else ""
-    reason, message = "NotApproved", "the recovery does not start until spec.approved matches status.plan.digest"
+    said = spec_of(request).approved
+    digest = answer.plan.digest if answer.plan else ""
+    reason = "NotApproved"
+    message = "the recovery does not start until spec.approved matches status.plan.digest"
     if said and is_new:
-        reason, message = (
-            "ApprovedBeforePlan",
-            (
-                "the existing approval is ignored because it was set before this plan was created. To approve "
-                "this plan, set spec.approved to the current value of status.plan.digest"
-            ),
+        reason = "ApprovedBeforePlan"
+        message = (
+            "the existing approval is ignored because it was set before this plan was created. To approve "
+            "this plan, set spec.approved to the current value of status.plan.digest"
         )
     elif said:
-        reason, message = (
-            "OtherDigest",
-            f"spec.approved ({said}) does not match the full digest of this plan ({digest})",
-        )
+        reason = "OtherDigest"
+        message = f"spec.approved ({said}) does not match the full digest of this plan ({digest})"
     approve = hint(
         "Review status.plan, then approve the plan:", ShellCommand(patch_command(request, {"approved": digest}))
     )
@@ -364,7 +367,8 @@ def blocked(request: Request, answer: RecoveryAnswer, failure: Failure) -> Reque
 
 def stopped(request: Request, answer: RecoveryAnswer, failure: Failure) -> RequestStatus:
     """Return the status of a recovery that was begun, and does not go on without a word."""
-    retry, abort = _retry_command(request), patch_command(request, {"abort": True})
+    retry = _retry_command(request)
+    abort = patch_command(request, {"abort": True})
     is_aborting = answer.observed_spec.abort
 
     def as_patch(part: str | ShellCommand) -> str | ShellCommand:
@@ -415,7 +419,8 @@ def recovery_status(
 def _conditions(
     phase: RequestPhase, answer: RecoveryAnswer, failure: Failure | None, approval: Condition | None
 ) -> Iterator[Condition]:
-    plan, stands = answer.plan, f"the recovery is in phase {phase.value}"
+    plan = answer.plan
+    stands = f"the recovery is in phase {phase.value}"
     reason, message = (reason_of(failure.code), failure.message) if failure else (phase.value, stands)
     yield Condition("Accepted", holds=True, reason="Admitted", message="the etcd cluster runs in pods")
     if plan is None:

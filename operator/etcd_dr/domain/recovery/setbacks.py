@@ -67,7 +67,8 @@ def find_setback(gathered: Gathered, found: Assessment) -> Setback | None:
     needed = quorum_size(len(found.voters))
     if not revisions or (not is_held and len(revisions) < needed):
         return None
-    at, ours = max(revisions.values()), own_snapshots(gathered.snapshots, found.known_cluster_ids)
+    at = max(revisions.values())
+    ours = own_snapshots(gathered.snapshots, found.known_cluster_ids)
     same = own_snapshots(ours, [found.cluster_id])
     ahead = [s for s in same if revision_of(s) > at]
     leading = next(m for m in able if m.revision == at)
@@ -80,7 +81,8 @@ def find_setback(gathered: Gathered, found: Assessment) -> Setback | None:
     logged = highest_moment(gathered.log.value, snapshots=gathered.snapshots, bases=same, now=gathered.at)
     # What is stopped may have its last changes in its own log only, and brings them back when it is started.
     if is_held and logged is not None and (revision := logged.revision or 0) > at:
-        stored, named = f"the change log up to {time_document(logged.at)}", f"--at {time_document(logged.at)}"
+        stored = f"the change log up to {time_document(logged.at)}"
+        named = f"--at {time_document(logged.at)}"
         return _behind_the_store(leading, stored, revision, named, found=found)
     behind = [m for m in able if m.revision is not None and 2 * m.revision < at]
     # No lag is half of all that was ever written. What one applied, a majority has logged.
@@ -96,7 +98,9 @@ def _last_before(gathered: Gathered, leading: MemberAssessment, cluster_id: int)
     good = catalogue.newest_proven if catalogue is not None else None
     if catalogue is None or good is None or clusters_in(catalogue):
         return None
-    revision, entries, begun = leading.revision or 0, leading.applied_index, catalogue.new_beginning
+    revision = leading.revision or 0
+    entries = leading.applied_index
+    begun = catalogue.new_beginning
     return good if lacks_its_data(good, begun, cluster_id=cluster_id, revision=revision, entries=entries) else None
 
 
@@ -190,12 +194,15 @@ def _apart(member: MemberAssessment, snapshot: Snapshot, stored: int) -> str:
     Each revision takes an entry of raft's log, and a restore begins a new log. So of two states of one history,
     whichever has more entries has as many more revisions, at most.
     """
-    entries, taken = member.applied_index, snapshot.manifest.database
+    entries = member.applied_index
+    taken = snapshot.manifest.database
     if entries is None or taken.consistent_index is None:
         return ""
-    more_entries, more_revisions = entries - taken.consistent_index, (member.revision or 0) - taken.revision
+    more_entries = entries - taken.consistent_index
+    more_revisions = (member.revision or 0) - taken.revision
     if more_entries < 0:
-        more_entries, more_revisions = -more_entries, -more_revisions
+        more_entries = -more_entries
+        more_revisions = -more_revisions
     if 0 <= more_revisions <= more_entries:
         return ""
     written_at = member.written_at
@@ -279,7 +286,8 @@ def _ways_to_look_again(found: Assessment) -> Iterator[str]:
 
 def _put_back(node: str, data: DataState) -> str:
     """Return a hint for moving the data back. What etcd has begun there since is moved away, not deleted."""
-    moved, member = data.moved_by_people, f"{data.directory}/member"
+    moved = data.moved_by_people
+    member = f"{data.directory}/member"
     if len(moved) > 1:
         return (
             f"Node {node} has several moved data directories: {', '.join(moved)}. Identify the directory that this "

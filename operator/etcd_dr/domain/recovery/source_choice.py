@@ -219,7 +219,8 @@ def server_version(manifest: Manifest) -> EtcdVersion | None:
     A new cluster goes by 3.0 until its members have told one another their versions (server/etcdserver/server.go,
     monitorVersions), and a file that was taken right after a recovery says so.
     """
-    source, database = manifest.source, manifest.database
+    source = manifest.source
+    database = manifest.database
     for text in (source.etcd_version, database.storage_version, database.cluster_version):
         version = EtcdVersion.parse(text or "")
         if version is not None and (version.major, version.minor) != (3, 0):
@@ -274,7 +275,9 @@ def moment_in_question(
     """
     if options.selector is not None:
         return select_moment(catalogue, log, options.selector, now=assessment.assessed_at)
-    newest, cluster_id, known = catalogue.newest, assessment.cluster_id, assessment.known_cluster_ids
+    newest = catalogue.newest
+    cluster_id = assessment.cluster_id
+    known = assessment.known_cluster_ids
     serves_on = assessment.is_held and assessment.setback is None and cluster_id is not None
     if serves_on and newest is not None and not is_foreign(newest, (cluster_id or 0,)):
         return None
@@ -401,7 +404,8 @@ def _refusal(
         return hint(
             "the snapshot is not verified", "To verify it, run:", ShellCommand(f"etcd-dr snapshot verify {snapshot.id}")
         )
-    source, is_watched = snapshot.manifest.source, snapshot.manifest.watched is not None
+    source = snapshot.manifest.source
+    is_watched = snapshot.manifest.watched is not None
     if source.cluster_id is not None or source.kind == "talos" or (is_watched and not is_mixed):
         return ""
     why = (
@@ -514,13 +518,15 @@ def _order(member: MemberAssessment, *, knows_index: bool) -> tuple[int, int, in
 
 
 def _place(member: MemberAssessment) -> str:
-    term, index = member.raft_term, member.applied_index
+    term = member.raft_term
+    index = member.applied_index
     return f"term {term or 'unknown'}, applied index {index or 'unknown'}, revision {member.revision}"
 
 
 def snapshot_source(snapshot: Snapshot, moment: LogMoment | None = None) -> SourceChoice:
     """Return what is known of a snapshot before it is fetched. The hash of a `moment` behind it is known afterwards."""
-    manifest, database = snapshot.manifest, snapshot.manifest.database
+    manifest = snapshot.manifest
+    database = snapshot.manifest.database
     return SourceChoice(
         kind="snapshot",
         name=str(snapshot.id),

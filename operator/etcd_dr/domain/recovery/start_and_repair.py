@@ -82,7 +82,8 @@ def nothing(assessment: Assessment) -> Candidate:
 
 def start(assessment: Assessment, rates: Rates) -> Candidate:
     """Return the option of starting what is down with its data; where all of it runs, of waiting for it."""
-    members, history = startable(assessment), history_text(assessment)
+    members = startable(assessment)
+    history = history_text(assessment)
     added = [m for m in assessment.members if m.verdict is MemberVerdict.NEVER_STARTED]
     by_hand = [m for m in assessment.members if m.verdict is MemberVerdict.SAID_INTACT]
     by_hand += [m for m in added if not m.node]
@@ -290,7 +291,8 @@ def repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
 
 def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
     """Yield one option for each alarm that can be disarmed."""
-    is_held, answering = assessment.is_held, assessment.answering
+    is_held = assessment.is_held
+    answering = assessment.answering
     obstacle = "" if is_held else "disarming an alarm requires quorum"
     if "NOSPACE" in assessment.alarms:
         size = sum(m.database_bytes or 0 for m in answering)
@@ -368,8 +370,10 @@ def _address_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate
 
 
 def _repairs_by_hand(assessment: Assessment) -> Iterator[Candidate]:
-    held_back, voters = _held_back(assessment), assessment.voters
-    able, needed = sum(m.verdict.may_vote_again for m in voters), quorum_size(len(voters))
+    held_back = _held_back(assessment)
+    voters = assessment.voters
+    able = sum(m.verdict.may_vote_again for m in voters)
+    needed = quorum_size(len(voters))
     obstacle = assessment.blinded
     if not obstacle and not assessment.is_held and able < needed:
         obstacle = (
@@ -392,7 +396,8 @@ def _repairs_by_hand(assessment: Assessment) -> Iterator[Candidate]:
 
 def _instruction(assessment: Assessment, member: MemberAssessment) -> str:
     """Return what a person does, with the commands of the platform."""
-    platform, launch = platform_named(assessment.platform), member.launch
+    platform = platform_named(assessment.platform)
+    launch = member.launch
     facts = {
         "platform": platform,
         "place": launch.forces_new_cluster if launch else "the etcd flags",
@@ -409,7 +414,8 @@ def _names(members: Sequence[MemberAssessment]) -> str:
 
 def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
     """Add the steps that remove the cause which the candidate names, if any, and start what is down with its data."""
-    assessment, cause = plan.assessment, Cause(candidate.target) if candidate.way is Way.REPAIR else Cause.NONE
+    assessment = plan.assessment
+    cause = Cause(candidate.target) if candidate.way is Way.REPAIR else Cause.NONE
     plan.add(steps.Preflight)
     if cause is Cause.NO_SPACE:
         plan.make_room(assessment.answering)

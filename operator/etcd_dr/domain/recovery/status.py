@@ -186,7 +186,9 @@ class WatchedRecovery:
     @classmethod
     def of(cls, entries: Sequence[JournalEntry], *, lock: RecoveryLock | None) -> WatchedRecovery:
         """Return where a recovery stands; `entries`, at least one, are in order, `lock` is its own, None: not held."""
-        progress, last, failure = JournalProgress.of(entries), entries[-1], _open_failure(entries)
+        progress = JournalProgress.of(entries)
+        last = entries[-1]
+        failure = _open_failure(entries)
         shown = failure or last
         return cls(
             recovery_id=last.recovery_id,

@@ -68,7 +68,8 @@ class PlanStep(BaseModel):
 
     def with_texts(self) -> Self:
         """Return the step with its class's texts filled in. Texts that it was made with stay as they are."""
-        values, own = self.text_values(), self.talos_texts if self.is_for_talos else {}
+        values = self.text_values()
+        own = self.talos_texts if self.is_for_talos else {}
         names = {"title", "why", "check", "undo"} - self.model_fields_set
         return self.model_copy(update={name: own.get(name, getattr(self, name)).format_map(values) for name in names})
 

@@ -77,7 +77,8 @@ TOKEN = ""
 
 def options_without_new_cluster(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
     """Yield the options that keep the cluster: leave it alone, reboot, disarm an alarm, replace a member."""
-    left, forced = nothing(assessment), _forced_boots(assessment.members)
+    left = nothing(assessment)
+    forced = _forced_boots(assessment.members)
     is_held = assessment.is_held
     yield left.model_copy(update={"obstacle": forced}) if forced and is_held else left
     yield _start(assessment)
@@ -270,7 +271,9 @@ def _wiped(member: MemberAssessment) -> str:
 
 def plan_new_cluster(plan: StepList, new: NewCluster) -> None:
     """Add the steps that wipe all nodes, bootstrap one of them, and let the others join."""
-    assessment, nodes, target = plan.assessment, new.planned.nodes, new.expected.members[0]
+    assessment = plan.assessment
+    nodes = new.planned.nodes
+    target = new.expected.members[0]
     with_data = [m for m in assessment.members if m.node in nodes and m.has_data]
     size = new.source.plain_size_bytes or 0
     plan.add(

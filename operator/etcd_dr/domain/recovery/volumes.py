@@ -88,8 +88,11 @@ def _old_volumes(report: StatefulSetReport) -> tuple[OldVolume, ...]:
     """Return the volumes that the set's pods had before, the one that was released last first."""
     found = []
     for volume in report.volumes.value or ():
-        metadata, status, claim = volume["metadata"], volume.get("status", {}), volume["spec"]["claimRef"]["name"]
-        pod, notes = f"{report.name}-{claim.rpartition('-')[2]}", metadata.get("annotations") or {}
+        metadata = volume["metadata"]
+        status = volume.get("status", {})
+        claim = volume["spec"]["claimRef"]["name"]
+        pod = f"{report.name}-{claim.rpartition('-')[2]}"
+        notes = metadata.get("annotations") or {}
         is_free = metadata["name"] != _bound_to(report, claim) and not metadata.get("deletionTimestamp")
         if is_free and pod in report.members:
             released_at = _time(notes.get(RELEASED_AT) or status.get("lastPhaseTransitionTime"))
@@ -111,7 +114,9 @@ class Reservation:
     """
 
     def __init__(self, case: Situation, report: StatefulSetReport) -> None:
-        self._case, self._assessment, self._report = case, case.assessment, report
+        self._case = case
+        self._assessment = case.assessment
+        self._report = report
         self._named = case.options.volumes
         self._members = {member.node: member for member in case.assessment.members if member.node}
         self.old = tuple(old for old in _old_volumes(report) if old.pod in self._members)
@@ -149,7 +154,8 @@ class Reservation:
         Members that were replaced one after the other have new claims, too. They have ids of their own, though, and a
         restored cluster has more revisions than entries in its log.
         """
-        assessment, pods = self._assessment, {old.pod for old in self._usable}
+        assessment = self._assessment
+        pods = {old.pod for old in self._usable}
         first = min((old.released_at for old in self._usable if old.released_at), default=None)
 
         def is_renewed(member: MemberAssessment) -> bool:
@@ -202,7 +208,8 @@ class Reservation:
 
     def _doubts(self, old: OldVolume) -> Iterator[str]:
         """Yield why the API does not tell that this is the volume which the member had last."""
-        report, at = self._report, old.released_at
+        report = self._report
+        at = old.released_at
         if others := [each for each in self._usable if each.claim == old.claim and each != old]:
             yield (
                 f"PVC {old.claim} has been bound to several volumes: {old}, {', '.join(map(str, others))}. "
@@ -248,7 +255,8 @@ class Reservation:
 
     def option(self) -> Candidate | None:
         """Return it; None where there is nothing to say of volumes."""
-        failure, assessment = self._report.volumes.failure, self._assessment
+        failure = self._report.volumes.failure
+        assessment = self._assessment
         if failure is not None:
             is_well = not assessment.dispute and all(member.verdict.answers for member in assessment.members)
             obstacle = (
@@ -259,7 +267,8 @@ class Reservation:
             is_needed = any(not m.verdict.answers and old.pod == m.node for old in self.old for m in assessment.members)
             return _closed(obstacle) if is_needed or self._is_asked_for or (self.old and assessment.setback) else None
         named = "".join(f" --volume {name}" for name in self._named)
-        rates, terms = self._case.rates, self._terms()
+        rates = self._case.rates
+        terms = self._terms()
         return Candidate(
             **terms.fields(),
             way=Way.RESERVE,
@@ -303,7 +312,8 @@ class Reservation:
         return "; ".join(given_up) or f"{self._report} has no Released volumes"
 
     def _terms(self) -> Terms:
-        assessment, terms = self._assessment, NO_TERMS
+        assessment = self._assessment
+        terms = NO_TERMS
         forced = next((m.why_not_started for m in self.reserved if m.why_not_started), "")
         if obstacle := assessment.blinded or forced or (assessment.dispute if self.is_served else ""):
             return Terms(obstacle)
@@ -551,7 +561,8 @@ def _raised_to(member: MemberAssessment) -> int:
 
 def _may_have_begun_anew(member: MemberAssessment) -> bool:
     """Whether its data was not restored, and its id is the one that etcd derives from its flags, where those are known."""
-    launch, own = member.launch, member.id or (member.data.member_id if member.data else None)
+    launch = member.launch
+    own = member.id or (member.data.member_id if member.data else None)
     if _raised_to(member) > UNWRITTEN:
         return False
     if launch is None or launch.hidden or own is None or not launch.initial_members:

@@ -185,7 +185,8 @@ class Snapshot:
 
         `taken_at` counts whole seconds: of two that were begun in one second, the one that was finished later is newer.
         """
-        manifest, lead = self.manifest, self.clock_lead
+        manifest = self.manifest
+        lead = self.clock_lead
         if not lead:
             return manifest.taken_at, manifest.finished_at, manifest.id
         return manifest.taken_at - lead, manifest.finished_at - lead, manifest.id

@@ -146,7 +146,8 @@ def pack(files: Iterable[CompanionFile]) -> bytes:
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as archive:
         for file in sorted(files, key=lambda each: each.name):
             header = tarfile.TarInfo(file.name)
-            header.size, header.mode = len(file.body), file.mode
+            header.size = len(file.body)
+            header.mode = file.mode
             archive.addfile(header, io.BytesIO(file.body))
     return buffer.getvalue()
 
@@ -236,7 +237,8 @@ def closed_secrets(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest]
     wrong = _wrong(trials)
     if not wrong:
         return None
-    first, right = wrong[0], next((each.name for each in trials if each.opens_all), None)
+    first = wrong[0]
+    right = next((each.name for each in trials if each.opens_all), None)
     closed = "the remaining objects" if first.opened else "these objects"
     more = f". The same problem affects {', '.join(_said(each.name) for each in wrong[1:])}" if wrong[1:] else ""
     return ClosedSecrets(

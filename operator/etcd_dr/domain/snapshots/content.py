@@ -30,7 +30,8 @@ RecordsAt = Callable[[Collection[bytes]], Mapping[bytes, bytes]]
 """Returns the records that a database has at some places of its bucket `key`."""
 MOST_RECORDS = 32
 _NOTED = re.compile(r"(\d{1,18})_(\d{1,18}):(\w+)", re.ASCII)
-_UID_DIGITS, _RECORD_DIGITS = 32, 2
+_UID_DIGITS = 32
+_RECORD_DIGITS = 2
 
 HASH_BYTES = 60
 MAX_NAMES = 20
@@ -69,7 +70,8 @@ class ClusterContent(StoredRecord):
 
     def likeness(self, other: ClusterContent, *, cluster: str, records_at: RecordsAt) -> Likeness:
         """Return whether another database is of the same cluster; `records_at` reads that one."""
-        ours, theirs = set(self.namespaces), set(other.namespaces)
+        ours = set(self.namespaces)
+        theirs = set(other.namespaces)
         if ours & theirs - {""}:
             return Likeness.SAME
         if ours and other != EMPTY and "" not in ours | theirs:  # Kubernetes never removes it

@@ -78,10 +78,12 @@ class IndexBlock:
     """Some hundred snapshots. Raises ManifestInvalid where `body` is not what `facts` say."""
 
     def __init__(self, facts: BlockFacts, body: bytes | memoryview, *, subject: str) -> None:
-        self.facts, self.body = facts, body
+        self.facts = facts
+        self.body = body
         ends = accumulate((*facts.entry_bytes, *facts.proof_bytes), initial=0)
         view = memoryview(body)
-        columns, width = [view[begin:end] for begin, end in pairwise(ends)], len(facts.entry_bytes)
+        columns = [view[begin:end] for begin, end in pairwise(ends)]
+        width = len(facts.entry_bytes)
         self.entries = Columns(IndexEntry, columns[:width], rows=facts.entries, subject=subject)
         self.listings: Sequence[str] = self.entries["listing"]
         self._first_proofs = [*accumulate(self.entries["proof_count"], initial=0)]
@@ -118,7 +120,8 @@ class CatalogueIndex:
 
     @property
     def head(self) -> IndexHead:
-        facts, digest = tuple(block.facts for block in self.blocks), _digest(block.body for block in self.blocks)
+        facts = tuple(block.facts for block in self.blocks)
+        digest = _digest(block.body for block in self.blocks)
         return IndexHead(at=self.at, shape=own_shape(), blocks=facts, digest=digest)
 
     @classmethod

@@ -118,7 +118,8 @@ def judge_clock(catalogue: Catalogue, *, now: datetime) -> Judgement | None:
     newest = catalogue.newest_proven
     if newest is None or not is_ahead(newest.manifest.taken_at, now=now):
         return None
-    said_at, taken_at = newest.manifest.taken_at, newest.taken_at
+    said_at = newest.manifest.taken_at
+    taken_at = newest.taken_at
     told = f"snapshot {newest.id} is dated {ahead_words(said_at, now=now)}"
     if is_ahead(taken_at, now=now):
         whose = likely_wrong(said_at, others=catalogue.snapshots[0].taken_at, now=now)
@@ -172,9 +173,12 @@ def judge_age(
     if age is None:
         summary = f"cannot determine the age of the newest {noun}: it is dated {ahead_words(taken_at, now=now)}"
         return Judgement(Severity.WARNING, summary, next_step=COMPARE_CLOCKS)
-    limit, severity, wanted = _AGE_WITHOUT_SCHEDULE, Severity.INFO, "no schedule is configured"
+    limit = _AGE_WITHOUT_SCHEDULE
+    severity = Severity.INFO
+    wanted = "no schedule is configured"
     if interval:
-        limit, wanted = interval * thresholds.snapshot_stale_warning_intervals, f"expected every {hours(interval)}"
+        limit = interval * thresholds.snapshot_stale_warning_intervals
+        wanted = f"expected every {hours(interval)}"
         is_critical = age >= interval * thresholds.snapshot_stale_critical_intervals
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
     elif is_external:
@@ -200,15 +204,17 @@ def judge_nothing_proven(
 
     That nothing can be chosen because nothing is signed is told as that there is nothing to recover from.
     """
-    snapshots, unsigned = catalogue.snapshots, len(catalogue.unsigned)
+    snapshots = catalogue.snapshots
+    unsigned = len(catalogue.unsigned)
     damaged = sum(each.is_damaged for each in snapshots)
-    severity, age, limit = Severity.INFO, None, None
-    summary, next_step = "the store contains no snapshot yet", _TAKE_ONE
+    severity = Severity.INFO
+    age = None
+    limit = None
+    summary = "the store contains no snapshot yet"
+    next_step = _TAKE_ONE
     if catalogue.hidden:
-        summary, next_step = (
-            "no snapshots are visible",
-            hint("Restore the hidden snapshots:", ShellCommand("etcd-dr snapshot undelete")),
-        )
+        summary = "no snapshots are visible"
+        next_step = hint("Restore the hidden snapshots:", ShellCommand("etcd-dr snapshot undelete"))
     if len(snapshots) == 1:
         summary = "the only snapshot is damaged" if damaged else "the only snapshot is not verified"
     elif snapshots:
@@ -224,7 +230,8 @@ def judge_nothing_proven(
             if unsigned == 1
             else f"none of the {unsigned} snapshots has a trusted signature"
         )
-        severity, next_step = Severity.WARNING, _SIGN
+        severity = Severity.WARNING
+        next_step = _SIGN
         summary = f"{which}, so no snapshot can be selected automatically for a restore"
     if interval:
         limit = interval * thresholds.snapshot_stale_critical_intervals
@@ -260,10 +267,13 @@ def judge_drills(
     well shows as much as a drill."""
     if catalogue.failed_drill is not None:
         return judge_failed_drill(*catalogue.failed_drill)
-    good_at, recovered_at = catalogue.last_good_drill_at, catalogue.recovered_at
-    limit, last = max_age or _DRILL_AGE_WITHOUT_SETTINGS, "the last successful drill was"
+    good_at = catalogue.last_good_drill_at
+    recovered_at = catalogue.recovered_at
+    limit = max_age or _DRILL_AGE_WITHOUT_SETTINGS
+    last = "the last successful drill was"
     if recovered_at is not None and (good_at is None or recovered_at > good_at):
-        last, good_at = "the last successful recovery from a snapshot was", recovered_at
+        last = "the last successful recovery from a snapshot was"
+        good_at = recovered_at
     if good_at is None:
         watched = time_since(watching_since, now=now) if watching_since is not None else None
         severity = Severity.INFO if watched is not None and watched <= limit else Severity.WARNING
@@ -489,7 +499,8 @@ def _lost_companions(recent: Sequence[Snapshot], newest: Snapshot) -> Iterator[J
     """Compare paths on whatever node: a node that was replaced has the same files under another name."""
     if _names(recent[0].manifest) <= _names(newest.manifest):
         return
-    before, kept = _companions(recent[0].manifest), newest.manifest.companions
+    before = _companions(recent[0].manifest)
+    kept = newest.manifest.companions
     reported = {_path(each.name) for each in kept.missing} if kept is not None else set()
     lost = before.keys() - _companions(newest.manifest).keys() - reported
     if not lost:

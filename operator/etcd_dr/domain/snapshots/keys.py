@@ -62,7 +62,8 @@ class NeededKey:
 
     @property
     def summary(self) -> str:
-        few, at = self.snapshot_count, f"{self.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
+        few = self.snapshot_count
+        at = f"{self.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
         taken = f"taken {at}" if few == 1 else f"newest taken {at}"
         needs = (
             f"the private key for {' or '.join(self.recipients)} is required to decrypt {few} of "

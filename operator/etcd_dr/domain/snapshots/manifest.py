@@ -213,7 +213,8 @@ def _options(name: str, urls: str, *, initial: str, token: str) -> tuple[str, ..
 def have_no_member_in_common(one: Iterable[TopologyMember], other: Iterable[TopologyMember]) -> bool:
     """Whether the members of two clusters share no id, name or peer URL; where nothing is known of
     one, the answer is no."""
-    known, own = set(member_marks(one)), set(member_marks(other))
+    known = set(member_marks(one))
+    own = set(member_marks(other))
     return bool(known) and bool(own) and known.isdisjoint(own)
 
 

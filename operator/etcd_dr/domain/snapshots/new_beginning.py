@@ -88,7 +88,8 @@ def find_new_beginnings(snapshots: Iterable[Snapshot]) -> tuple[NewBeginning, ..
         is_restored = not goes_on and _is_restored(database.revision, database.consistent_index)
         if before and found and not found[-1].is_over:
             if _counts(snapshot, found[-1]) or (is_restored and _is_fewer(before, snapshot)):
-                found[-1], good = replace(found[-1], ended_by=snapshot), snapshot
+                found[-1] = replace(found[-1], ended_by=snapshot)
+                good = snapshot
         elif good is None or goes_on or is_restored or not _is_fewer(snapshot, good) or is_confirmed(snapshot):
             good = snapshot
         else:
@@ -121,8 +122,10 @@ def lacks_its_data(
 
     if good is None or good.manifest.is_by_hand or _is_restored(revision, entries):
         return False
-    then, is_same_id = good.manifest.database, good.manifest.source.cluster_id in (None, id_text(cluster_id))
-    since, index = revision - then.revision, then.consistent_index
+    then = good.manifest.database
+    is_same_id = good.manifest.source.cluster_id in (None, id_text(cluster_id))
+    since = revision - then.revision
+    index = then.consistent_index
     # A busy new cluster is soon at a higher revision, and its log had less beside what makes revisions.
     has_entries = entries is None or index is None or since <= entries - index + _IN_FLIGHT
     return begun is not None or not (is_same_id and since >= 0 and has_entries)
@@ -145,14 +148,17 @@ def _is_fewer(snapshot: Snapshot, other: Snapshot) -> bool:
     A new Kubernetes makes hundreds of keys by itself. Its namespace `kube-system` is another one, and
     then any loss counts.
     """
-    has, had = snapshot.lasting_keys, other.lasting_keys
+    has = snapshot.lasting_keys
+    had = other.lasting_keys
     if has is None or had is None:
-        has, had = snapshot.manifest.database.live_keys, other.manifest.database.live_keys
+        has = snapshot.manifest.database.live_keys
+        had = other.manifest.database.live_keys
     return has < (had if _is_other_kubernetes(snapshot, other) else _ABOUT_ALL * had)
 
 
 def _is_other_kubernetes(snapshot: Snapshot, other: Snapshot) -> bool:
-    known, own = other.content, snapshot.content
+    known = other.content
+    own = snapshot.content
     if known is None or own is None:
         return False
     return known.likeness(own, cluster=snapshot.manifest.cluster, records_at=lambda _: {}) is Likeness.OTHER

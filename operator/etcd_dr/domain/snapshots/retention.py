@@ -179,7 +179,8 @@ class RetentionPlan:
     def freeing(self, size_bytes: int) -> RetentionPlan:
         """Return the plan with as many of its removals as make so much room, the oldest first."""
         enough = KeepReason(ReasonCode.ENOUGH_ROOM, "enough space is freed by removing older snapshots")
-        decisions, freed = [], 0
+        decisions = []
+        freed = 0
         for each in self.decisions:
             goes = not each.is_kept and freed < size_bytes
             decisions.append(each if goes or each.is_kept else _decision(each.snapshot, [enough]))
@@ -200,7 +201,8 @@ def decide_retention(
 
     `one_is_coming`: a snapshot is to be taken now that has no room. What the policy gives up for it goes beforehand.
     """
-    decisions, shows = [], {}
+    decisions = []
+    shows = {}
     for counts in (True, False):  # the next one is of what serves now
         decisions += _decisions(
             [each for each in catalogue.snapshots if catalogue.counts(each) is counts],
@@ -242,7 +244,8 @@ def _decisions(
     """Decide about these snapshots by one another, oldest first."""
     snapshots = sorted(found, key=lambda s: s.order, reverse=True)
     reasons: dict[str, list[KeepReason]] = {snapshot.manifest.id: [] for snapshot in snapshots}
-    judged, shown_by = [], misdated(snapshots)
+    judged = []
+    shown_by = misdated(snapshots)
     for snapshot in snapshots:
         peculiar = list(_peculiarities(snapshot, cluster=cluster, now=now))
         if other := shown_by.get(snapshot.manifest.id):
@@ -324,7 +327,8 @@ def _safety_rules(judged: Sequence[Snapshot], policy: RetentionPolicy) -> Iterat
         return KeepReason(ReasonCode.UNPROVEN_GAP, f"newer than the newest verified snapshot, {newest.manifest.id}")
 
     def clock_behind(snapshot: Snapshot) -> KeepReason | None:
-        mine, theirs = snapshot.manifest, newest.manifest
+        mine = snapshot.manifest
+        theirs = newest.manifest
         if mine.source.cluster_id is None or mine.source.cluster_id != theirs.source.cluster_id:
             return None
         if mine.database.revision <= theirs.database.revision or snapshot.order > newest.order:
@@ -512,7 +516,8 @@ def expected_stay(
 
     if why := last(_HORIZON_DAYS):
         return Stay(None, why)
-    low, high = 0, _HORIZON_DAYS
+    low = 0
+    high = _HORIZON_DAYS
     while high - low > 1:
         middle = (low + high) // 2
         low, high = (middle, high) if last(middle) else (low, middle)

@@ -492,10 +492,12 @@ def need_one_history(
         nearest = min(
             history.snapshots, key=lambda each: (revision_of(each) > revision, abs(revision_of(each) - revision))
         )
-        by, found = built(history.snapshots), revision_of(nearest)
+        by = built(history.snapshots)
+        found = revision_of(nearest)
         option = f"--at {time_document(by or nearest.taken_at)}"
         if by is not None:
-            option, found = f"--at-revision {revision} {option}", revision
+            option = f"--at-revision {revision} {option}"
+            found = revision
         since = (
             f"after the restore (snapshots since {time_words(history.snapshots[0].taken_at)})"
             if ways

@@ -78,17 +78,17 @@ def _time_of_day(text: str, now: datetime) -> tuple[datetime, str] | None:
         if clock is None:
             assumed.insert(0, "the start of the day")
     elif datetime.combine(today, found, zone or UTC) <= now:
-        day, assumed = today, [*assumed, "today"]
+        day = today
+        assumed = [*assumed, "today"]
     else:
-        day, assumed = (
-            today - timedelta(days=1),
-            [*assumed, "yesterday, to avoid a time in the future"],
-        )
+        day = today - timedelta(days=1)
+        assumed = [*assumed, "yesterday, to avoid a time in the future"]
     return datetime.combine(day, found, zone or UTC).astimezone(UTC), ", ".join(assumed)
 
 
 def _clock(found: re.Match[str]) -> time:
-    hour, half = int(found["hour"]), (found["half"] or "").lower()
+    hour = int(found["hour"])
+    half = (found["half"] or "").lower()
     if half:
         if not 1 <= hour <= 12:
             raise ValueError(f"{hour} {half}")

@@ -86,7 +86,8 @@ def remember(readings: Sequence[KeyReading], newest: KeyReading, *, within: time
 
 def fall_between(readings: Sequence[KeyReading], terms: TripwireTerms) -> KeyFall | None:
     """Return the fall from the highest count that is remembered to the newest one; None: no such fall."""
-    highest, newest = readings[0], readings[-1]
+    highest = readings[0]
+    newest = readings[-1]
     return terms.fall(highest.counted, highest.at, newest.counted, newest.at)
 
 
@@ -94,7 +95,8 @@ def fall_since(snapshot: Snapshot | None, reading: KeyReading, terms: TripwireTe
     """Return the fall from a snapshot to a count of all keys; None: no such fall, or they cannot be compared."""
     if snapshot is None or snapshot.lasting_keys is None:
         return None
-    database, source = snapshot.manifest.database, snapshot.manifest.source
+    database = snapshot.manifest.database
+    source = snapshot.manifest.source
     apart = reading.at - snapshot.taken_at
     is_comparable = (
         source.cluster_id == id_text(reading.cluster_id)

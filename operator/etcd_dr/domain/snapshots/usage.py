@@ -63,7 +63,8 @@ class UsageTable:
     @property
     def summary(self) -> str:
         """What upkeep would give back."""
-        old, free = size(self.total.old_bytes), size(self.free_bytes)
+        old = size(self.total.old_bytes)
+        free = size(self.free_bytes)
         return (
             f"compaction frees old revisions ({old}), and defragmentation returns free pages ({free}) to the file "
             "system"
@@ -78,11 +79,14 @@ class UsageTable:
         """Return what stands in those columns. A kind has its cluster's prefix in front where there are several."""
         is_shared = len({each.etcd_prefix for each in self.rows} - {None}) > 1
         if row is self.total:
-            what, where = "total", ""
+            what = "total"
+            where = ""
         elif not row.prefix:
-            what, where = "(other)" if len(self.rows) > 1 else "(all)", ""
+            what = "(other)" if len(self.rows) > 1 else "(all)"
+            where = ""
         elif row.kind is None:
-            what, where = f"{row.prefix} (other)" if row.is_rest else row.prefix, ""
+            what = f"{row.prefix} (other)" if row.is_rest else row.prefix
+            where = ""
         else:
             what = f"{row.etcd_prefix}: {row.kind}" if is_shared else row.kind
             where = row.namespace or ("(other)" if row.is_rest else "(all)")

@@ -194,10 +194,8 @@ def _why_skipped(
     are_writes_blocked = any(alarm.kind == "NOSPACE" for alarm in raised_alarms(seen.view))
     if _is_recent(last, seen.now) and not are_writes_blocked:
         return f"defragmented {ago(last.begun_at, now=seen.now)}"
-    free_then, free_now = (
-        last.before_bytes - (last.in_use_bytes or 0),
-        status.db_size_bytes - (status.db_in_use_bytes or 0),
-    )
+    free_then = last.before_bytes - (last.in_use_bytes or 0)
+    free_now = status.db_size_bytes - (status.db_in_use_bytes or 0)
     if last.freed_bytes < _WORTH_SHARE * last.before_bytes and free_now < _MUCH_MORE * free_then:
         return f"the last defragmentation freed only {size(last.freed_bytes)}"
     return ""
@@ -247,7 +245,8 @@ def snapshot_under_way(summary: str) -> Obstacle:
 
 
 def _of_quorum(seen: ClusterRound, plan: UpkeepPlan) -> Iterator[Obstacle]:
-    quorum, voters = seen.quorum, [row for row in seen.view.listed if not row.member.is_learner]
+    quorum = seen.quorum
+    voters = [row for row in seen.view.listed if not row.member.is_learner]
     if not quorum.verdict.is_held or not voters:
         yield Obstacle(Reason.QUORUM, f"cannot confirm that the cluster has quorum: {quorum.reason}", _SEE_HEALTH)
     if silent := listing(row.label for row in voters if row.status is None):

@@ -32,13 +32,22 @@ _AUXILIARY_NAMES: tuple[tuple[str, re.Pattern[str]], ...] = tuple(
         ("unfinished files (.part, .tmp)", r".*\.(?:part\d*|tmp|partial|swp)"),
         ("OpenShift static pod resources, which a restore also needs", r"(?:.*/)?static_kuberesources_.*"),
         ("delta snapshots and upload chunks of etcd-backup-restore", r"(?:.*/)?(?:Incr|Chunk)-\d+-\d+-\d+.*"),
-        ("metadata files of backup tools", r"(?:.*/)?(?:control/.*|_etcd_backup\.meta|Thumbs\.db|.*\.(?:meta|rkestate|json|ya?ml))"),
-        ("checksums and signatures", r".*\.(?:sha\d+(?:sums?)?|md5(?:sums?)?|asc|sig|minisig)|(?:.*/)?(?:sha\d+|md5)sums?(?:\.txt)?"),
+        (
+            "metadata files of backup tools",
+            r"(?:.*/)?(?:control/.*|_etcd_backup\.meta|Thumbs\.db|.*\.(?:meta|rkestate|json|ya?ml))",
+        ),
+        (
+            "checksums and signatures",
+            r".*\.(?:sha\d+(?:sums?)?|md5(?:sums?)?|asc|sig|minisig)|(?:.*/)?(?:sha\d+|md5)sums?(?:\.txt)?",
+        ),
         ("lock files", r".*\.(?:lock|lck|pid)"),
-        ("logs, text files, keys and scripts", r".*\.(?:log|out|err|txt|md|html?|csv|sh|py|conf|cfg|ini|service|pem|crt|cer|key|pub|rpm|deb|iso|img)"),
+        (
+            "logs, text files, keys and scripts",
+            r".*\.(?:log|out|err|txt|md|html?|csv|sh|py|conf|cfg|ini|service|pem|crt|cer|key|pub|rpm|deb|iso|img)",
+        ),
         ("etcd's write-ahead log and raft snapshots", r"(?:.*/)?(?:wal/.*|.*\.wal|[0-9a-f]{16}-[0-9a-f]{16}\.snap)"),
     )
-)  # fmt: skip
+)
 
 
 class NameMatch(IntEnum):

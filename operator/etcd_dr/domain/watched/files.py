@@ -228,7 +228,8 @@ def clusters_in(catalogue: Catalogue) -> tuple[WatchedCluster, ...]:
     """Return the clusters that the watched files are of, that of the newest first; empty: it is one."""
     groups: list[_Group] = []
     for snapshot in reversed(catalogue.snapshots):
-        watched, topology = snapshot.manifest.watched, snapshot.manifest.topology
+        watched = snapshot.manifest.watched
+        topology = snapshot.manifest.topology
         marks = set(member_marks(topology)) if watched is not None else None
         if watched is None or not marks:
             continue

@@ -60,12 +60,14 @@ def judge_files(ledger: WatchLedger, *, good_at: datetime | None, are_files_list
     if newer:
         yield _bad_since(newer, see_files)
     elif ledger.faulty:
-        newest, files = ledger.faulty[0], count(len(ledger.faulty), "older file")
+        newest = ledger.faulty[0]
+        files = count(len(ledger.faulty), "older file")
         which = for_count(len(ledger.faulty), "The file", "The newest of these files")
         what = f"{files} cannot be used. {which} {_KINDS[newest.fault][0]}"
         step = see_files
         if all(file.is_unread for file in ledger.faulty):
-            what, step = f"{files} could not be read: {_reason_of(newest)}", _step_for(newest, see_files)
+            what = f"{files} could not be read: {_reason_of(newest)}"
+            step = _step_for(newest, see_files)
         yield Finding("watch.bad_files", Severity.INFO, what, step, evidence=_evidence(ledger.faulty))
     if ledger.clusters:
         first, *others = (f"{', '.join(map(plain, c.members[:3]))} ({plain(c.files)}…)" for c in ledger.clusters)
@@ -156,12 +158,10 @@ def _judge_token(ledger: WatchLedger) -> Iterator[Finding]:
     token = ledger.server_token
     if token is None or token.fits:
         return
-    severity, step = (
-        Severity.WARNING,
-        hint(
-            f"Copy the token from {_TOKEN_FILE} on a server, then check it:",
-            ShellCommand("etcd-dr watch --token-file FILE"),
-        ),
+    severity = Severity.WARNING
+    step = hint(
+        f"Copy the token from {_TOKEN_FILE} on a server, then check it:",
+        ShellCommand("etcd-dr watch --token-file FILE"),
     )
     if token.is_for_agents:
         summary = (
@@ -187,7 +187,8 @@ def _judge_token(ledger: WatchLedger) -> Iterator[Finding]:
 
 
 def _bad_since(newer: tuple[BadFile, ...], see_files: str) -> Finding:
-    newest, first = newer[0], newer[-1]
+    newest = newer[0]
+    first = newer[-1]
     kinds = {file.fault for file in newer}
     when = f"{first.taken_at:%A, %Y-%m-%d %H:%M} UTC"
     if len(newer) == 1:
@@ -259,7 +260,8 @@ class WatchAnswer:
 
 def _judge_nothing_good(ledger: WatchLedger, *, limit: int, resting: int) -> Iterator[Finding]:
     """Yield first what answers the question."""
-    read, is_all = len(ledger.faulty), not ledger.beyond_limit
+    read = len(ledger.faulty)
+    is_all = not ledger.beyond_limit
     if read and all(file.fault == "NO KEY" for file in ledger.faulty):
         backups = f"{read} backups" if is_all else f"{read} newest backups"
         if read == 1:
@@ -311,7 +313,8 @@ def _judge_age(
     )
     if judged.is_well:
         return
-    step, written = "Check the log of the backup job.", good.restorable_since
+    step = "Check the log of the backup job."
+    written = good.restorable_since
     if written - good.taken_at > timedelta(days=1):
         step = (
             f"The file was written {hours(now - written)} ago. It may be a copy of an older backup, or the backup "
@@ -323,7 +326,8 @@ def _judge_age(
 
 
 def _summary(good: Snapshot, catalogue: Catalogue, ledger: WatchLedger, *, now: datetime) -> str:
-    old, newer = hours(now - good.taken_at), ledger.since(good.taken_at)
+    old = hours(now - good.taken_at)
+    newer = ledger.since(good.taken_at)
     if newer:
         files = "a newer file" if len(newer) == 1 else f"{len(newer)} newer files"
         fate = (

@@ -40,8 +40,11 @@ _OFFSETS = sorted(
     for minutes in (*range(-12 * 60, 15 * 60, 60), -570, -210, -150, 210, 270, 330, 345, 390, 525, 570, 630, 765, 825)
 )
 """By how much the clocks of the world are ahead of UTC."""
-_WRITTEN_WITHIN, _CLOCKS_DIFFER, _FAR_APART = timedelta(minutes=15), timedelta(minutes=1), timedelta(minutes=30)
-_ONE_HOUR, _ONE_DAY = timedelta(hours=1), timedelta(days=1)
+_WRITTEN_WITHIN = timedelta(minutes=15)
+_CLOCKS_DIFFER = timedelta(minutes=1)
+_FAR_APART = timedelta(minutes=30)
+_ONE_HOUR = timedelta(hours=1)
+_ONE_DAY = timedelta(days=1)
 
 EARLIEST = datetime(2013, 7, 28, tzinfo=UTC)
 """etcd's first release: no snapshot is older."""
@@ -64,8 +67,14 @@ _UNIX = re.compile(r"(?<!\d)(1[3-9]\d{8})(?:\d{3}){0,3}(?![0-9A-Za-z])", re.ASCI
 _JOB = re.compile(r"-(2[2-9]\d{6}|3\d{7})-[a-z0-9]{5}(?![0-9A-Za-z])", re.ASCII)
 """The pod of a CronJob, whose job is named after the minute of its schedule, counted from 1970."""
 ZONES = {"Z": 0, "UTC": 0, "GMT": 0, "CET": 1, "CEST": 2, "EET": 2, "EEST": 3, "JST": 9} | {
-    "EST": -5, "EDT": -4, "CDT": -5, "MST": -7, "MDT": -6, "PST": -8, "PDT": -7
-}  # fmt: skip
+    "EST": -5,
+    "EDT": -4,
+    "CDT": -5,
+    "MST": -7,
+    "MDT": -6,
+    "PST": -8,
+    "PDT": -7,
+}
 """Hours from UTC. CST and IST are not here: each is the time of several countries."""
 _DATE = re.compile(
     r"(?<!\d)(?P<year>20\d\d)(?P<mark>[-_.: ]?)(?P<month>\d\d|(?<=\D)\d)(?P=mark)(?P<day>\d\d|(?<=\D)\d(?!\d))"
@@ -234,7 +243,9 @@ def _half_dates(text: str) -> Iterator[HalfDate]:
     if match := re.search(_YEAR_LAST, text, _FLAGS):
         yield HalfDate(match[0], tuple((day.year, day.month, day.day, None) for day in _days_of(match)))
     for match in re.finditer(_SHORT_YEAR, text, _FLAGS):
-        first, second, third = int(match[1]), int(match[3]), int(match[4])
+        first = int(match[1])
+        second = int(match[3])
+        third = int(match[4])
         orders = ((first, second, third), (third, second, first), (third, first, second))
         days = {day for year, month, day_ in orders if (day := _day(2000 + year, month, day_))}
         if days:
@@ -306,7 +317,8 @@ def _month_number(name: str) -> int:
 
 def _days_of(match: re.Match[str]) -> list[datetime]:
     """Return the days that two numbers before a year may mean."""
-    first, second = int(match[1] or match[4]), int(match[3] or match[5])
+    first = int(match[1] or match[4])
+    second = int(match[3] or match[5])
     return sorted({day for pair in ((first, second), (second, first)) if (day := _day(int(match[6]), *pair))})
 
 
@@ -350,7 +362,8 @@ def _with_hour(midnight: datetime, match: re.Match[str]) -> NamedTime | None:
         return NamedTime(local - timedelta(hours=hours))
     # `-0001` behind a time without a T is more likely a number than a zone.
     if zone.startswith("+") or (zone and match["between"].upper() == "T"):
-        hours, minutes = int(zone[1:3]), int(zone[-2:])
+        hours = int(zone[1:3])
+        minutes = int(zone[-2:])
         if hours <= 14 and minutes in (0, 30, 45):
             offset = timedelta(hours=hours, minutes=minutes)
             return NamedTime(local.replace(tzinfo=timezone(-offset if zone[0] == "-" else offset)).astimezone(UTC))

@@ -84,7 +84,9 @@ class ChangesBehind:
     """
 
     def __init__(self, moment: Moment, archive: Archive, decoder: Decoder) -> None:
-        self._moment, self._archive, self._decoder = moment, archive, decoder
+        self._moment = moment
+        self._archive = archive
+        self._decoder = decoder
         self.revision = revision_of(moment.snapshot)
         self.at = moment.snapshot.taken_at
         self.leases: dict[int, int] = {}
@@ -150,7 +152,8 @@ class ChangesBehind:
 
     def _part(self, record: SegmentRecord, found: Changes) -> Changes:
         """Return what is behind all that came before, and not behind the moment."""
-        end, at = self._moment.revision, self._moment.at
+        end = self._moment.revision
+        at = self._moment.at
         first = found.count_up_to(self.revision)
         last = max(first, found.count_by(at) if end is None else found.count_up_to(end))
         self._is_done = last < len(found)

@@ -83,7 +83,8 @@ class KeptHistory:
     least_bytes: int = 16 << 20
 
 
-AS_KEPT, WHOLE_HISTORY = KeptHistory(), KeptHistory(least_bytes=1 << 62)
+AS_KEPT = KeptHistory()
+WHOLE_HISTORY = KeptHistory(least_bytes=1 << 62)
 _COMPRESSED = 8
 """So many times smaller segments are than what they add, or more: room is looked for beforehand."""
 
@@ -127,7 +128,8 @@ def fetch_moment(
     `known` are snapshots of the cluster, whose hashes are compared where the file can answer for them. Raises as `fetch_snapshot` and
     `ChangesBehind`; then nothing is left there.
     """
-    manifest, context = moment.snapshot.manifest, archive.context
+    manifest = moment.snapshot.manifest
+    context = archive.context
     with (
         whole_file(files, destination, overwrite=overwrite, expected_bytes=room_for(moment)) as part,
         _reading(ChangesBehind(moment, archive, decoder), part.path.parent, with_digest=with_digest) as gathered,
@@ -202,11 +204,14 @@ def _put_behind(
     written: Callable[[], object] = lambda: None,
 ) -> BuiltMoment:
     """`written` is called when only the trailer is missing."""
-    changes, records, stop = gathered.changes, gathered.records, context.raise_if_cancelled
+    changes = gathered.changes
+    records = gathered.records
+    stop = context.raise_if_cancelled
     with context.phase("applying changes"):
         gathered.done.result()
         cut_behind_pages(plain)
-        is_laid_out, is_written = threading.Event(), threading.Event()
+        is_laid_out = threading.Event()
+        is_written = threading.Event()
         with _hashing(plain, is_laid_out, is_written, stop) as hashed:
             if len(records):
                 _extend(plain, gathered, history, laid_out=is_laid_out.set, stop=stop)
@@ -221,7 +226,8 @@ def _put_behind(
             file.write(trailer := sha256.digest())
         sha256.update(trailer)
     changes_digest = None if records.digest is None else Digest.of_sha256(records.digest)
-    size_bytes, digest = plain.stat().st_size, Digest.of_sha256(sha256.digest())
+    size_bytes = plain.stat().st_size
+    digest = Digest.of_sha256(sha256.digest())
     return BuiltMoment(plain, changes.revision, changes.at, len(records), size_bytes, digest, changes_digest)
 
 
@@ -305,10 +311,12 @@ def _hashing(
     path: Path, is_laid_out: threading.Event, is_written: threading.Event, stop: Callable[[], object]
 ) -> Iterator[Future[Hash]]:
     """Hash a file in a thread beside the caller: what is there now once its pages are laid out, the rest once that is written."""
-    old_bytes, given_up = path.stat().st_size, list[bool]()
+    old_bytes = path.stat().st_size
+    given_up = list[bool]()
 
     def run() -> Hash:
-        sha256, begin = hashlib.sha256(), 0
+        sha256 = hashlib.sha256()
+        begin = 0
         for is_ready in (is_laid_out, is_written):
             is_ready.wait()
             end = old_bytes if is_ready is is_laid_out else path.stat().st_size
@@ -335,13 +343,15 @@ def open_moment(
     moment: Moment, *, ports: Toolset, known: Sequence[Snapshot] = (), history: KeptHistory = AS_KEPT
 ) -> Iterator[BuiltMoment]:
     """Lend the plain database of a moment. `known` and `history` as with `fetch_moment`; raises likewise."""
-    snapshot, manifest = moment.snapshot, moment.snapshot.manifest
+    snapshot = moment.snapshot
+    manifest = moment.snapshot.manifest
     with ports.scratch.create(expected_bytes=room_for(moment)) as plain:
         read_plain(ports.archive, manifest, plain.append, decoder=ports.decoder, what=f"reading {snapshot.id}")
         if moment.segments:
             yield put_behind(moment, plain.path, ports=ports, known=known, history=history)
         else:
-            size_bytes, digest = manifest.database.size_bytes, manifest.plain_digest
+            size_bytes = manifest.database.size_bytes
+            digest = manifest.plain_digest
             yield BuiltMoment(plain.path, revision_of(snapshot), snapshot.taken_at, 0, size_bytes, digest)
 
 
@@ -367,7 +377,8 @@ def changes_before(snapshot: Snapshot, catalogue: Catalogue, log: ChangeLog) -> 
 
 def prove_changes(snapshot: Snapshot, before: Moment, *, ports: Toolset) -> ProvenChanges:
     """Build a snapshot from `changes_before`, and compare. Raises LocalStorageFull, Cancelled, ConfigError."""
-    behind, expected = str(before.snapshot.id), snapshot.manifest.database.hash_kv
+    behind = str(before.snapshot.id)
+    expected = snapshot.manifest.database.hash_kv
     if expected is None:
         raise AssertionError("changes_before requires a snapshot with a HashKV")
     stop = ports.context.raise_if_cancelled

@@ -58,7 +58,9 @@ class ChangeDigests:
         most_changes: int = MOST_CHANGES,
         in_memory: int = IN_MEMORY,
     ) -> None:
-        self._directory, self._most, self._most_in_memory = directory, most_changes, in_memory
+        self._directory = directory
+        self._most = most_changes
+        self._most_in_memory = in_memory
         self._mutex = Lock()
         self._stretch: SnapshotId | None = None
         self._after = self._last = 0
@@ -79,7 +81,8 @@ class ChangeDigests:
         None: of one whose snapshot is still to be found. Nothing is compared until then.
         """
         with self._mutex:
-            self._stretch, self._wrong_at = stretch, None
+            self._stretch = stretch
+            self._wrong_at = None
             self._forget_all(after)
 
     def take_in(self, payload: bytes, first_revision: int) -> None:
@@ -123,8 +126,11 @@ class ChangeDigests:
         Raises SnapshotDamaged, FileUnreadable and what `stop` raises.
         """
         with self._mutex:
-            stretch, after, blocks = self._stretch, self._after, [*self._on_disk, *self._in_memory]
-            up_to, late = min(self._last, status.current_revision), tuple(self._late)
+            stretch = self._stretch
+            after = self._after
+            blocks = [*self._on_disk, *self._in_memory]
+            up_to = min(self._last, status.current_revision)
+            late = tuple(self._late)
         if stretch is None or up_to < after or (up_to == after < status.current_revision):
             return None
         from etcd_dr.boltdb.examination import later_records  # noqa: PLC0415 - see above
@@ -164,7 +170,8 @@ class ChangeDigests:
 
     def _forget_all(self, after: int) -> None:
         self._after = self._last = after
-        self._on_disk, self._in_memory = [], []
+        self._on_disk = []
+        self._in_memory = []
 
     def _forget_up_to(self, revision: int) -> None:
         self._after = max(self._after, revision)

@@ -68,7 +68,8 @@ def read_log_to_go_on(archive: Archive) -> ChangeLog:
     Times never run backwards in a recording: what went on there would all carry that time, and no moment of it could be had. Raises
     StoreError, and SnapshotDamaged where a clock was ahead and nothing was recorded since it was set right.
     """
-    log, now = read_change_log(archive), archive.context.clock.now()
+    log = read_change_log(archive)
+    now = archive.context.clock.now()
     ahead = [span for span in log.spans if is_ahead(span.until, now=now, skew=IN_STEP)]
     others = ChangeLog(tuple(span for span in log.spans if span not in ahead))
     if ahead and (others.newest is None or others.newest.last < max(span.last for span in ahead)):
@@ -82,8 +83,10 @@ def read_log_to_go_on(archive: Archive) -> ChangeLog:
 
 def list_changes(archive: Archive, stretch: SnapshotId | None = None) -> list[Segment]:
     """Return all segments that count, or those of one stretch; also what others make superfluous. Raises StoreError."""
-    store, layout = archive.store, archive.layout
-    folder, listed = layout.changes if stretch is None else layout.stretch(stretch), list[tuple[StoreEntry, Segment]]()
+    store = archive.store
+    layout = archive.layout
+    folder = layout.changes if stretch is None else layout.stretch(stretch)
+    listed = list[tuple[StoreEntry, Segment]]()
     for number, entry in enumerate(store.list(folder)):
         if number == MOST_SEGMENTS:
             raise StoreError(
@@ -111,7 +114,8 @@ class _Judge:
     """Finds out which names in a listing count."""
 
     def __init__(self, archive: Archive, listed: Sequence[tuple[StoreEntry, Segment]]) -> None:
-        self._archive, self._listed = archive, listed
+        self._archive = archive
+        self._listed = listed
         self._entries = {segment: entry for entry, segment in listed}
         self._known = archive.store.signatures.judged
         self._has_looked_before = bool(self._known)
@@ -139,7 +143,8 @@ class _Judge:
         superfluous = {covered for covered, _ in covered_segments(self._left)}
         found = []
         for segment in self._left - superfluous - self._good:
-            entry, before = self._entries[segment], self._known.get(self._url(segment))
+            entry = self._entries[segment]
+            before = self._known.get(self._url(segment))
             is_named = entry.key in self._named
             if not is_named or (before is not None and not before.is_still(entry.size_bytes, entry.modified_at)):
                 found.append(segment)
@@ -172,7 +177,8 @@ class _Judge:
             return known
         try:
             head = self._records.beginning(entry.key, most_bytes=MAX_HEADER_BYTES + 1)
-            names, is_signed = _checked(self._archive, segment, head).earlier, True
+            names = _checked(self._archive, segment, head).earlier
+            is_signed = True
         except ObjectMissing:
             return None
         except StoreUnreachable:
@@ -181,7 +187,8 @@ class _Judge:
             self._refusals.append(error)
             return _UNREAD
         except UNUSABLE:
-            names, is_signed = (), False
+            names = ()
+            is_signed = False
         return JudgedObject(entry.size_bytes, entry.modified_at, is_signed=is_signed, names=names)
 
 
@@ -205,7 +212,8 @@ def open_payload(
 
     `is_examined`: whoever gets it looks at every record, so the digest of the stored bytes will do.
     """
-    size_bytes, pieces = record.plain_size_bytes, list[bytes]()
+    size_bytes = record.plain_size_bytes
+    pieces = list[bytes]()
     if size_bytes > MAX_PAYLOAD_BYTES:
         raise _damaged(
             url, f"the segment header declares an uncompressed size of {size_bytes} bytes, which exceeds the limit"

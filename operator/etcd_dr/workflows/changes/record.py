@@ -78,7 +78,8 @@ class ChangeRecorder:
         self._opened = 0, 0  # up to which revision things were written before the feed was open, and when that was
         self._is_overlapping = False
         self._since = self._known_until = since
-        self._first, self._writer = end.revision + 1, PayloadWriter()
+        self._first = end.revision + 1
+        self._writer = PayloadWriter()
         self._ended: deque[Recorded] = deque()
         self._leases: set[int] = set()
         self._unknown_leases: set[int] = set()
@@ -132,7 +133,8 @@ class ChangeRecorder:
         Raises RevisionUnavailable with the reason `history` where the cluster's is another one.
         """
         with self._lock:
-            end, at = self._current_end(), self._not_before(at)
+            end = self._current_end()
+            at = self._not_before(at)
             if id_text(position.cluster_id) != end.cluster_id:
                 raise _another_history(f"the cluster ID is {position.cluster_id:x}, expected {end.cluster_id}")
             if position.raft_term < end.raft_term or 0 < position.raft_index < end.raft_index:  # 0: it may not tell
@@ -150,7 +152,8 @@ class ChangeRecorder:
             if not has_missed or self._known_until is None:
                 self._known_until = at
             self._opened = position.revision, _milliseconds(at)
-            self._position, self._is_overlapping = position, overlaps
+            self._position = position
+            self._is_overlapping = overlaps
 
     def take_in(self, changes: ReceivedChanges) -> None:
         """Take in what came. Raises RevisionUnavailable as `begin`."""
@@ -210,7 +213,8 @@ class ChangeRecorder:
                 self._end_piece()
 
     def _end_piece(self) -> None:
-        end, until = self._current_end(), self._known_until or self._clock.now()
+        end = self._current_end()
+        until = self._known_until or self._clock.now()
         head = PayloadWriter()
         for lease_id, granted_seconds in self._granted.items():
             head.lease(lease_id, granted_seconds)
@@ -236,9 +240,11 @@ class ChangeRecorder:
             self._leases.clear()
 
     def _current_end(self) -> RecordedEnd:
-        known, position = self._end, self._position
+        known = self._end
+        position = self._position
         if self._last_events:
-            last_change, self._last_events = last_change_of(self._last_events), []
+            last_change = last_change_of(self._last_events)
+            self._last_events = []
         else:
             last_change = known.last_change
         self._end = RecordedEnd(
@@ -251,7 +257,8 @@ class ChangeRecorder:
         return self._end
 
     def _compare(self, events: list[bytes]) -> None:
-        known, found = self._current_end().last_change, last_change_of(events)
+        known = self._current_end().last_change
+        found = last_change_of(events)
         if known is not None and found is not None and known != found:
             raise _another_history(f"revision {self._last} has different content")
 
@@ -331,7 +338,8 @@ class FeedReader:
     @contextmanager
     def _receiving(self, feed: ChangeFeed) -> Iterator[Event]:
         """Receive in another thread; what is lent is set when that ended. Raises its error when this is left."""
-        ended, errors = Event(), list[Exception]()
+        ended = Event()
+        errors = list[Exception]()
 
         def receive() -> None:
             try:
@@ -367,7 +375,8 @@ class FeedReader:
             self.wake.clear()
             self._ask_for_leases(feed)
             if now() - asked_at >= self.interval.total_seconds():
-                asked_at, moment = now(), self.clock.now()
+                asked_at = now()
+                moment = self.clock.now()
                 try:
                     self.recorder.note_position(feed.position(deadline=_DEADLINE_SECONDS), asked_at=moment)
                     silent = 0

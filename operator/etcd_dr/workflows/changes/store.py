@@ -115,8 +115,10 @@ def store_segment(
             if each.name in SegmentRecord.__annotations__
         },
     )
-    segment, store = Segment(stretch, name, len(stored)), archive.store
-    key, signatures = segment.key(archive.layout), store.signatures
+    segment = Segment(stretch, name, len(stored))
+    store = archive.store
+    key = segment.key(archive.layout)
+    signatures = store.signatures
     place = archive.layout.place(key)
     line = signatures.sign(canonical_json(record), place=place)
     body = line + b"\n" + stored
@@ -184,7 +186,9 @@ class StretchWriter:
     def __init__(
         self, scratch: ScratchSpace, *, stretch: SnapshotId | None, previous: PreviousSegment | None = None
     ) -> None:
-        self.stretch, self._scratch, self._previous = stretch, scratch, previous
+        self.stretch = stretch
+        self._scratch = scratch
+        self._previous = previous
         self._lock = Lock()
         self._runs: deque[_Run] = deque()
         self.is_ended = self.is_lost = False
@@ -245,7 +249,8 @@ class StretchWriter:
             if unless_begun and self.stretch is not None:
                 return False
             self.is_ended = True
-            runs, self._runs = list(self._runs), deque()
+            runs = list(self._runs)
+            self._runs = deque()
         for run in runs:
             run.lent.close()
         return True
@@ -298,7 +303,8 @@ class StretchWriter:
     ) -> StoredChanges:
         if self.stretch is None:
             raise AssertionError("store_next requires a base snapshot")
-        first, last = pieces[0], pieces[-1]
+        first = pieces[0]
+        last = pieces[-1]
         joined = replace(
             last.facts,
             first=first.facts.first,
@@ -331,7 +337,8 @@ class StretchWriter:
         with self._lock:
             run = self._runs[-1] if self._runs else None
             if run is not None and not run.is_whole:
-                first, last = run.pieces[0].facts, run.pieces[-1].facts
+                first = run.pieces[0].facts
+                last = run.pieces[-1].facts
                 is_large = run.size_bytes + len(recorded.payload) > GROWS_TO_BYTES
                 # Where time passed of which nothing is known, their names have to show it.
                 if recorded.until - first.since < GROWS_FOR and not is_large and recorded.since == last.until:
@@ -375,7 +382,8 @@ def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: S
     Raises StoreError when the store cannot be reached or read, and Cancelled.
     """
     going = {segment for removal in planned for segment in removal.segments}
-    removed, failure = [], None
+    removed = []
+    failure = None
     # One after the other: whether copies are locked shows when the first ones should be gone.
     for removal in chain(planned, _sound_copies(archive, [each for each in listed if each not in going])):
         gone, failure = _remove(archive, removal)

@@ -141,7 +141,8 @@ class HealthWatch:
         if not is_due:
             return replace(observation, peer_certificates=self._peers)
         if observation.peer_certificates:
-            self._peers, self._peers_at = observation.peer_certificates, observation.taken_at
+            self._peers = observation.peer_certificates
+            self._peers_at = observation.taken_at
         return observation
 
     def _log(self, report: HealthReport) -> None:

@@ -53,7 +53,8 @@ class KeyCounter:
             below = self._events_below
             if below is None or looks_for_events:
                 below = self._events_below = frozenset(self._find_events(member)) | (below or frozenset())
-            begun, at = self.clock.monotonic(), self.clock.now()
+            begun = self.clock.monotonic()
+            at = self.clock.now()
             whole = member.count_keys(deadline=self.deadline)
             events, ignored = (
                 sum(member.count_keys(prefix=prefix, deadline=self.deadline).keys for prefix in prefixes)

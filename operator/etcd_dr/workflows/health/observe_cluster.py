@@ -183,7 +183,8 @@ class _EndpointProbe:
         self._note("status_again", lambda: member.status(deadline=self._left(ends)))
 
     def _test_quorum(self, member: EtcdMember) -> None:
-        ends, left = self.observer.clock.monotonic() + self.deadline, self.deadline
+        ends = self.observer.clock.monotonic() + self.deadline
+        left = self.deadline
         if self.observer.options.connects_slowly:
             with suppress(EtcdDrError):  # the read says the same
                 member.status(deadline=self.deadline)
@@ -293,7 +294,8 @@ class ClusterObserver:
 
     def observe(self, *, looks_at_peers: bool = True) -> Observation:
         """Return one observation. Raises nothing: every failure is a value in it."""
-        taken_at, begun = self.clock.now(), self.clock.monotonic()
+        taken_at = self.clock.now()
+        begun = self.clock.monotonic()
         own = self.probe.own_certificates() if self.probe else NOT_ASKED
         deadline = self.options.deadline_seconds
         peers = _PeerProbe(self.probe, self.lanes, deadline, taken_at) if self.probe and looks_at_peers else None

@@ -159,7 +159,8 @@ def _caught_up(
 
 def _undiscovered(member_list: MemberList | None, answers: Sequence[_Answer]) -> Iterator[str]:
     """Yield the first client URL of each listed member that no answer came from."""
-    answered, asked = {a.observed.id for a in answers}, {a.observed.endpoint for a in answers}
+    answered = {a.observed.id for a in answers}
+    asked = {a.observed.endpoint for a in answers}
     for member in member_list.members if member_list else ():
         if member.id not in answered and member.client_urls and member.client_urls[0] not in asked:
             yield member.client_urls[0]

@@ -32,13 +32,17 @@ class PodsObserver:
     """For one round at a time."""
 
     def __init__(self, read: ReadSet, clock: Clock, *, wait_seconds: float = _WAIT_SECONDS) -> None:
-        self._read, self._clock, self._lanes, self._wait_seconds = read, clock, Lanes(clock), wait_seconds
+        self._read = read
+        self._clock = clock
+        self._lanes = Lanes(clock)
+        self._wait_seconds = wait_seconds
         self._newest: tuple[float, Answer[StatefulSetReport]] | None = None
         self._whole: tuple[float, StatefulSetReport] | None = None
 
     def begin(self) -> Callable[[], Answer[StatefulSetReport]]:
         """Begin to ask, and return what waits for the answer."""
-        lane, until = self._lanes.start("statefulset", self._ask), self._clock.monotonic() + self._wait_seconds
+        lane = self._lanes.start("statefulset", self._ask)
+        until = self._clock.monotonic() + self._wait_seconds
 
         def answer() -> Answer[StatefulSetReport]:
             self._lanes.wait([lane], until=until)
@@ -59,7 +63,8 @@ class PodsObserver:
 
     def _report(self) -> StatefulSetReport:
         if self._whole is not None and self._clock.monotonic() - self._whole[0] < _VOLUMES_EVERY_SECONDS:
-            report, earlier = self._read(with_volumes=False), self._whole[1]
+            report = self._read(with_volumes=False)
+            earlier = self._whole[1]
             if report.claims == earlier.claims:
                 return replace(report, volumes=earlier.volumes)
         report = self._read(with_volumes=True)

@@ -92,7 +92,8 @@ def describe_companions(files: Iterable[CompanionFile], context: Context) -> tup
 
 def compare_nodes(snapshot: Snapshot, surroundings: Surroundings) -> Iterator[Difference]:
     """Yield where the nodes of today do not fit the snapshot's companions, or each other. Raises Cancelled."""
-    plane, manifest = surroundings.control_plane, snapshot.manifest
+    plane = surroundings.control_plane
+    manifest = snapshot.manifest
     if plane is None:
         return
     expected = manifest.expects.nodes if manifest.expects is not None else None
@@ -210,7 +211,8 @@ def _compare_keys(
 ) -> Iterator[Difference]:
     """Yield the keys of the snapshot's EncryptionConfiguration that a node's file of today lacks."""
     for path in found.key_files:
-        body, list_keys = found.bodies.get(path), surroundings.list_keys
+        body = found.bodies.get(path)
+        list_keys = surroundings.list_keys
         old = find_companion(files, node=found.described.node, path=path) or next(filter(is_key_file, files), None)
         if body is None or old is None or list_keys is None:
             continue
@@ -253,7 +255,8 @@ Comparison = Callable[[Snapshot, Surroundings], Iterator[Difference]]
 
 
 def _login(snapshot: Snapshot, surroundings: Surroundings) -> Iterator[Difference]:
-    etcd, expects = surroundings.target.etcd, snapshot.expects
+    etcd = surroundings.target.etcd
+    expects = snapshot.expects
     if etcd is not None:
         yield from compare_login(
             taken_at=snapshot.taken_at,
@@ -264,7 +267,8 @@ def _login(snapshot: Snapshot, surroundings: Surroundings) -> Iterator[Differenc
 
 
 def _left(snapshot: Snapshot, surroundings: Surroundings) -> Iterator[Difference]:
-    expects, target = snapshot.expects, surroundings.target
+    expects = snapshot.expects
+    target = surroundings.target
     if expects is not None and expects.left is not None:
         machines = find_machines(expects.left, surroundings.control_plane)
         removes = target.control_plane is not None and target.etcd is not None

@@ -59,7 +59,8 @@ _OF_A_CALL = re.compile(r"(\d{4}/\S+ \S+ )?machined[ /]")
 _FIRST_SHARE = 0.25  # of the deadline: how long the others wait for the first questions
 _CONNECTING_SHARE = 0.1  # of the deadline: how long etcd's members wait for all connections
 _LATE_SHARE = 0.2  # of the deadline: how much later the health round may end
-_API_SERVER, _TRUSTD = 6443, 50001
+_API_SERVER = 6443
+_TRUSTD = 50001
 _NO_CONNECTION = (MemberUnreachable.code, TlsRefused.code)
 _MOST_WORKERS = 32
 _IN_TROUBLE = ("etcd_log", "machined_log")
@@ -158,7 +159,8 @@ def examine_hosts(
 
     `reads_logs`: with what an upgrade would meet in the members' write-ahead logs.
     """
-    taken_at, until = clock.now(), clock.monotonic() + deadline + _GRACE_SECONDS
+    taken_at = clock.now()
+    until = clock.monotonic() + deadline + _GRACE_SECONDS
     found: dict[str, NodeReport] = {}
     rounds = EtcdRounds(etcd, clock, platform, snapshots) if etcd is not None else None
 
@@ -371,7 +373,8 @@ class _NodeLook:
         version = self._answers.get("version", NOT_ASKED)
         if version.failure_code in _NO_CONNECTION:
             return TalosReport(self.node.address, **dict.fromkeys(_QUESTIONS, version))
-        answers, silence = dict(self._answers), Failure(MemberTimeout.code, f"no response within {self.deadline:g} s")
+        answers = dict(self._answers)
+        silence = Failure(MemberTimeout.code, f"no response within {self.deadline:g} s")
         for question, _ in self.lanes:
             if question:
                 answers.setdefault(question, Answer.failed(silence))
@@ -456,7 +459,8 @@ class _ClusterLook:
                 ]
             except EtcdDrError:
                 continue
-            asked, knocks = {other.host for other in self.looks}, []
+            asked = {other.host for other in self.looks}
+            knocks = []
             for worker in [each for each in known if each.get("machineType") == "worker"][:_MOST_WORKERS]:
                 addresses = [str(address) for address in talos.items(worker.get("addresses"))]
                 if addresses and not asked & set(addresses):

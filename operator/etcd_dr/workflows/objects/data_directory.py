@@ -74,7 +74,9 @@ _IN_DATABASE = -1
 """The place of a value that is not in the log."""
 _QUIET = timedelta(minutes=1)
 """Kubernetes writes every few seconds: a database that was not written for so long has no member running on it."""
-_FEWEST_COPIES, _MOST_COPIES, _MOST_COPIED_BYTES = 2, 20, 1 << 30
+_FEWEST_COPIES = 2
+_MOST_COPIES = 20
+_MOST_COPIED_BYTES = 1 << 30
 _TOO_BUSY = "the database kept changing while it was being copied (to read from a running member, use --from now)"
 _CHUNK_BYTES = 8 << 20
 _META_BYTES = 128 << 10
@@ -110,8 +112,10 @@ class MemberLog:
         found = []
         for number, group in groupby(entries, key=itemgetter(1)):
             inside = list(group)
-            begin, end = inside[0][2], inside[-1][3]
-            raw, base = _all_of(self._files[number], begin, end), (number << _OFFSET_BITS) + begin
+            begin = inside[0][2]
+            end = inside[-1][3]
+            raw = _all_of(self._files[number], begin, end)
+            base = (number << _OFFSET_BITS) + begin
             for index, _, at, stop in inside:
                 if (step := read_request(raw, at - begin, stop - begin, base=base, names=names)) is not None:
                     found.append((index, step))
@@ -214,7 +218,10 @@ class LogVersions:
         applied: int = 0,
         on_undecided: Callable[[int], object] = lambda _: None,
     ) -> None:
-        self._log, self._database, self._applied, self._on_undecided = log, database, applied, on_undecided
+        self._log = log
+        self._database = database
+        self._applied = applied
+        self._on_undecided = on_undecided
         if database is None:
             keys = KeyStates({}, knows_all=log.is_whole)
             steps = [step for index, step in log.steps if index <= log.commit]
@@ -322,7 +329,8 @@ class LogVersions:
                 found[key] = self._version(change)
         if self._database is None or not asked:
             return found
-        oldest, newest = self._database.compact_revision, self._database.revision
+        oldest = self._database.compact_revision
+        newest = self._database.revision
         stored = self._database.at({key: min(max(revision, oldest), newest) for key, revision in asked.items()})
         for key, revision in asked.items():
             if key in stored and stored[key].revision <= revision:
@@ -370,7 +378,8 @@ def _stored_lives(database: FileVersions, steps: Sequence[Step]) -> dict[bytes, 
             break
         if key in keys or leases or any(key >= begin and (end == b"\0" or key < end) for begin, end in ranges):
             said = message_of(record)
-            numbers, value = said.integers, said.texts.get(5, b"")
+            numbers = said.integers
+            value = said.texts.get(5, b"")
             lease = signed(numbers.get(6, 0))
             put = Put(key, _IN_DATABASE, len(value), hash(value), lease)
             if key in keys or ranges or lease in leases:

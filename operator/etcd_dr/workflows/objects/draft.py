@@ -70,7 +70,8 @@ def find_kept_away(
             and each.name in (one.namespace, f"{one.resource}.{one.group}")
             and not _comes_by_itself(one)
         )
-        terms, away = RestoreTerms(), (ObjectAction.CREATE, ObjectAction.ASK, ObjectAction.REFUSED)
+        terms = RestoreTerms()
+        away = (ObjectAction.CREATE, ObjectAction.ASK, ObjectAction.REFUSED)
         anew = plan_restore(replace(inside, objects=rest, deletions={}), server=server, terms=terms) if rest else ()
         lacking = {one.identity for one in anew if one.action in away}
         if lacking:

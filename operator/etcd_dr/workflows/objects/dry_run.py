@@ -145,7 +145,8 @@ class _Comparison:
     """What there is by name; None: it may not be listed."""
 
     def run(self, found: FoundObjects) -> Iterator[Difference]:
-        resources, known = self.server.resources(), defaultdict[tuple[Resource, str], set[str]](set)
+        resources = self.server.resources()
+        known = defaultdict[tuple[Resource, str], set[str]](set)
         for each in sorted(found.objects, key=lambda each: (each.namespace, each.kind, each.name)):
             resource = resources.of(each)
             if resource is None:
@@ -231,10 +232,12 @@ def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dic
     While its namespace is missing, an object is tried in another one, whose quota and policies then count. `token` makes a name
     that nothing has there.
     """
-    resources, said = server.resources(), dict[Identity, DryRunResult]()
+    resources = server.resources()
+    said = dict[Identity, DryRunResult]()
     missing = {each.identity.name for each in plan if each.action.writes and each.found.own_kind == "Namespace"}
     for planned in plan:
-        found, resource = planned.found, resources.of(planned.found)
+        found = planned.found
+        resource = resources.of(planned.found)
         if planned.action is not ObjectAction.CREATE or planned.is_in_the_way:
             continue
         if resource is None:

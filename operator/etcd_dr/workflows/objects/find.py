@@ -341,7 +341,8 @@ def _about_to_go(history: ObjectHistory, known: Mapping[bytes, ObjectDeletion]) 
     Kubernetes begins some seconds later to delete what is in them, and may be held up by an API that does not answer.
     """
     going = {key: each for key, each in known.items() if each.is_going}
-    holders, found = holders_among(going, history.keys), dict[bytes, ObjectDeletion]()
+    holders = holders_among(going, history.keys)
+    found = dict[bytes, ObjectDeletion]()
     for key in history.source.keys() if holders else ():
         place = history.place_of(key)
         if place is None or place.own_resource in NOISE or (key in known and not known[key].is_back):
@@ -417,7 +418,8 @@ def find_before(database: ObjectDatabase, wanted: Wanted) -> FoundObjects:
 
     What else was deleted in these minutes is left out, unless it is named: it may have been meant.
     """
-    live, gone = find_live(database, wanted), find_deleted(database, wanted)
+    live = find_live(database, wanted)
+    gone = find_deleted(database, wanted)
     known = {each.identity for each in live.objects if not each.is_going}
     more = [
         each

@@ -82,7 +82,8 @@ def _find_gaps(spans: Sequence[Span], snapshots: Sequence[Snapshot]) -> Iterator
     last: Span | None = None
     for span in sorted(spans, key=lambda each: each.since):
         if last is not None and span.since > last.until + _ROUNDED:
-            before, after = last.bases(snapshots), span.bases(snapshots)
+            before = last.bases(snapshots)
+            after = span.bases(snapshots)
             yield Gap(last.until, span.since, last.last, (before[-1], after[0]) if before and after else None)
         last = span if last is None or span.until > last.until else last
 
@@ -365,7 +366,8 @@ class LoggedObjects:
             try:
                 found = _picked(*future.result(), wanted)
             except UNUSABLE as error:
-                reached, found = segment.name.first - 1, []
+                reached = segment.name.first - 1
+                found = []
                 for other, changes in read_instead(
                     segment, self.ports.archive, lambda each: _picked(*read(each), wanted), after=reached
                 ):

@@ -114,7 +114,9 @@ def open_now(ports: Toolset) -> Iterator[OpenDatabase]:
     """Lend what a member holds now, by a snapshot that is kept nowhere. Raises NoUsableMember."""
     from etcd_dr.workflows.snapshots.stream import receive_stream  # noqa: PLC0415 - likewise
 
-    context, connector, limits = ports.context, ports.connector, ports.limits
+    context = ports.context
+    connector = ports.connector
+    limits = ports.limits
     problems: list[str] = []
     for endpoint in connector.endpoints:
         with ports.scratch.create(expected_bytes=0) as plain:
@@ -130,7 +132,8 @@ def open_now(ports: Toolset) -> Iterator[OpenDatabase]:
             except EtcdError as error:
                 problems.append(f"{endpoint}: {error.message}")
                 continue
-            name, taken_at = f"live etcd at {endpoint}", context.clock.now()
+            name = f"live etcd at {endpoint}"
+            taken_at = context.clock.now()
             with open_examined(plain.path, name=name, taken_at=taken_at, context=context) as database:
                 yield database
                 return

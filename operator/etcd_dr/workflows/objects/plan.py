@@ -75,7 +75,8 @@ class Addresses:
     """What Services have now, asked for once."""
 
     def __init__(self, server: ObjectServer, resources: Resources) -> None:
-        self._server, self._resource = server, resources.of_kind("", "Service")
+        self._server = server
+        self._resource = resources.of_kind("", "Service")
         self._range_resource = resources.of_kind("networking.k8s.io", "ServiceCIDR")
 
     @cached_property
@@ -144,7 +145,8 @@ class Addresses:
 
 def _may_follow(address: str, first: str) -> bool:
     """Whether an address may be of the range whose first one is given: a range begins at a multiple of its size."""
-    wanted, known = ip_address(address), ip_address(first)
+    wanted = ip_address(address)
+    known = ip_address(first)
     begin = int(known) - 1
     return wanted.version != known.version or 0 <= int(wanted) - begin < min(begin & -begin, 1 << _MOST_BITS)
 
@@ -156,7 +158,8 @@ def claim_made_anew(found: StoredObject, live: Document, server: ObjectServer) -
     """
     if found.own_kind != "PersistentVolumeClaim" or waits_for_volume(found, live):
         return None
-    old, new = found.body.text(SPEC, VOLUME_NAME), str((live.get("spec") or {}).get("volumeName") or "")
+    old = found.body.text(SPEC, VOLUME_NAME)
+    new = str((live.get("spec") or {}).get("volumeName") or "")
     if old in ("", new):
         return None
     resources = server.resources()
@@ -492,7 +495,8 @@ class _Planner:
         version = str(live["metadata"]["resourceVersion"])
         if not (changes := changes_between(then, live)):
             return Planned(found, ObjectAction.EQUAL, compared_version=version)
-        puts_back, told = self._puts_back(found), changes_told(found.kind, changes)
+        puts_back = self._puts_back(found)
+        told = changes_told(found.kind, changes)
         return Planned(
             found,
             ObjectAction.PUT_BACK if puts_back else ObjectAction.CHANGED,
@@ -543,7 +547,8 @@ class _Planner:
         changes = changes_if_anew(found, live, resource, self.server)
         told = f"{changes_told(found.kind, changes) if changes else error.message}; "
         if Word.REPLACE in self.terms.allowed:
-            uid, version = str(live["metadata"]["uid"]), str(live["metadata"]["resourceVersion"])
+            uid = str(live["metadata"]["uid"])
+            version = str(live["metadata"]["resourceVersion"])
             reason = f"{told}the object will be deleted and recreated"
             return Planned(found, ObjectAction.PUT_BACK, reason, replaces=uid, compared_version=version, shown=changes)
         return Planned(found, ObjectAction.ASK, f"{told}the object must be deleted and recreated", Word.REPLACE)

@@ -74,7 +74,8 @@ class Calls(Generic[Key, Result]):
 
     def __init__(self, call: Callable[[Key], Result], *, at_once: int, slow_seconds: float) -> None:
         self._call = call
-        self._at_once, self._slow_seconds = at_once, slow_seconds
+        self._at_once = at_once
+        self._slow_seconds = slow_seconds
         self._to_do: SimpleQueue[Key | None] = SimpleQueue()
         self._done: SimpleQueue[Ended[Key, Result] | None] = SimpleQueue()
         self._threads = 0
@@ -184,8 +185,10 @@ class _Run:
 
     def __init__(self, ports: RestorePorts, plan: Sequence[Planned]) -> None:
         writer = ObjectWriter(ports.server, ports.pause, ports.context, ports.server.resources())
-        self.ports, self.plan = ports, plan
-        self.attempts, self.namespaces = Attempts(ports.server, writer), Namespaces(ports.server, writer)
+        self.ports = ports
+        self.plan = plan
+        self.attempts = Attempts(ports.server, writer)
+        self.namespaces = Namespaces(ports.server, writer)
         self.calls = Calls(self._attempt, at_once=ports.at_once, slow_seconds=ports.slow_seconds)
         self.results: dict[Identity, Restored] = {}
         self._planned = {each.identity: each for each in plan}
@@ -302,7 +305,8 @@ class _Run:
     def _tell_slow(self) -> None:
         if not self._slow:
             return
-        server, first = self.ports.server, self._slow[0]
+        server = self.ports.server
+        first = self._slow[0]
         resource = server.resources().of(self._planned[first].found)
         asked = _webhooks_for(resource, server) if resource is not None else ()
         more = f" and {count(len(self._slow) - 1, 'other object')}" if len(self._slow) > 1 else ""
@@ -312,7 +316,8 @@ class _Run:
 
 def look_again(results: Iterable[Restored], *, server: ObjectServer) -> tuple[Restored, ...]:
     """Return the results; what was created and is another object by now, or none, is gone again."""
-    results, resources = tuple(results), server.resources()
+    results = tuple(results)
+    resources = server.resources()
     alike: defaultdict[tuple[Resource, str], list[Restored]] = defaultdict(list)
     for each in results:
         resource = resources.of(each.planned.found)
@@ -398,7 +403,8 @@ def carry_out_for_good(
 
     Raises as `restore_objects`.
     """
-    clock, begun = ports.context.clock, ports.context.clock.monotonic()
+    clock = ports.context.clock
+    begun = ports.context.clock.monotonic()
     write = partial(restore_objects, ports=ports)
     done = carry_out_confirmed(
         draft.plan, draft.found, server=ports.server, terms=terms, write=write, confirms=confirms

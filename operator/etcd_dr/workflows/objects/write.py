@@ -100,7 +100,8 @@ class ObjectWriter:
 
     def is_ours(self, found: StoredObject, live: Document) -> bool:
         """Whether a live object was created here, also by a request whose answer never came."""
-        uid, manager = str(live["metadata"]["uid"]), self._unheard.get(found.identity)
+        uid = str(live["metadata"]["uid"])
+        manager = self._unheard.get(found.identity)
         managers = live["metadata"].get("managedFields") or ()
         if manager and any(label_of(each) == (manager, "Update", None) for each in managers):
             self.uids[found.uid] = self.created[found.identity] = uid
@@ -140,7 +141,9 @@ class ObjectWriter:
 
     def complete(self, planned: Planned, created: Document, resource: Resource) -> Restored:
         """Add what a create leaves out. The object is there: what is refused here takes nothing from that."""
-        found, place, detail = planned.found, (resource, planned.found.namespace, planned.found.name), planned.reason
+        found = planned.found
+        place = (resource, planned.found.namespace, planned.found.name)
+        detail = planned.reason
         unbound = Hold()
         if found.own_resource == DEFINITIONS:
             self._wait_until_served(found)
@@ -185,7 +188,8 @@ class ObjectWriter:
 
         Returns the manual step that remains, or an empty `Hold`.
         """
-        name, resource = found.body.text(SPEC, VOLUME_NAME), self.resources.of_kind("", "PersistentVolume")
+        name = found.body.text(SPEC, VOLUME_NAME)
+        resource = self.resources.of_kind("", "PersistentVolume")
         if not name or resource is None:
             return Hold()
         try:
@@ -230,7 +234,8 @@ class ObjectWriter:
     def _name_managers(self, found: StoredObject, live: Document, resource: Resource, *, written_as: str) -> None:
         """Say again who set which fields, in place of what we wrote. Controllers write to a new object at once: that is no reason
         to leave it, so the object is read and written again."""
-        place, managers = (resource, found.namespace, found.name), managed_fields(found)
+        place = (resource, found.namespace, found.name)
+        managers = managed_fields(found)
         if not managers or _fields(managers) == _fields(live["metadata"].get("managedFields") or ()):
             return
         stored = json.loads(with_new_uids(json.dumps(managers).encode(), self.uids))
@@ -287,7 +292,8 @@ def find_hold(live: Document, resource: Resource, server: ObjectServer) -> Hold:
             held = [each for each in server.list(defined) if each["metadata"].get("finalizers")]
     if defined is None or not held:
         return what_holds(live, resource)
-    hold, metadata = what_holds(held[0], defined), held[0]["metadata"]
+    hold = what_holds(held[0], defined)
+    metadata = held[0]["metadata"]
     place = f" in namespace {metadata['namespace']}" if metadata.get("namespace") else ""
     more = f" ({count(len(held) - 1, 'other custom resource')} also blocked)" if len(held) > 1 else ""
     return hold._replace(cause=f"custom resource {metadata['name']}{place} is {hold.cause}{more}")
@@ -298,7 +304,8 @@ class Waits(Exception):
 
     def __init__(self, cause: str, way_on: str = "", *, is_slow: bool = False) -> None:
         super().__init__(cause)
-        self.hold, self.is_slow = Hold(cause, way_on), is_slow
+        self.hold = Hold(cause, way_on)
+        self.is_slow = is_slow
 
 
 @dataclass
@@ -376,7 +383,9 @@ class Attempts:
 
     def _there(self, planned: Planned, live: Document, resource: Resource) -> Restored:
         """Decide about an object that is there: bring it to its old state, where the plan says so."""
-        found, writer, uid = planned.found, self.writer, str(live["metadata"]["uid"])
+        found = planned.found
+        writer = self.writer
+        uid = str(live["metadata"]["uid"])
         if "deletionTimestamp" in live["metadata"]:
             hold = find_hold(live, resource, self.server)
             raise Waits(f"the old object is still terminating{f': {hold.cause}' if hold.cause else ''}", hold.way_on)
@@ -433,7 +442,8 @@ class Attempts:
 
         Where a person asked for the old state, and it has another one, that is as good as an edit: they must see it first.
         """
-        found, uid = planned.found, str(live["metadata"]["uid"])
+        found = planned.found
+        uid = str(live["metadata"]["uid"])
         differs = Outcome.CHANGED_SINCE if planned.is_asked_for else Outcome.EXISTS
         try:
             changes = compare(found, live, resource, self.server)

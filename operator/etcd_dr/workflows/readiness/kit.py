@@ -144,7 +144,8 @@ class _Enough(Exception):
 
 def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decoder]) -> EtcdDrError | None:
     """Return what keeps the snapshot from being opened, None where it opens. `decoder` may raise, too."""
-    store, key = archive.store, archive.layout.data(snapshot.id)
+    store = archive.store
+    key = archive.layout.data(snapshot.id)
 
     def take(piece: bytes) -> None:
         if piece:
@@ -271,7 +272,8 @@ def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
 def _snapshot_checks(
     directory: Path, catalogue: Catalogue, newest: Snapshot | None, *, ports: KitPorts
 ) -> Iterator[KitCheck]:
-    now, proven = ports.context.clock.now(), sum(snapshot.is_proven for snapshot in catalogue.everything)
+    now = ports.context.clock.now()
+    proven = sum(snapshot.is_proven for snapshot in catalogue.everything)
     found = count(len(catalogue.everything), "snapshot")
     holds = f"{ports.archive.store.url(ports.archive.layout.root)} has {found} ({proven} verified)"
     if catalogue.is_signed_unasked or (ports.archive.store.signatures.are_asked_for and catalogue.everything):
@@ -298,7 +300,8 @@ def _snapshot_checks(
     log = _read_log(ports)
 
     def stay_of(needed: NeededKey) -> Stay | None:
-        ids, terms = needed.snapshot_ids, ports.terms.changes
+        ids = needed.snapshot_ids
+        terms = ports.terms.changes
         kept = KeptLog(log, terms.keep) if terms.is_enabled and isinstance(log, ChangeLog) else None
         return expected_stay(catalogue, ids, ports.policy, now=now, interval=ports.interval, changes=kept)
 
@@ -338,7 +341,8 @@ def _log_checks(
         yield warned("log of changes", said, log.next_step)
     if not isinstance(log, ChangeLog):
         return
-    now, problem = ports.context.clock.now(), None
+    now = ports.context.clock.now()
+    problem = None
     known = known_changes(log, catalogue, ports.terms.changes, seen_at=now, now=now)
     if known is None:
         return
@@ -360,7 +364,8 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
         yield _fault("other recoveries", error)
     else:
         if held is not None:
-            name, since = held.recovery_id, f"{held.since:%Y-%m-%d %H:%M} UTC"
+            name = held.recovery_id
+            since = f"{held.since:%Y-%m-%d %H:%M} UTC"
             yield warned(
                 "other recoveries",
                 f"recovery {name}, started by {held.by} at {since}, is unfinished and blocks other recoveries",
@@ -455,7 +460,8 @@ def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitChec
     found = f"etcd-dr {program.version} runs on this machine"
     if newest is None:
         return passed("archive", found)
-    ours, theirs = EtcdVersion.parse(program.version), EtcdVersion.parse(newest.manifest.tool_version)
+    ours = EtcdVersion.parse(program.version)
+    theirs = EtcdVersion.parse(newest.manifest.tool_version)
     if ours is not None and theirs is not None and ours < theirs:
         what = f"the archive contains etcd-dr {ours}, which may not fully support snapshots taken by etcd-dr {theirs}"
         return warned("archive", what, _WITH_ARCHIVE)

@@ -45,7 +45,8 @@ def read_month(archive: Archive, month: Month) -> MonthFacts:
     now = archive.context.clock.now()
     marker, _ = look_at_marker(archive)
     watched = read_ledger(archive)
-    lines, neighbours = list_lines(archive), _NEIGHBOURS
+    lines = list_lines(archive)
+    neighbours = _NEIGHBOURS
     while True:
         chosen = _Chosen(month, neighbours)
         catalogue = read_catalogue(archive, choose=chosen)
@@ -139,7 +140,8 @@ def _read_drill(archive: Archive, stored: StoreEntry, snapshot: Snapshot) -> lis
     """Return the drill of an object; none where it is gone or damaged, or claims what nobody vouches for."""
     with suppress(ObjectMissing, ManifestInvalid):
         read = archive.read(Proof, stored.key)
-        proof, is_vouched_for = read.record, read.vouching.is_enough
+        proof = read.record
+        is_vouched_for = read.vouching.is_enough
         if proof.level is ProofLevel.RESTORABLE and (
             not proof.passed or (is_vouched_for and proof.is_about(snapshot.manifest))
         ):

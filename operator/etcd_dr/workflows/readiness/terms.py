@@ -68,7 +68,8 @@ class StoreReading:
     @property
     def next_start_at(self) -> datetime | None:
         """When the next snapshot is due: by the schedule, else an interval of the other tool after its last one; None: not known."""
-        last, interval = self.catalogue.last_taken_at(now=self.now), self.interval
+        last = self.catalogue.last_taken_at(now=self.now)
+        interval = self.interval
         if self.target.schedule is not None:
             schedule = self.target.schedule.of_cluster(self.catalogue.cluster)
             return next_run(schedule, newest_taken_at=last, now=self.now).start_at
@@ -76,7 +77,9 @@ class StoreReading:
 
     def objectives(self) -> ObjectivesReport:
         """Return how the objectives stand from the store alone; only the operator knows of failed runs."""
-        target, ledger, gap = self.target, self.ledger, self.interval
+        target = self.target
+        ledger = self.ledger
+        gap = self.interval
         jitter = target.schedule.jitter if target.schedule is not None else timedelta(0)
         outlook = Outlook(self.next_start_at, gap + jitter if gap else None, is_watched=target.watch is not None)
         begun_at = self.marker.created_at if self.marker is not None else None
@@ -167,7 +170,8 @@ def stored_changes(target: Target, catalogue: Catalogue, archive: Archive, *, no
     """
     if target.watch is not None:
         return None
-    log, unread = None, None
+    log = None
+    unread = None
     try:
         log = read_change_log(archive)
     except StoreError as error:

@@ -61,7 +61,8 @@ def await_joined(step: steps.AwaitJoined, work: Work) -> Facts:
     join at once, each would wait for the other (server/etcdserver/cluster_util.go, getVersion). Its client port says
     nothing of that: it may stay silent until the next one makes up the quorum.
     """
-    watch, deadline = _ProcessWatch([step.node], work), work.limits.node_deadline
+    watch = _ProcessWatch([step.node], work)
+    deadline = work.limits.node_deadline
 
     def look() -> Facts:
         watch.check()
@@ -105,7 +106,8 @@ def await_members(step: steps.MembersWait, work: Work) -> Facts:
             _check_ids(step, serving)
         check_unity(serving)
         _check_list(step, listed, awaited, serving)
-        first, names = next(iter(serving.values())), ", ".join(map(_named, listed))
+        first = next(iter(serving.values()))
+        names = ", ".join(map(_named, listed))
         return {
             "cluster_id": id_text(first.cluster_id) if first.cluster_id else None,
             "leader_id": id_text(first.leader_id),
@@ -237,7 +239,8 @@ class _PromotionWatch:
 
 def _stuck(member: Member, step: steps.TalosAwaitMembers, work: Work) -> NodeFault:
     """Return the error for a learner that Talos has given up: it stays one, and keeps the next from joining."""
-    member_id, hosts = id_text(member.id), {urlsplit(url).hostname for url in member.peer_urls}
+    member_id = id_text(member.id)
+    hosts = {urlsplit(url).hostname for url in member.peer_urls}
     node = next((name for name in step.nodes if name in hosts), "")
     return NodeFault(
         f"member {member.label} ({member_id}) is still a learner, and Talos stopped trying to promote it after ten "
@@ -312,7 +315,8 @@ def _check_list(
 
     A node that joins is not told of the others that serve already, so only its own member is looked for.
     """
-    answered, ids = {status.member_id for status in serving.values()}, {member.id for member in listed}
+    answered = {status.member_id for status in serving.values()}
+    ids = {member.id for member in listed}
     for place, status in serving.items():
         if status.member_id not in ids:
             raise NotYet(f"{place}: member {id_text(status.member_id)} is not in the member list")
@@ -345,7 +349,8 @@ def _endpoints_on_nodes(step: steps.VerifyCluster, work: Work) -> Sequence[str]:
 
     Where endpoints have other names than the nodes, all of them.
     """
-    hosts, endpoints = {place_of(f"//{node}")[0] for node in step.places}, work.ports.connector.endpoints
+    hosts = {place_of(f"//{node}")[0] for node in step.places}
+    endpoints = work.ports.connector.endpoints
     return [endpoint for endpoint in endpoints if place_of(endpoint)[0] in hosts] or endpoints
 
 
@@ -510,7 +515,8 @@ def _hashes_of_copies(paths: Mapping[str, Path], statuses: Mapping[str, Database
     base = max(status.compact_revision for status in statuses.values())
     at = min(status.current_revision for status in statuses.values())
     if predicted is not None and base <= predicted.compact_revision and predicted.revision <= at:
-        at, base = predicted.revision, predicted.compact_revision
+        at = predicted.revision
+        base = predicted.compact_revision
     try:
         asked = {name: boltdb.hash_kv(path, revision=at, compact_revision=base) for name, path in paths.items()}
     except RevisionUnavailable as error:
@@ -589,7 +595,8 @@ def _write_and_read(endpoints: Sequence[str], work: Work) -> int:
 
     Each member has a database and a quota of its own, and the API server of its node may have no other member.
     """
-    key, deadline = f"etcd-dr/recovery-check/{work.recovery_id}".encode(), work.limits.change_deadline
+    key = f"etcd-dr/recovery-check/{work.recovery_id}".encode()
+    deadline = work.limits.change_deadline
     revision = 0
     with ExitStack() as stack:
         admins = {endpoint: stack.enter_context(work.admin(endpoint)) for endpoint in endpoints}
@@ -625,7 +632,8 @@ def _no_room(endpoint: str, work: Work) -> VerificationFailed:
 
 
 def accept_cluster_id(step: steps.AcceptClusterId, work: Work) -> Facts:
-    cluster_id, archive = parse_id_text(step.cluster_id), work.ports.shared_archive
+    cluster_id = parse_id_text(step.cluster_id)
+    archive = work.ports.shared_archive
     if cluster_id is None:
         raise RecoveryError(f"{step.cluster_id!r} is not a valid cluster ID", subject=work.recovery_id)
     if archive is None:

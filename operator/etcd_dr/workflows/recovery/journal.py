@@ -120,7 +120,8 @@ class MirroredJournal:
             except StoreError as error:
                 self._leave_alone(error)
             else:
-                self._quiet_until, self._retry_seconds = None, _FIRST_RETRY_SECONDS
+                self._quiet_until = None
+                self._retry_seconds = _FIRST_RETRY_SECONDS
             return len(self._missing)
 
     def plan(self, recovery_id: str) -> Plan | None:
@@ -220,7 +221,9 @@ class StoreJournal:
         self, archive: Archive, *, most_entries: int | None = None, trust_unsigned: Collection[str] = ()
     ) -> None:
         self._archive = archive
-        self._store, self._layout, self._cache = archive.store, archive.layout, archive.cache
+        self._store = archive.store
+        self._layout = archive.layout
+        self._cache = archive.cache
         self._most_entries = most_entries
         self._trust_unsigned = trust_unsigned
         self._doubts: dict[tuple[str, int], Vouching] = {}

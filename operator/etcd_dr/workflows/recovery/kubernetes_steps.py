@@ -120,7 +120,8 @@ def start_ahead(step: steps.StartAhead, work: Work) -> Facts:
     kube-scheduler and kube-controller-manager start once kube-apiserver answers. Started with it, they are refused
     before it has read its roles, and ask for the lead again only after 2 to 4.4 s (client-go, leaderelection).
     """
-    clock, node = work.context.clock, work.node(step.node)
+    clock = work.context.clock
+    node = work.node(step.node)
     ends_at = clock.monotonic() + step.deadline_seconds
     try:
         node.start_writers(recovery_id=work.recovery_id, deadline=step.deadline_seconds)
@@ -157,7 +158,9 @@ def restart_kubelet(step: steps.RestartKubelet, work: Work) -> Facts:
 
 def remove_addresses(step: steps.RemoveAddresses, work: Work) -> Facts:
     """Delete each key that nobody has written since the data was restored, and return whose addresses are gone."""
-    since, limits, removed = _restored_revision(work), work.limits, []
+    since = _restored_revision(work)
+    limits = work.limits
+    removed = []
     with work.admin(step.endpoint) as admin:
         for key in filter(address_of, step.keys):
             found = work.retry(partial(admin.sample_keys, [key.encode()], deadline=limits.call_deadline))
@@ -197,7 +200,8 @@ def verify_kubernetes(step: steps.VerifyKubernetes, work: Work) -> Facts:
 
 def _try_out(asked: _Asked) -> Facts:
     work = asked.work
-    name, limits = f"etcd-dr-{work.recovery_id.lower()}", work.limits
+    name = f"etcd-dr-{work.recovery_id.lower()}"
+    limits = work.limits
 
     def try_out(server: ApiServer) -> Facts:
         trial = server.try_out(name, deadline=limits.call_deadline)
@@ -214,7 +218,8 @@ def _try_out(asked: _Asked) -> Facts:
 
 def await_nodes(step: steps.AwaitNodes, work: Work) -> Facts:
     """Return once the control plane's nodes are ready and found by the pods; name other nodes that are silent."""
-    since, deadline = _restored_revision(work), work.limits.call_deadline
+    since = _restored_revision(work)
+    deadline = work.limits.call_deadline
 
     def look(server: ApiServer) -> Facts:
         lacking = server.lacking(since=since, deadline=deadline)
@@ -247,7 +252,9 @@ def _ask_one_of(step: steps.VerifyKubernetes | steps.AwaitNodes, work: Work, ask
 
 def _end_leases(server: ApiServer, work: Work) -> list[str]:
     """End the leases that came with the data, whose holders this recovery stopped; return whose they were."""
-    since, limits, ended = _restored_revision(work), work.limits, []
+    since = _restored_revision(work)
+    limits = work.limits
+    ended = []
     for component in _LEADERS:
         lead = server.lead(component, deadline=limits.call_deadline)
         if lead is not None and lead.revision <= since and server.end_lead(lead, deadline=limits.change_deadline):

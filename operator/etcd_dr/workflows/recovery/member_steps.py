@@ -74,7 +74,8 @@ class _ByEtcd:
 
         A node that began a cluster of its own has a quorum, too, and must not be asked to change this one.
         """
-        deadline, cluster_id = self.work.limits.call_deadline, self.work.cluster_id
+        deadline = self.work.limits.call_deadline
+        cluster_id = self.work.cluster_id
         self.member.read(linearizable=True, deadline=deadline)
         return cluster_id in (None, self.member.status(deadline=deadline).cluster_id)
 
@@ -322,11 +323,13 @@ class _JoiningProcess:
 
         Raises NodeFault where it has ended again and again. A node that cannot be looked at is no reason to wait.
         """
-        work, start = self._work, self._start
+        work = self._work
+        start = self._start
         node_state = look_if_ended(start.node, work) if start is not None else None
         if start is None or node_state is None:
             return
-        clock, deadline = work.context.clock, work.limits.node_deadline
+        clock = work.context.clock
+        deadline = work.limits.node_deadline
         if clock.monotonic() >= self._next_start:
             if self._again == _STARTS_AGAIN:
                 message = f"etcd failed to join the cluster after {1 + self._again} attempts, and exited each time"
@@ -405,7 +408,9 @@ def _has_room(member: MemberAccess, work: Work) -> bool:
 
 def defragment_member(step: steps.DefragmentMember, work: Work) -> Facts:
     """Rewrite the member's database once a compaction has ended there, and return its size before and after."""
-    limits, sizes, [place] = work.limits, list[int](), step.places
+    limits = work.limits
+    sizes = list[int]()
+    [place] = step.places
 
     def defragment() -> Facts:
         with member_at(place, step, work) as member:
@@ -427,7 +432,8 @@ def await_compaction(status: Callable[..., MemberStatus], pause: Pause, limits: 
     What is freed after the defragmentation would stay in the file. A member that does not tell its use is not waited
     for.
     """
-    least, quiet_looks = None, 0
+    least = None
+    quiet_looks = 0
     for _ in range(_MOST_LOOKS):
         in_use = status(deadline=limits.call_deadline).db_in_use_bytes
         if in_use is None:
@@ -444,7 +450,8 @@ def disarm_alarms(step: steps.DisarmAlarms, work: Work) -> Facts:
 
     Raises VerificationFailed where others would go with them, or where there is still no room.
     """
-    kinds, disarmed = set(step.alarm_kinds), dict[str, None]()
+    kinds = set(step.alarm_kinds)
+    disarmed = dict[str, None]()
 
     def disarm() -> None:
         with member_with_quorum(step, work) as member:

@@ -51,7 +51,8 @@ def check_this_machine(step: steps.Preflight | steps.TalosPreflight, work: Work)
     being stored.
     """
     _check_can_save(work)
-    facts, free_bytes = find_tool(work), work.place.free_bytes()
+    facts = find_tool(work)
+    free_bytes = work.place.free_bytes()
     if step.local_bytes_needed and free_bytes < step.local_bytes_needed + MARGIN_BYTES:
         raise LocalStorageFull(
             f"not enough local disk space: the recovery requires {step.local_bytes_needed + MARGIN_BYTES} bytes, but "
@@ -98,7 +99,8 @@ def _check_node(name: str, needed_bytes: int, work: Work) -> None:
 
 def copy_data(step: steps.CopyData, work: Work) -> Facts:
     """Stream the data directory into a tar archive here, and record its digest; a whole one that is here is kept."""
-    node, path = work.node(step.node), work.place.path("copies", f"{step.node}.tar")
+    node = work.node(step.node)
+    path = work.place.path("copies", f"{step.node}.tar")
     before = work.recorder.progress.facts.get(step.id, {})
     if before and str(work.place.digest(path)) == before.get("digest"):
         return before
@@ -130,7 +132,8 @@ def lift_fence(step: steps.FenceWriters | steps.LiftFence, work: Work) -> Facts:
 
 def stop_etcd(step: steps.StopEtcd, work: Work) -> Facts:
     """Stop etcd and look that its process is gone."""
-    node, deadline = work.node(step.node), work.limits.node_deadline
+    node = work.node(step.node)
+    deadline = work.limits.node_deadline
     ran_before = node.stop_etcd(recovery_id=work.recovery_id, deadline=deadline)
     if node.etcd_runs(deadline=deadline):
         raise NodeFault(
@@ -144,7 +147,8 @@ def stop_etcd(step: steps.StopEtcd, work: Work) -> Facts:
 
 def start_what_ran(step: steps.StopEtcd, work: Work) -> Facts:
     """Start etcd again where it ran before, the way it was started then."""
-    node, deadline = work.node(step.node), work.limits.node_deadline
+    node = work.node(step.node)
+    deadline = work.limits.node_deadline
     ran_before = node.stop_etcd(recovery_id=work.recovery_id, deadline=deadline)
     node.restore_launch(recovery_id=work.recovery_id, deadline=deadline)
     if ran_before:
@@ -153,21 +157,25 @@ def start_what_ran(step: steps.StopEtcd, work: Work) -> Facts:
 
 
 def set_data_aside(step: steps.SetDataAside, work: Work) -> Facts:
-    node, deadline = work.node(step.node), work.limits.node_deadline
+    node = work.node(step.node)
+    deadline = work.limits.node_deadline
     node.stop_etcd(recovery_id=work.recovery_id, deadline=deadline)
     return {"aside": node.set_data_aside(recovery_id=work.recovery_id, deadline=deadline)}
 
 
 def put_data_back(step: steps.SetDataAside | steps.PlaceData, work: Work) -> Facts:
     """Stop etcd and give what was set aside its name back; what was placed stays beside it as abandoned."""
-    node, limits = work.node(step.node), work.limits
+    node = work.node(step.node)
+    limits = work.limits
     node.stop_etcd(recovery_id=work.recovery_id, deadline=limits.node_deadline)
     return {"put_back": node.put_data_back(recovery_id=work.recovery_id, deadline=limits.copy_deadline(0))}
 
 
 def place_data(step: steps.PlaceData, work: Work) -> Facts:
     """Bring the built directory to the node, and look that it lies there with the cluster id of the plan."""
-    node, built, limits = work.node(step.node), work.facts_of("build-data", member=step.member), work.limits
+    node = work.node(step.node)
+    built = work.facts_of("build-data", member=step.member)
+    limits = work.limits
     if built is None:
         raise RecoveryError(f"the data directory for member {step.member} has not been built", subject=work.recovery_id)
     node.stop_etcd(recovery_id=work.recovery_id, deadline=limits.node_deadline)
@@ -195,7 +203,8 @@ def start_etcd(step: steps.StartEtcd, work: Work) -> Facts:
 
 def stop_again(step: steps.StartEtcd, work: Work) -> Facts:
     """Stop the etcd that this recovery started, and bring back the way it was started before."""
-    node, deadline = work.node(step.node), work.limits.node_deadline
+    node = work.node(step.node)
+    deadline = work.limits.node_deadline
     node.stop_etcd(recovery_id=work.recovery_id, deadline=deadline)
     node.restore_launch(recovery_id=work.recovery_id, deadline=deadline)
     return {}
@@ -225,7 +234,8 @@ def put_companions(step: steps.PutCompanions, work: Work) -> Facts:
 
     One that was taken since the node lost it, as by the first step of a replacement, has it not.
     """
-    node, unknown = work.node(step.node), list(step.paths)
+    node = work.node(step.node)
+    unknown = list(step.paths)
     written: list[str] = []
     kept: list[str] = []
     for snapshot in _snapshots(work)[:_MOST_READ]:
@@ -248,7 +258,8 @@ def put_companions(step: steps.PutCompanions, work: Work) -> Facts:
 
 def replace_files(step: steps.ReplaceFiles, work: Work) -> Facts:
     """Put each file in the place of the node's own."""
-    node, deadline = work.node(step.node), work.limits.node_deadline
+    node = work.node(step.node)
+    deadline = work.limits.node_deadline
     facts = next((s.manifest.companions for s in _usable(work) if str(s.id) == step.snapshot_id), None)
     if facts is None:
         raise SnapshotNotFound("the snapshot no longer exists or has no companion files", subject=step.snapshot_id)
@@ -266,7 +277,8 @@ def replace_files(step: steps.ReplaceFiles, work: Work) -> Facts:
 
 
 def bring_files_back(step: steps.ReplaceFiles, work: Work) -> Facts:
-    node, deadline = work.node(step.node), work.limits.node_deadline
+    node = work.node(step.node)
+    deadline = work.limits.node_deadline
     brought = [p for p in step.files if node.bring_file_back(p, recovery_id=work.recovery_id, deadline=deadline)]
     return {"put_back": ", ".join(brought)}
 

@@ -133,13 +133,17 @@ def assess_cluster(
 
     Raises UsageError for a statement about a member that is not there, Cancelled, and what `trusting` raises.
     """
-    clock, plane, store = ports.context.clock, ports.control_plane, ports.store
-    lanes, begun = Lanes(clock), clock.monotonic()
+    clock = ports.context.clock
+    plane = ports.control_plane
+    store = ports.store
+    lanes = Lanes(clock)
+    begun = clock.monotonic()
 
     def ask_store(name: str, ask: Callable[[Archive], Value]) -> Callable[[], Answer[Value]]:
         if store is None:
             return lambda: NOT_ASKED
-        question, silence = partial(ask, Archive(store, layout, ports.context)), "timed out waiting for a response"
+        question = partial(ask, Archive(store, layout, ports.context))
+        silence = "timed out waiting for a response"
         return _ask(lanes, name, question, silence=Failure("store.unreachable", silence), until=begun + _STORE_SECONDS)
 
     look_seconds = platform_named(plane.platform if plane else "").look_seconds
@@ -148,14 +152,20 @@ def assess_cluster(
     for node in plane.nodes if plane else ():
         look = partial(node.look, deadline=look_seconds)
         looks.append((node, _ask(lanes, f"node {node.name}", look, silence=silence, until=begun + look_seconds)))
-    own_ids, lock = ask_store("marker", _own_cluster_ids), ask_store("lock", _in_progress)
-    changes, snapshots = ask_store("change log", read_change_log), ask_store("catalogue", read_catalogue)
+    own_ids = ask_store("marker", _own_cluster_ids)
+    lock = ask_store("lock", _in_progress)
+    changes = ask_store("change log", read_change_log)
+    snapshots = ask_store("catalogue", read_catalogue)
     seen = _observe(ports)
     seen_nodes = tuple(NodeLook(node.name, node.place, answer()) for node, answer in looks)
-    marker, in_progress, catalogue, log = own_ids(), lock(), snapshots(), changes()
+    marker = own_ids()
+    in_progress = lock()
+    catalogue = snapshots()
+    log = changes()
     if catalogue.value is not None:
         catalogue = replace(catalogue, value=trusting(catalogue.value))
-    known_ids, stored = marker.value or (), catalogue.value.snapshots if catalogue.value else ()
+    known_ids = marker.value or ()
+    stored = catalogue.value.snapshots if catalogue.value else ()
     view = ClusterView.of(seen, expected_cluster_ids=known_ids)
     asks_again = is_overtaken(view, stored, log.value, now=clock.now()) or is_behind_a_silent_one(view, seen_nodes)
     if asks_again:
@@ -230,7 +240,8 @@ def _observe(ports: AssessPorts) -> Observation:
 
 def _hashes(ports: AssessPorts, view: ClusterView, catalogue: Catalogue | None, lanes: Lanes) -> tuple[MemberHash, ...]:
     """Return the hashes of one moment; a member that does not answer is no evidence of anything."""
-    question, connector = hash_question(view, catalogue.newest if catalogue else None), ports.connector
+    question = hash_question(view, catalogue.newest if catalogue else None)
+    connector = ports.connector
     if question is None or connector is None:
         return ()
     deadline = ports.limits.hash_deadline(question.largest_bytes)
@@ -259,7 +270,8 @@ class PlanAuthor:
 
     def stamp(self) -> PlanOrigin:
         """Return a new id and a new token."""
-        now, tokens = self.context.clock.now(), self.context.tokens
+        now = self.context.clock.now()
+        tokens = self.context.tokens
         recovery_id = f"{time_text(now)}-{tokens.token()}"
         return PlanOrigin(recovery_id, f"etcd-dr-{tokens.token()}", now, self.made_by, self.tool_version)
 
@@ -269,7 +281,8 @@ def read_log(survey: Survey, reader: LogReader, *, options: PlanOptions = DEFAUL
 
     Raises SnapshotNotFound, SnapshotAmbiguous, Cancelled.
     """
-    catalogue, log = survey.catalogue.value, survey.gathered.log.value
+    catalogue = survey.catalogue.value
+    log = survey.gathered.log.value
     if catalogue is None or log is None:
         return None
     selection = moment_in_question(survey.assessment, catalogue, log, options)
@@ -341,7 +354,8 @@ def facts_for(plan: Plan, survey: Survey) -> PlanFacts:
     The plan's snapshot counts as gone when the store says so, or says that it is damaged. A store that cannot be asked
     says neither.
     """
-    snapshot_id, catalogue = plan.facts.snapshot_id, survey.catalogue.value
+    snapshot_id = plan.facts.snapshot_id
+    catalogue = survey.catalogue.value
     if catalogue is not None and snapshot_id:
         usable = {str(s.id) for s in catalogue.snapshots if not s.is_damaged}
         snapshot_id = snapshot_id if snapshot_id in usable else ""
@@ -369,7 +383,8 @@ class LogReader:
         self, selection: MomentSelection, log: ChangeLog, *, is_named: bool, endpoints: Sequence[str] = ()
     ) -> LogReading:
         """Read up to a moment; where a person named it, also everything behind it, the last from one of `endpoints`. Raises Cancelled."""
-        wanted, problem = selection.moment, ""
+        wanted = selection.moment
+        problem = ""
         reached = _Reached(wanted)
         try:
             if wanted.segments:
@@ -396,7 +411,9 @@ class LogReader:
     def _given_up(self, log: ChangeLog, wanted: Moment, found: LogMoment | None, endpoints: Sequence[str]) -> GivenUp:
         revision = found.revision if found is not None else revision_of(wanted.snapshot)
         since = until = found.at if found is not None else wanted.snapshot.taken_at
-        later, notes, restored = LaterChanges(revision), list[str](), restored_at(log, wanted)
+        later = LaterChanges(revision)
+        notes = list[str]()
+        restored = restored_at(log, wanted)
         try:
             for span, is_whole in _as_much_as_fits(later_segments(log, wanted, revision=revision)):
                 if restored is not None and span.since >= restored:

@@ -85,7 +85,8 @@ def check_plan(
     preflights = [step for step in plan.steps if isinstance(step, Preflight | TalosPreflight)]
     yield _check_local_disk(sum(step.local_bytes_needed for step in preflights), ports)
     if candidate.needs:
-        reasons, flags = combine_problems(candidate.because), " ".join(candidate.needs)
+        reasons = combine_problems(candidate.because)
+        flags = " ".join(candidate.needs)
         yield warned(
             "plan",
             reasons,
@@ -112,7 +113,8 @@ def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: Resto
 
 
 def _check_local_disk(data_bytes: int, ports: RestoreCheckPorts) -> KitCheck:
-    free_bytes, needed_bytes = ports.local_free_bytes(), data_bytes + MARGIN_BYTES
+    free_bytes = ports.local_free_bytes()
+    needed_bytes = data_bytes + MARGIN_BYTES
     detail = f"{ports.state_dir} has {size(free_bytes)} free, and the restore needs {size(needed_bytes)}"
     if free_bytes < needed_bytes:
         return failed("local disk space", detail, "Free disk space, or select another directory with --state-dir DIR.")
@@ -126,7 +128,8 @@ def _restore_of(candidates: Sequence[Candidate]) -> Candidate:
 def _check_snapshot(
     survey: Survey, snapshot: Snapshot | None, candidates: Sequence[Candidate], archive: Archive
 ) -> KitCheck:
-    location, catalogue = archive.store.url(archive.layout.root), survey.catalogue
+    location = archive.store.url(archive.layout.root)
+    catalogue = survey.catalogue
     if catalogue.failure is not None:
         return failed("store", str(catalogue.failure), catalogue.failure.next_step)
     if snapshot is None:
@@ -167,19 +170,20 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
     needed_bytes = built_bytes(snapshot.manifest.database.size_bytes) if snapshot is not None else 0
     failures: dict[str, list[tuple[str, str]]] = {}
     for member in assessment.members:
-        name, report, failure = member.node or member.name, member.node_state.value, member.node_state.failure
+        name = member.node or member.name
+        report = member.node_state.value
+        failure = member.node_state.failure
         if not member.node:
-            problem, next_step = (
-                "no node was found for this member",
-                "Specify every node with --ssh-node ADDRESS.",
-            )
+            problem = "no node was found for this member"
+            next_step = "Specify every node with --ssh-node ADDRESS."
         elif report is None:
             problem, next_step = (failure.message, failure.next_step) if failure else ("the node was not inspected", "")
         elif report.talos is not None:
             yield passed(f"node {name}", "the Talos API responds")
             continue
         elif member.launch is None:
-            problem, next_step = report.why_no_launch, hint("Check the node:", ShellCommand("etcd-dr doctor"))
+            problem = report.why_no_launch
+            next_step = hint("Check the node:", ShellCommand("etcd-dr doctor"))
         elif report.fixed:
             problem = f"{report.fixed} is a mount point, so the old data cannot be moved aside"
             next_step = f"Change the disk's mount point from {report.fixed} to {PurePosixPath(report.fixed).parent}."

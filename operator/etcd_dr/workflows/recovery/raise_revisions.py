@@ -66,17 +66,20 @@ def fetch_raised(
 
     Raises as `fetch_moment`, ToolMissing, ToolFailed; then nothing is left at the destination.
     """
-    server, size_bytes = server_version(moment.snapshot.manifest), room_for(moment)
+    server = server_version(moment.snapshot.manifest)
+    size_bytes = room_for(moment)
     ports.restorer.version_for(server, must_bump=True)  # 1
     with (
         whole_file(files, destination, overwrite=overwrite, expected_bytes=size_bytes) as part,
         ports.directories.open(expected_bytes=room_needed_bytes(size_bytes)) as directory,
     ):
-        plain, data_dir = directory / "snapshot.db", directory / "raised.etcd"
+        plain = directory / "snapshot.db"
+        data_dir = directory / "raised.etcd"
         built = _fetch(moment, plain, ports=ports, known=known)  # 2
         with ports.context.phase("bumping the revision"):
             before = _status(plain, ports, before_bump=True)
-            now, log = ports.context.clock.now(), read_change_log(ports.archive)
+            now = ports.context.clock.now()
+            log = read_change_log(ports.archive)
             highest = highest_logged((span.last for span in log.spans), snapshots=known, until=now)
             by = bump_for(before.current_revision, highest_seen=highest, snapshots=known, until=now)
             restore_alone(
@@ -98,7 +101,8 @@ def fetch_raised(
                 subject=f"snapshot {moment.snapshot.id}",
                 next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
             )
-        written, sha256 = 0, hashlib.sha256()
+        written = 0
+        sha256 = hashlib.sha256()
         with ports.context.phase("writing", total_bytes=size_bytes):
             for block in ports.context.follow(_with_trailer(data_dir / DATABASE)):  # 4
                 sha256.update(block)
@@ -143,7 +147,8 @@ def restore_alone(
 
 def _fetch(moment: Moment, plain: Path, *, ports: Toolset, known: Sequence[Snapshot]) -> BuiltMoment | None:
     if moment.segments:
-        archive, decoder = ports.archive, ports.decoder
+        archive = ports.archive
+        decoder = ports.decoder
         return fetch_moment(moment, plain, archive=archive, decoder=decoder, files=ports.files, known=known)
     fetch_snapshot(ports.archive, moment.snapshot.manifest, plain, decoder=ports.decoder, files=ports.files)
     return None

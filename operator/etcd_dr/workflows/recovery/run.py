@@ -155,7 +155,8 @@ def resume_recovery(
 
 def past_recovery(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
     """Return how a recovery ended, from its journal alone; nothing is written. Raises RecoveryError, StoreError."""
-    plan, entries = known_plan(recovery_id, journal), journal.entries(recovery_id)
+    plan = known_plan(recovery_id, journal)
+    entries = journal.entries(recovery_id)
     return RecoveryOutcome(plan, JournalProgress.of(entries).state, compose_report(plan, entries), (), journal.lag)
 
 
@@ -318,7 +319,8 @@ class _Run:
 
         Then this recovery is over, and the lock free.
         """
-        plan, subject = self.work.plan, f"recovery {self.work.recovery_id}"
+        plan = self.work.plan
+        subject = f"recovery {self.work.recovery_id}"
         has_held = False
         try:
             has_held = self.hold()
@@ -340,17 +342,20 @@ class _Run:
 
     def _changes(self, facts_now: FactsNow) -> tuple[str, ...]:
         """Return what has changed since the plan was made, and still has after some looks: a short pause is no change."""
-        clock, looks = self.work.context.clock, 0
+        clock = self.work.context.clock
+        looks = 0
         begun = clock.monotonic()
         while True:
-            changes, looks = self.work.plan.facts.changes(facts_now()), looks + 1
+            changes = self.work.plan.facts.changes(facts_now())
+            looks = looks + 1
             if not changes or (looks >= _LEAST_LOOKS and clock.monotonic() - begun >= _CHANGED_FOR):
                 return changes
             self.work.ports.pause(_LOOK_EVERY)
 
     def hold(self) -> bool:
         """Keep the platform from starting members by itself where the plan drives any; say whether that is new."""
-        plane, deadline = self.work.ports.control_plane, self.work.limits.node_deadline
+        plane = self.work.ports.control_plane
+        deadline = self.work.limits.node_deadline
         return plane is not None and bool(self.work.plan.driven_nodes) and plane.hold(deadline=deadline)
 
     def _end_unbegun(self, told: str, *, has_held: bool) -> None:
@@ -362,7 +367,8 @@ class _Run:
     def check_digest(self) -> None:
         """Raise JournalDamaged where the plan is not the one that was confirmed."""
         begun = next((e for e in self.work.recorder.entries if e.kind is EntryKind.BEGUN), None)
-        confirmed, plan = begun.facts.get("plan_digest") if begun is not None else None, self.work.plan
+        confirmed = begun.facts.get("plan_digest") if begun is not None else None
+        plan = self.work.plan
         if confirmed != str(plan.digest):
             raise JournalDamaged(
                 f"the plan's digest is {plan.digest}, but the confirmed digest is {confirmed}",
@@ -380,7 +386,8 @@ class _Run:
 
     def end(self) -> RecoveryOutcome:
         """Write the report, remove what is not needed any more, release the lock; all may have been done before."""
-        work, journal = self.work, self.work.ports.journal
+        work = self.work
+        journal = self.work.ports.journal
         report = compose_report(work.plan, work.recorder.entries)
         journal.put_report(work.recovery_id, "report.json", report.model_dump_json(indent=2).encode())
         journal.put_report(work.recovery_id, "report.md", report_markdown(report).encode())
@@ -443,7 +450,8 @@ class _Run:
 
     def _what_stays(self) -> Iterator[str]:
         """Say what an abort could not undo."""
-        progress, steps = self.work.recorder.progress, self.work.plan.steps
+        progress = self.work.recorder.progress
+        steps = self.work.plan.steps
         if progress.state is not RecoveryState.ABORTED:
             return
         entries = {entry.step for entry in self.work.recorder.entries}
@@ -559,7 +567,8 @@ def _phases(steps: Sequence[Step]) -> list[list[Step]]:
 
 def _wanted(work: Work) -> set[str]:
     """Return the steps to carry out: those not done, and those whose work is needed and not here any more."""
-    steps, done = work.plan.steps, work.recorder.progress.done
+    steps = work.plan.steps
+    done = work.recorder.progress.done
     wanted = {step.id for step in steps if step.id not in done}
     unplaced = {step.member for step in steps if isinstance(step, PlaceData | TalosBootstrap) and step.id in wanted}
     builds = [step for step in steps if isinstance(step, BuildData)]
@@ -603,7 +612,9 @@ def _run_phase(steps: Sequence[Step], work: Work, *, undoes: bool = False) -> No
 
 def _act(step: Step, work: Work, *, undoes: bool) -> EtcdDrError | None:
     """Carry a step out, or undo it, and return what it raised; what writing the journal raises is raised."""
-    recorder, clock, procedure = work.recorder, work.context.clock, PROCEDURES[step.kind]
+    recorder = work.recorder
+    clock = work.context.clock
+    procedure = PROCEDURES[step.kind]
     act = procedure.undo if undoes else procedure.carry_out
     if act is None:  # it has no undo, and is never carried out in its place
         return None

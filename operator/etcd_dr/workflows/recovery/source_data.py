@@ -76,7 +76,8 @@ def source_file(work: Work) -> Path:
 
 def is_fetched(step: FetchSnapshot | FetchSurvivor, work: Work) -> bool:
     """Whether what this step fetched still lies here, to the last bit."""
-    facts, path = work.recorder.progress.facts.get(step.id, {}), source_file(work)
+    facts = work.recorder.progress.facts.get(step.id, {})
+    path = source_file(work)
     return work.place.size_bytes(path) == facts.get("size_bytes") and str(work.place.digest(path)) == facts.get(
         "digest"
     )
@@ -100,20 +101,23 @@ def _early_copies(work: Work) -> list[Path]:
 
 
 def _fetch_snapshot(step: FetchSnapshot, work: Work, files: FileSink) -> Facts:
-    manifest, path = _manifest(step, work), source_file(work)
+    manifest = _manifest(step, work)
+    path = source_file(work)
     is_here = work.place.size_bytes(path) == manifest.database.size_bytes
     if not is_here or work.place.digest(path) != manifest.plain_digest:
         fetch_snapshot(work.archive(), manifest, path, decoder=work.ports.tools.decoder, files=files, overwrite=True)
     # Its trailer is part of the digest that was compared.
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(work)))
     status = _sound(examination, subject=step.snapshot_id)
-    told, trailer = manifest.trailer_digest, examination.trailer.digest
+    told = manifest.trailer_digest
+    trailer = examination.trailer.digest
     if told is not None and trailer != told.hex:
         raise _unusable(
             f"the snapshot's trailing checksum is {trailer}, but the snapshot manifest specifies {told.hex}",
             subject=step.snapshot_id,
         )
-    kept, own = manifest.database.hash_kv, status.hash_kv
+    kept = manifest.database.hash_kv
+    own = status.hash_kv
     if kept and own and own != HashKv(kept.hash, kept.revision, kept.compact_revision):
         raise _unusable(
             f"the snapshot's hash (HashKV) is {own.hash} at revision {own.revision}, but the snapshot manifest "
@@ -126,7 +130,9 @@ def _fetch_snapshot(step: FetchSnapshot, work: Work, files: FileSink) -> Facts:
 
 def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work, files: FileSink) -> Facts:
     """Build the database of a moment, and prove that it is the planned one, and the one that was built before elsewhere."""
-    manifest, path, before = _manifest(step, work), source_file(work), work.recorder.progress.facts.get(step.id, {})
+    manifest = _manifest(step, work)
+    path = source_file(work)
+    before = work.recorder.progress.facts.get(step.id, {})
     if not (before and is_fetched(step, work)):
         _build_planned(planned, manifest, path, work=work, files=files)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(work)), check_trailer=True)
@@ -149,8 +155,10 @@ def _fetch_moment(step: FetchSnapshot, planned: LogMoment, work: Work, files: Fi
 
 def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: Work, files: FileSink) -> None:
     """Write the database to `path`, where a file may be. Raises SnapshotDamaged where the log has not what the plan names any more."""
-    archive, snapshot = work.archive(), Snapshot(manifest)
-    log, known = read_change_log(archive), read_catalogue(archive)
+    archive = work.archive()
+    snapshot = Snapshot(manifest)
+    log = read_change_log(archive)
+    known = read_catalogue(archive)
     if _find(planned, snapshot, log) is None:
         raise _changed(
             manifest,
@@ -195,7 +203,8 @@ def _changed(manifest: Manifest, what: str) -> SnapshotDamaged:
 def _manifest(step: FetchSnapshot, work: Work) -> Manifest:
     """Read the manifest again, and refuse one that is not what the plan was made from."""
     archive = work.archive()
-    store, key = archive.store, archive.layout.manifest(SnapshotId.parse(step.snapshot_id))
+    store = archive.store
+    key = archive.layout.manifest(SnapshotId.parse(step.snapshot_id))
     manifest = parse_record(Manifest, store.get(key, limit_bytes=MAX_MANIFEST_BYTES), subject=store.url(key))
     planned = work.plan.source.plain_digest if work.plan.source is not None else None
     if planned is not None and planned != str(manifest.plain_digest):
@@ -225,7 +234,8 @@ def place_from_store(step: PlaceData, node: FetchingNode, work: Work, *, size_by
             "through": "exec",
             "why_no_job": "a Job is not needed because the database is smaller than control_plane.pods.job_from_bytes",
         }
-    built, deadline = built_directory(work, step.member), work.limits.copy_deadline(size_bytes)
+    built = built_directory(work, step.member)
+    deadline = work.limits.copy_deadline(size_bytes)
     try:
         download = _download(fetch, work, seconds=int(deadline))
         sent_bytes = node.place_fetched(built, download, recovery_id=work.recovery_id, deadline=deadline)
@@ -239,9 +249,12 @@ def place_from_store(step: PlaceData, node: FetchingNode, work: Work, *, size_by
 
 def _download(step: FetchSnapshot, work: Work, *, seconds: int) -> Download:
     """Return what lets a node fetch this snapshot for so long. Raises StoreError, UnsupportedFormat where nothing does."""
-    archive, manifest = work.archive(), _manifest(step, work)
-    store, key = archive.store, archive.layout.data(manifest.snapshot_id)
-    presigned, file_key = store.presign(key, seconds=seconds), b""
+    archive = work.archive()
+    manifest = _manifest(step, work)
+    store = archive.store
+    key = archive.layout.data(manifest.snapshot_id)
+    presigned = store.presign(key, seconds=seconds)
+    file_key = b""
     stages = tuple(stage for stage in manifest.stages if stage.name != "age")
     if stages != manifest.stages:
         with store.read(key) as chunks:
@@ -308,7 +321,8 @@ def _read_survivor(step: FetchSurvivor, work: Work, path: Path) -> Digest:
     if work.ports.talos is not None:
         with work.talos(step.node) as talos:
             return save_talos_file(work, talos, DATABASE_FILE, path)[0]
-    node, limits = work.node(step.node), work.limits
+    node = work.node(step.node)
+    limits = work.limits
     data = node.look(deadline=limits.node_deadline).data
     was_set_aside = work.facts_of("set-data-aside", node=step.node) is not None
     is_on_disk = data is not None and data.database_bytes is not None and not data.lives_in_process
@@ -358,7 +372,8 @@ def _fit(step: FetchSnapshot | FetchSurvivor, work: Work, path: Path) -> Facts:
         at, body = ended
         size_bytes = (work.place.size_bytes(path) or 0) - (0 if was_changed else TRAILER_BYTES)
         work.place.replace(path, body, at=at, size_bytes=size_bytes)
-        facts, was_changed = {**facts, "ended_downgrade": True}, True
+        facts = {**facts, "ended_downgrade": True}
+        was_changed = True
     return {**facts, "digest": str(_append_trailer(work, path))} if was_changed else facts
 
 
@@ -388,7 +403,8 @@ def _fit_login(step: FetchSnapshot | FetchSurvivor, work: Work, path: Path) -> F
 
 def old_passwords(work: Work) -> str:
     """Return the hint for a login failure after a restore. It is empty if no snapshot was restored or no user is set."""
-    source, login = work.plan.source, work.ports.tools.login
+    source = work.plan.source
+    login = work.ports.tools.login
     if source is None or source.kind != "snapshot" or login is None or not login.in_use.user:
         return ""
     if work.facts_of("place-data") is None:  # whoever refuses has the old data still
@@ -459,7 +475,8 @@ def _fetched_facts(
         "alarms": ", ".join(alarm.kind for alarm in status.alarms),
         "had_trailer": examination.trailer.present,
     }
-    bump, source = planned_bump(work), work.plan.source
+    bump = planned_bump(work)
+    source = work.plan.source
     if not bump:
         return facts
     if source is not None and source.revision is None:  # as of survivors on Talos: the plan names the revision to reach
@@ -506,7 +523,9 @@ def predicted_hash(work: Work) -> HashKv | None:
             "a member's database)",
             subject=work.recovery_id,
         )
-    own, compacted, bump = facts.get("hash"), facts.get("hash_compacted"), _bump_of(facts, bump)
+    own = facts.get("hash")
+    compacted = facts.get("hash_compacted")
+    bump = _bump_of(facts, bump)
     if bump and isinstance(compacted, int):
         return bumped_hash_kv(compacted, last_revision=_whole(facts, "last_record"), bump=bump)
     if not bump and isinstance(own, int):
@@ -592,7 +611,8 @@ def _identity(step: BuildData, work: Work, wal_dir: Path) -> tuple[str, str]:
         found = read_wal_identity(work.place.read_head(wal_dir / first, limit_bytes=HEAD_BYTES))
     except WalUnreadable as error:
         raise _failed(step, f"cannot read the member ID from the WAL: {error}") from error
-    ids, expected = (f"{found.member_id:x}", f"{found.cluster_id:x}"), work.plan.expected
+    ids = (f"{found.member_id:x}", f"{found.cluster_id:x}")
+    expected = work.plan.expected
     planned = next((each.id for each in expected.members if each.name == step.member), "none") if expected else ""
     if expected is not None and ids != (planned, expected.cluster_id):
         raise _failed(

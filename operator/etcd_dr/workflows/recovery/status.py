@@ -75,7 +75,8 @@ def lock_key(layout: ClusterLayout) -> str:
 
 def read_lock(archive: Archive) -> RecoveryLock | None:
     """Return the lock of the recovery that is in progress, None where none is. Raises JournalDamaged, StoreError."""
-    store, key = archive.store, lock_key(archive.layout)
+    store = archive.store
+    key = lock_key(archive.layout)
     try:
         found = parse(RecoveryLock, store.get(key, limit_bytes=MAX_LOCK_BYTES), subject=store.url(key))
     except ObjectMissing:
@@ -107,7 +108,8 @@ def release_lock(archive: Archive, recovery_id: str) -> bool:
 
     A store that refuses to delete (Object Lock, no right to) gets the same record with the time of its release.
     """
-    held, key = read_lock(archive), lock_key(archive.layout)
+    held = read_lock(archive)
+    key = lock_key(archive.layout)
     if held is None or held.recovery_id != recovery_id:
         return False
     try:
@@ -120,7 +122,9 @@ def release_lock(archive: Archive, recovery_id: str) -> bool:
 
 def _put_first(archive: Archive, wanted: RecoveryLock) -> None:
     """Take the lock where no recovery holds it, replacing one that was released."""
-    store, key, body = archive.store, lock_key(archive.layout), canonical_json(wanted)
+    store = archive.store
+    key = lock_key(archive.layout)
+    body = canonical_json(wanted)
     try:
         store.put(key, body, if_absent=True)
     except ObjectExists as error:
@@ -216,7 +220,8 @@ def _is_unfinished(journal: JournalStore, recovery_id: str) -> bool:
 
 def read_recovery(recovery_id: str, journal: JournalStore, *, archive: Archive | None) -> RecoveryStatus:
     """Return how far one recovery is. Raises RecoveryError for an unknown one, JournalDamaged, StoreError."""
-    plan, entries = known_plan(recovery_id, journal), journal.entries(recovery_id)
+    plan = known_plan(recovery_id, journal)
+    entries = journal.entries(recovery_id)
     return RecoveryStatus.of(plan, entries, lag=journal.lag, lock=_lock(archive))
 
 
@@ -269,7 +274,8 @@ class RecoveryWatch:
     """
 
     def __init__(self, archive: Archive) -> None:
-        self._archive, self._layout = archive, archive.layout
+        self._archive = archive
+        self._layout = archive.layout
         self._journal = StoreJournal(archive, most_entries=_MOST_ENTRIES)
         self._over: WatchedRecovery | None = None
         self._looked_through: Sequence[str] = ()

@@ -228,7 +228,8 @@ def _is_wiped(name: str, work: Work) -> bool:
 def _check_room(name: str, talos: TalosReport, work: Work) -> None:
     """Raise NodeFault where the snapshot, or what is restored from it, would have no room on the node."""
     source = work.plan.source
-    size, is_wiped = (source.plain_size_bytes or 0 if source is not None else 0), _is_wiped(name, work)
+    size = source.plain_size_bytes or 0 if source is not None else 0
+    is_wiped = _is_wiped(name, work)
     for short in shortages(talos, source_bytes=size, is_wiped=is_wiped):
         raise NodeFault(
             f"not enough disk space on {short.mounted_on}: the recovery requires {short.needed_bytes} bytes, but "
@@ -280,7 +281,8 @@ def copy_data(step: steps.TalosCopyData, work: Work) -> Facts:
 
 def _copy_file(step: steps.TalosCopyData, work: Work, node: TalosActor, name: str, *, at_least: int) -> int:
     """Return the size of what was read. Raises NodeFault where it stays short: a node does not say so itself."""
-    path, size = work.place.path("copies", step.node, *name.split("/")), 0
+    path = work.place.path("copies", step.node, *name.split("/"))
+    size = 0
     for _ in range(_TRIES):
         digest, size = save_talos_file(work, node, f"{DATA_DIRECTORY}/member/{name}", path, at_least=at_least)
         if size >= at_least:
@@ -294,7 +296,8 @@ def _copy_file(step: steps.TalosCopyData, work: Work, node: TalosActor, name: st
 
 def wipe(step: steps.TalosWipe, work: Work) -> Facts:
     """Reset the node where it has data, and return when it has booted anew and waits with an empty data directory."""
-    talos, boot = look_at_node(work, step.node), boot_id(work, step.node)
+    talos = look_at_node(work, step.node)
+    boot = boot_id(work, step.node)
     if talos.has_data is False and talos.etcd.state != "Running":
         return {"boot_id": boot, "was_reset": boot != _first_boot(work, step.node)}
     return {"boot_id": reset_and_wait(step.node, step.labels, work, boot=boot), "was_reset": True}
@@ -364,7 +367,8 @@ def await_ready(step: steps.TalosAwaitReady, work: Work) -> Facts:
 
 def reboot(step: steps.TalosReboot, work: Work) -> Facts:
     """Reboot a node whose etcd does not run, and return when it has booted anew."""
-    limits, first = work.limits, _first_boot(work, step.node)
+    limits = work.limits
+    first = _first_boot(work, step.node)
     if boot_id(work, step.node) == first:
         with work.talos(step.node) as node:
             node.reboot(deadline=limits.change_deadline)

@@ -311,7 +311,8 @@ class Work:
         first failure, however long it took to come about. Raises MemberTimeout with the last problem, Cancelled, and at
         once AccessDenied, TlsRefused and whatever is no EtcdError.
         """
-        clock, ends_at = self.context.clock, float("inf")
+        clock = self.context.clock
+        ends_at = float("inf")
         while True:
             try:
                 return act()
@@ -345,7 +346,8 @@ class Work:
 
     def save(self, path: Path, send: Callable[[Callable[[bytes], object]], object]) -> tuple[Digest, int]:
         """Let `send` push blocks into a new file, and return its digest and size."""
-        sha256, count_bytes = hashlib.sha256(), 0
+        sha256 = hashlib.sha256()
+        count_bytes = 0
         with self.new_file(path) as part:
 
             def take(block: bytes) -> None:

@@ -98,7 +98,8 @@ class BlockRelay:
     """
 
     def __init__(self, scratch: ScratchFile, *, held: bool = False) -> None:
-        self._scratch, self._is_held = scratch, held
+        self._scratch = scratch
+        self._is_held = held
         self._changed = threading.Condition()
         self._written = 0
         self._is_whole = False
@@ -175,7 +176,8 @@ class Attempt:
 
     def carry_out(self) -> Received:
         """Return the stored and proven bytes, or raise with nothing left behind."""
-        status, endpoint = self.candidate.status, self.candidate.observed.endpoint
+        status = self.candidate.status
+        endpoint = self.candidate.observed.endpoint
         with (
             self.ports.guard.hold(status.cluster_id, status.member_id, work="a snapshot", subject=endpoint),
             self.ports.scratch.create(expected_bytes=status.db_size_bytes) as scratch,
@@ -186,7 +188,8 @@ class Attempt:
             return received
 
     def _store_and_prove(self, scratch: ScratchFile) -> Received:
-        ports, relay = self.ports, BlockRelay(scratch, held=self.hooks.looks_first)
+        ports = self.ports
+        relay = BlockRelay(scratch, held=self.hooks.looks_first)
         key = ports.archive.layout.data(self.snapshot_id)
         storing = StoreStream(ports.archive, key, encoder=ports.encoder)
         is_done = False
@@ -237,7 +240,8 @@ class Attempt:
             )
 
     def _receive(self, relay: BlockRelay, pool: ThreadPoolExecutor, stored: Future[StoredCopy]) -> CheckedStream:
-        limits, endpoint = self.ports.limits, self.candidate.observed.endpoint
+        limits = self.ports.limits
+        endpoint = self.candidate.observed.endpoint
         database_bytes = self.candidate.status.db_size_bytes
         connection = self.live.connections[endpoint]
 
@@ -282,7 +286,8 @@ class Attempt:
         The member's state is fixed now, and every compaction it holds has been applied by a witness that catches up
         first. So the answer stays comparable however soon the members compact past the snapshot.
         """
-        witness, limits = self._early_witness(), self.ports.limits
+        witness = self._early_witness()
+        limits = self.ports.limits
         if witness is not None:
             self._early = pool.submit(
                 ask_hash,
@@ -296,7 +301,8 @@ class Attempt:
 
     def _early_witness(self) -> ObservedMember | None:
         """Return who is asked while the stream runs: another follower where there is one, the source if it is alone."""
-        limits, source = self.ports.limits, self.candidate.status
+        limits = self.ports.limits
+        source = self.candidate.status
         if not limits.hash_live_members or limits.hashed_by == "copy":
             return None  # a copy made after the snapshot answers for the snapshot's revision anyway
         if source.via_proxy:

@@ -99,7 +99,8 @@ def read_catalogue(
     else:
         chosen = committed if newest is None else _newest(committed, newest, now)
     while True:
-        entries, named = _entries(reader, chosen), _NamedSnapshots()
+        entries = _entries(reader, chosen)
+        named = _NamedSnapshots()
         named.add(newest_named, by="newest.json")
         refused = [e.refused for e in entries if e.refused]
         if refused and not any(e.manifest for e in entries):
@@ -158,7 +159,8 @@ def _newest(folders: list[SnapshotFolder], count: int, now: datetime) -> list[Sn
 def _judged(records: RecordReader, entries: list[FolderEntry], named: _NamedSnapshots) -> Iterator[Snapshot]:
     """Yield the snapshots with who vouches for them, the newest first, and note whom the signed ones name."""
     for entry in reversed(entries):
-        read, snapshot = entry.manifest, entry.snapshot
+        read = entry.manifest
+        snapshot = entry.snapshot
         if snapshot is None:
             continue
         if read is not None:
@@ -170,7 +172,8 @@ def _judged(records: RecordReader, entries: list[FolderEntry], named: _NamedSnap
                 proofs = tuple(proof for proof in proofs if not (proof.passed and id(proof) in entry.unsigned_proofs))
             snapshot = replace(snapshot, proofs=proofs, vouching=vouching)
         if snapshot.vouching.standing is Standing.SIGNED:
-            manifest, digest = snapshot.manifest, entry.digest if read is None else read.digest
+            manifest = snapshot.manifest
+            digest = entry.digest if read is None else read.digest
             if not snapshot.vouching.is_later:
                 named.add(manifest.previous, by=manifest.id)
             records.archive.cache.signed[manifest.id] = digest, snapshot.vouching.key
@@ -204,7 +207,8 @@ def _find_vanished(
 ) -> tuple[VanishedSnapshot, ...]:
     """Return those that vanished, oldest first. `listed` are as `_digests` has them."""
     archive = records.archive
-    signatures, cache = archive.store.signatures, archive.cache
+    signatures = archive.store.signatures
+    cache = archive.cache
     for snapshot_id, (digest, key) in cache.signed.copy().items():
         named.by_id.setdefault(snapshot_id, (digest, key, _THIS_PROCESS))
     missing = [

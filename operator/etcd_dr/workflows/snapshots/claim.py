@@ -43,7 +43,8 @@ def claim_prefix(
     One that an earlier release wrote, which signs nothing, is signed as it is. Raises ForeignCluster when the prefix
     belongs to other ids and the new one is not accepted.
     """
-    own_id, key = id_text(etcd_cluster_id), archive.layout.marker
+    own_id = id_text(etcd_cluster_id)
+    key = archive.layout.marker
     found = find_marker(archive)
     if found is None:
         created_at = archive.context.clock.now()
@@ -56,7 +57,9 @@ def claim_prefix(
             found = find_marker(archive)
         if found is None:
             return fresh, "created"
-    marker, has_signature, is_vouched_for = found.record, bool(found.signed.signature), found.vouching.is_enough
+    marker = found.record
+    has_signature = bool(found.signed.signature)
+    is_vouched_for = found.vouching.is_enough
     if own_id in marker.etcd_cluster_ids:
         if not archive.store.signatures.own_key or (has_signature and is_vouched_for):
             return marker, ""
@@ -108,7 +111,8 @@ def claim_for(cluster_id: int, order: SnapshotOrder, *, ports: Toolset) -> Claim
         marker = _claim(cluster_id, order, ports=ports, accept=order.accept_new_cluster_id)
     except ForeignCluster as refusal:
         return Claim(order, ports, cluster_id, refusal=refusal)
-    own_id, newest_id = id_text(cluster_id), marker.etcd_cluster_ids[-1]
+    own_id = id_text(cluster_id)
+    newest_id = marker.etcd_cluster_ids[-1]
     if newest_id == own_id:
         return Claim(order, ports, cluster_id)
     warning = (
@@ -185,7 +189,8 @@ class Claim:
         """Return whether it is the cluster of any stored snapshot, and which one says so, or would if it could be opened here."""
         other = closed = ""
         for snapshot in self._stored():
-            noted, cluster = snapshot.content or EMPTY, snapshot.manifest.cluster
+            noted = snapshot.content or EMPTY
+            cluster = snapshot.manifest.cluster
             likeness = noted.likeness(content, cluster=cluster, records_at=records_at)
             if likeness is Likeness.SAME:
                 return likeness, str(snapshot.id)
@@ -202,7 +207,8 @@ class Claim:
 
         Those of before 2026-12-23 have nothing noted down. Where that is so of all, the newest is opened, if it can be here.
         """
-        ports, archive = self.ports, self.ports.archive
+        ports = self.ports
+        archive = self.ports.archive
         yield from read_catalogue(archive, newest=1, with_proofs=False, with_hidden=False).snapshots
         every = read_catalogue(archive, with_hidden=False).snapshots
         yield from reversed(every)

@@ -251,7 +251,8 @@ def _choose(
             continue
         body = node.read_file(path, limit_bytes=len(file.body) + (1 << 20), deadline=deadline)
         if body is not None and body != file.body:
-            own[path], kept[path] = body, file
+            own[path] = body
+            kept[path] = file
     chosen = {path for path in kept if any(_is_below(path, each) for each in asked if each != ALL)}
     if ALL in asked:
         now = describe_files(node.name, own)

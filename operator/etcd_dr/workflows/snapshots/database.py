@@ -75,7 +75,8 @@ def prove_intact(
         scratch=file.path.parent,
         stop=context.raise_if_cancelled,
     )
-    status, errors = examination.status if examination.is_intact else None, examination.errors
+    status = examination.status if examination.is_intact else None
+    errors = examination.errors
     findings = [f"{found.code} {found.where}: {found.detail}" for found in (*errors, *examination.warnings)]
     more = len(findings) - _MOST_FINDINGS + examination.suppressed_finding_count
     if status is not None:
@@ -263,7 +264,8 @@ class _Comparison:
 
     def _hash_at(self, revision: int, compact_revision: int) -> HashKv:
         """Return the file's hash. Raises RevisionUnavailable where the file cannot answer."""
-        place, own = (revision, compact_revision), self.status.hash_kv
+        place = (revision, compact_revision)
+        own = self.status.hash_kv
         if own is not None and place == (own.revision, own.compact_revision):
             return own
         if place not in self.known:
@@ -363,7 +365,8 @@ class MemberComparison:
         return checks, len(keys)
 
     def _with_manifest(self) -> DrillCheck:
-        manifest, status = self.manifest.database, self.status
+        manifest = self.manifest.database
+        status = self.status
         pairs = [
             ("revision", status.current_revision, manifest.revision),
             ("live keys", status.live_key_count, manifest.live_keys),
@@ -376,7 +379,8 @@ class MemberComparison:
         return DrillCheck("manifest", "; ".join(wrong) or "the file matches its manifest", passed=not wrong)
 
     def _revision(self) -> DrillCheck:
-        found, expected = self.running.member.status(deadline=self.deadline).revision, self.status.current_revision
+        found = self.running.member.status(deadline=self.deadline).revision
+        expected = self.status.current_revision
         detail = f"revision {found}" if found == expected else f"revision {found}, but the snapshot has {expected}"
         return DrillCheck("revision", detail, passed=found >= expected)
 

@@ -92,7 +92,8 @@ def _whole_copy(address: str, opened: ExitStack, ports: Toolset) -> tuple[Databa
 
 
 def _one_copy(address: str, opened: ExitStack, ports: Toolset) -> tuple[DatabaseCopy, Path]:
-    context, limits = ports.context, ports.limits
+    context = ports.context
+    limits = ports.limits
     with closing(ports.fleet.open(address)) as node:
         size_bytes = _size_on(node, deadline=limits.call_deadline)
         scratch = opened.enter_context(ports.scratch.create(expected_bytes=size_bytes))

@@ -153,7 +153,8 @@ class _Drill:
     drilled_moment: DrilledMoment | None = None
 
     def carry_out(self, *, record: bool) -> DrillOutcome:
-        ports, clock = self.ports, self.ports.context.clock
+        ports = self.ports
+        clock = self.ports.context.clock
         begun = clock.monotonic()
         for name in ports.directories.sweep():
             ports.context.events.emit("drill.swept", level="warning", file=name)
@@ -192,7 +193,8 @@ class _Drill:
         self.checks.append(DrillCheck(name, detail, passed=True))
 
     def _fetch(self, destination: Path) -> Path:
-        ports, clock = self.ports, self.ports.context.clock
+        ports = self.ports
+        clock = self.ports.context.clock
         begun = clock.monotonic()
         try:
             fetched = fetch_snapshot(
@@ -240,7 +242,8 @@ class _Drill:
         self._passed("restored", f"restored with etcd's restore tool (version {self.restored_with})")
 
     def start_and_compare(self, plain: Path, data_dir: Path, status: DatabaseStatus) -> None:
-        context, settings = self.ports.context, self.settings
+        context = self.ports.context
+        settings = self.settings
         running = self.ports.host.run(
             data_dir,
             name=_MEMBER,
@@ -278,11 +281,14 @@ class _Drill:
         Raises what is not the log's fault, as `drill_restore`.
         """
         moment = asked.moment
-        revision, at = moment.revision or 0, moment.at
+        revision = moment.revision or 0
+        at = moment.at
         try:
             built = put_behind(moment, plain, ports=self.ports)
-            revision, at = built.revision, built.at
-            checks, next_one = self._try_moment(plain), None
+            revision = built.revision
+            at = built.at
+            checks = self._try_moment(plain)
+            next_one = None
             if verdict(checks) is ProofResult.PASSED:
                 next_one = _compare_with_next(asked, built, plain, self.ports)
         except UNUSABLE as error:
@@ -301,7 +307,8 @@ class _Drill:
 
     def _try_moment(self, plain: Path) -> list[DrillCheck]:
         """Restore and compare what was built of the snapshot; nothing of it counts for the snapshot itself."""
-        apart, data_dir = replace(self, phases=[], checks=[]), plain.with_name("moment.etcd")
+        apart = replace(self, phases=[], checks=[])
+        data_dir = plain.with_name("moment.etcd")
         status = boltdb.examine(
             plain, with_hash_kv=True, scratch=plain.parent, stop=self.ports.context.raise_if_cancelled
         ).status
@@ -369,7 +376,8 @@ class _Drill:
 
 def _compare_with_next(asked: MomentToDrill, built: BuiltMoment, plain: Path, ports: Toolset) -> DrillCheck | None:
     """Go on from a moment to the next snapshot, and compare their hashes; None: there is none, it is too far, or has no hash."""
-    following, way_on = asked.following, asked.way_on
+    following = asked.following
+    way_on = asked.way_on
     expected = following.manifest.database.hash_kv if following is not None else None
     if following is None or way_on is None or expected is None:
         return None

@@ -237,7 +237,8 @@ def _newest_sealed(plain: Path, context: Context, *, is_quick: bool) -> Sequence
                 if is_quick and number >= (_QUICK_LOOK if found else _QUICK_LOOK_FOR_ANY):
                     break
             # To parse each value would take most of the time.
-            head, kind = bytes(record[: len(key) + _HEAD_BYTES]), b"/".join(key.split(b"/", 3)[:3])
+            head = bytes(record[: len(key) + _HEAD_BYTES])
+            kind = b"/".join(key.split(b"/", 3)[:3])
             begin = head.find(b"k8s:enc:")
             if begin < 0 or head.startswith(enough.get(kind, ()), begin):
                 continue
@@ -258,7 +259,8 @@ def _tried(file: CompanionFile, sealed: Sequence[_Sealed], read: ReadKeys, *, is
     try:
         keys = read(file.body, file.name)
     except ConfigError as error:
-        closed, problem = sealed, error.message
+        closed = sealed
+        problem = error.message
     else:
         closed = [each for each in sealed if keys.open(each.key, each.value) == each.value]
         problem = _problem(closed, keys)

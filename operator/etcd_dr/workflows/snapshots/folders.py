@@ -248,7 +248,8 @@ class FolderReader:
                 if decided_at is not None and at < decided_at:
                     break  # names count whole seconds: of the second that decides, all are read
                 try:
-                    proof, is_signed = _known_proof(manifest, name), True
+                    proof = _known_proof(manifest, name)
+                    is_signed = True
                     if proof is None:
                         proof, is_signed = self._proof(stored, level, manifest, attested)
                 except ObjectMissing:

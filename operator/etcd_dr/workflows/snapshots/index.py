@@ -45,7 +45,8 @@ def from_index(archive: Archive, folders: Sequence[SnapshotFolder], *, now: date
     older = folders[:-NEWEST_FROM_RECORDS]
     if len(older) < WORTH_AN_INDEX:
         return [None] * len(folders)
-    rows, signatures = _known(archive, now).rows, archive.store.signatures
+    rows = _known(archive, now).rows
+    signatures = archive.store.signatures
     is_asked = signatures.are_asked_for
 
     @cache
@@ -71,11 +72,13 @@ def extend_index(archive: Archive, folders: Sequence[SnapshotFolder], *, now: da
 
     Where the store stops answering, it stays as it was. Raises Cancelled.
     """
-    older, memory = folders[:-NEWEST_FROM_RECORDS], archive.cache.index
+    older = folders[:-NEWEST_FROM_RECORDS]
+    memory = archive.cache.index
     if len(older) < WORTH_AN_INDEX:
         return
     with memory.lock, suppress(StoreUnreachable):
-        known, listed = _known(archive, now), {folder.digest for folder in older}
+        known = _known(archive, now)
+        listed = {folder.digest for folder in older}
         if len(_wanted(older, memory.left_out | known.rows.keys())) < WORTH_AN_INDEX:
             return
         is_ours = memory.head is None or memory.head.known_key == archive.store.signatures.own_key
@@ -92,7 +95,8 @@ def renew_index(archive: Archive) -> None:
 
     Raises StoreError, Cancelled.
     """
-    now, memory = archive.context.clock.now(), archive.cache.index
+    now = archive.context.clock.now()
+    memory = archive.cache.index
     older = _committed(archive)[:-NEWEST_FROM_RECORDS]
     if len(older) >= WORTH_AN_INDEX:
         blocks, left_out = _new_blocks(archive, _wanted(older, set()), now=now)
@@ -108,7 +112,9 @@ def is_worth_storing(archive: Archive) -> bool:
 
 def store_index(archive: Archive) -> None:
     """Write the index that is in memory, if that is worth it and its readers would believe it."""
-    memory, signatures, key = archive.cache.index, archive.store.signatures, archive.layout.index
+    memory = archive.cache.index
+    signatures = archive.store.signatures
+    key = archive.layout.index
     with memory.lock:
         index = memory.known
         if index is None or not is_worth_storing(archive):
@@ -177,12 +183,16 @@ def _new_blocks(
 ) -> tuple[list[IndexBlock], set[str]]:
     """Return blocks of these folders, and the listings of those that can be in none. No more than one block is in
     memory as records. Raises StoreUnreachable, Cancelled."""
-    records, context = _SignerReader(replace(archive, cache=RecordCache(most=0))), archive.context
-    reader, blocks, left_out = FolderReader(records, True, now), [], set()
+    records = _SignerReader(replace(archive, cache=RecordCache(most=0)))
+    context = archive.context
+    reader = FolderReader(records, True, now)
+    blocks = []
+    left_out = set()
     with context.phase(f"reading {len(folders)} snapshots") if len(folders) > BLOCK_ENTRIES else nullcontext():
         for first in range(0, len(folders), BLOCK_ENTRIES):
             context.raise_if_cancelled()
-            some, made = [*folders[first : first + BLOCK_ENTRIES]], []
+            some = [*folders[first : first + BLOCK_ENTRIES]]
+            made = []
             for folder, read in zip(some, records.each(reader.read, some), strict=True):
                 if isinstance(read.refused, StoreUnreachable):
                     raise read.refused
@@ -214,7 +224,8 @@ def _entry(
     read: FolderEntry, folder: SnapshotFolder, records: _SignerReader, now: datetime
 ) -> tuple[IndexEntry, Sequence[Proof]] | None:
     """Return what the index is to say of a snapshot; None: its records are needed."""
-    snapshot, signers = read.snapshot, records.signers.pop(folder.name, {})
+    snapshot = read.snapshot
+    signers = records.signers.pop(folder.name, {})
     if snapshot is None or read.manifest is None:
         return None
     if read.unreadable or read.has_missing_proof or read.unsigned_proofs:
@@ -222,11 +233,13 @@ def _entry(
     times = (snapshot.manifest.finished_at, *(name.at for name, _ in folder.proofs))
     if snapshot.data is not DataPresence.PRESENT or any(is_ahead(at, now=now) for at in times):
         return None
-    (signed_by, digest), keys = signers[read.manifest.key], {key for key, _ in signers.values()}
+    (signed_by, digest) = signers[read.manifest.key]
+    keys = {key for key, _ in signers.values()}
     is_later = False
     if read.attested is not None and not signed_by:
         vouching = read.attested.vouching_of(read.manifest)
-        signed_by, is_later = vouching.key if vouching.is_later else "", vouching.is_later
+        signed_by = vouching.key if vouching.is_later else ""
+        is_later = vouching.is_later
     elif read.attested is None and "" in keys:
         signed_by = ""
     if not signed_by and records.store.signatures.are_asked_for:

@@ -239,12 +239,14 @@ def _delete_on_request(archive: Archive, line: RemovedSnapshot) -> SnapshotDelet
 
 def delete_objects(archive: Archive, line: RemovedSnapshot) -> SnapshotDeletion:
     """Delete every object of a snapshot, or none of them where one is locked; `line` is what stays of it. Raises StoreError."""
-    store, snapshot_id = archive.store, SnapshotId.parse(line.id)
+    store = archive.store
+    snapshot_id = SnapshotId.parse(line.id)
     found = {stored.key: stored.size_bytes for stored in store.list(archive.layout.folder(snapshot_id))}
     lock = _find_lock(store, list(found), now=line.removed_at)
     if lock is not None:
         return SnapshotDeletion(snapshot_id, 0, lock)
-    manifest_key, data_key = archive.layout.manifest(snapshot_id), archive.layout.data(snapshot_id)
+    manifest_key = archive.layout.manifest(snapshot_id)
+    data_key = archive.layout.data(snapshot_id)
     manifest = _read_manifest(archive, manifest_key)
     has_room = write_line(archive, line)
     try:
@@ -321,7 +323,8 @@ def _delete(store: ObjectStore, key: str) -> Lock | None:
 
 def line_of(snapshot: Snapshot, *, at: datetime, by: str, reason: str) -> RemovedSnapshot:
     """Return the line for a snapshot that goes. Of one that nobody vouches for, what its proofs claim is not repeated."""
-    manifest, is_believed = snapshot.manifest, snapshot.vouching.is_enough
+    manifest = snapshot.manifest
+    is_believed = snapshot.vouching.is_enough
     return RemovedSnapshot(
         id=manifest.id,
         cluster=manifest.cluster,
@@ -366,7 +369,8 @@ def bare_line(archive: Archive, snapshot_id: SnapshotId, *, by: str, reason: str
 def write_line(archive: Archive, line: RemovedSnapshot, *, is_last_try: bool = False) -> bool:
     """Write the line; False: the store has no room for it. Raises StoreUnreachable; any other failure is an event, and
     on the last try that one, too."""
-    signatures, failure = archive.store.signatures, None
+    signatures = archive.store.signatures
+    failure = None
     try:
         archive.write(archive.layout.removed_line(SnapshotId.parse(line.id)), line)
     except StoreUnreachable:
@@ -425,7 +429,8 @@ class ListedLine:
 def list_lines(archive: Archive) -> list[ListedLine]:
     """Return the lines in order of when their snapshots were taken; what is not called like one is left out. Raises
     StoreError."""
-    found, folder = [], archive.layout.removed
+    found = []
+    folder = archive.layout.removed
     for stored in archive.store.list(folder):
         with suppress(ValueError):
             found.append(ListedLine(SnapshotId.parse(stored.key.removeprefix(folder).removesuffix(".json")), stored))

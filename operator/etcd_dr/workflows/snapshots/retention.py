@@ -129,14 +129,16 @@ def _check_for_losses(archive: Archive, catalogue: Catalogue, plan: RetentionPla
     """
     if not catalogue.snapshots:
         catalogue = catalogue.trusting([str(each.id) for each in catalogue.unsigned])
-    proven, counted = catalogue.newest_proven, {each.id for each in catalogue.snapshots}
+    proven = catalogue.newest_proven
+    counted = {each.id for each in catalogue.snapshots}
     for snapshot in catalogue.snapshots:
         is_lost = snapshot.was_proven and not snapshot.is_proven
         if is_lost and (proven is None or snapshot.order > proven.order):
             raise _nothing_pruned(archive, snapshot, snapshot.damage)
     for decision in plan.kept:
         if decision.id in counted and any(each.code is ReasonCode.NEWEST_PROVEN for each in decision.reasons):
-            newest, expected = decision.snapshot, decision.snapshot.manifest.stored_size_bytes
+            newest = decision.snapshot
+            expected = decision.snapshot.manifest.stored_size_bytes
             found = archive.size_of(archive.layout.data(newest.id))
             if found is None:
                 raise _nothing_pruned(archive, newest, "the snapshot data is missing from the store")
@@ -159,7 +161,8 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
     now = archive.context.clock.now()
     removed: list[RetentionDecision] = []
     spared: list[SparedSnapshot] = []
-    freed_bytes, failure = 0, None
+    freed_bytes = 0
+    failure = None
     for decision in plan.removed:
         archive.context.raise_if_cancelled()
         if is_pinned(archive, decision.id):
@@ -321,7 +324,8 @@ def _folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Left
 
 def _remove(archive: Archive, leftover: Leftover) -> bool:
     """Remove one leftover; False when it turned out to be a snapshot."""
-    store, layout = archive.store, archive.layout
+    store = archive.store
+    layout = archive.layout
     if leftover.upload is not None:
         store.abort_unfinished(leftover.upload)
         return True

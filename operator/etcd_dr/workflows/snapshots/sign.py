@@ -114,7 +114,8 @@ def examine(snapshot: Snapshot, *, ports: Toolset) -> Examined:
 
 def _read_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest]:
     """Return the digests of the manifest and the proofs, by their names below the folder."""
-    folder, digests = archive.layout.folder(snapshot.id), {}
+    folder = archive.layout.folder(snapshot.id)
+    digests = {}
     for stored in archive.store.list(folder):
         name = stored.key.removeprefix(folder)
         if name != MANIFEST_NAME and not name.startswith(PROOFS_FOLDER):

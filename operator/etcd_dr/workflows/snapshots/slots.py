@@ -96,7 +96,8 @@ class SlotArbiter:
     def enter(self, slot: datetime, term: Term, *, life: timedelta) -> Entered | Waiting | Settled:
         """Claim the slot for `life`, or say why not. Raises StoreError."""
         if slot != self._slot:
-            self._slot, self._first_seen = slot, {}
+            self._slot = slot
+            self._first_seen = {}
         stands = self._decision(slot)
         if stands is not None and (found := self._finish(stands, term)) is not None:
             return found
@@ -162,7 +163,8 @@ class SlotArbiter:
 
     def _decision(self, slot: datetime) -> _FoundDecision | None:
         """Return the decision that stands; None also for one that nobody vouches for, whatever it says."""
-        key, signatures = self.archive.layout.decision(slot), self.archive.store.signatures
+        key = self.archive.layout.decision(slot)
+        signatures = self.archive.store.signatures
         try:
             found = self.archive.read(SlotDecision, key, limit_bytes=MAX_DECISION_BYTES)
         except ObjectMissing:
@@ -235,7 +237,9 @@ class SlotArbiter:
         Another's decision is given a minute: its author is about to put the manifest, or the snapshot is being removed,
         whose manifest goes first.
         """
-        decision, manifest, layout = stands.decision, stands.decision.manifest, self.archive.layout
+        decision = stands.decision
+        manifest = stands.decision.manifest
+        layout = self.archive.layout
         snapshot_id = manifest.snapshot_id
         if self.archive.size_of(layout.manifest(snapshot_id)) is not None:
             return Settled(f"{decision.holder} took snapshot {manifest.id}")
@@ -265,7 +269,8 @@ class SlotArbiter:
 
 def open_claim(archive: Archive) -> SlotClaim | None:
     """Return the claim of a snapshot that is being taken: its slot has no decision, and it still lives. Raises StoreError."""
-    now, store = archive.context.clock.now(), archive.store
+    now = archive.context.clock.now()
+    store = archive.store
     listed = [(*stored.key.rpartition("/")[::2], stored) for stored in store.list(archive.layout.claims)]
     decided = {folder for folder, name, _ in listed if claim_number(name) is None}
     for folder, _, stored in listed:
@@ -281,7 +286,8 @@ def open_claim(archive: Archive) -> SlotClaim | None:
 
 def sweep_claims(archive: Archive) -> None:
     """Remove claims and decisions that are older than KEPT_FOR. Raises StoreError where they cannot be listed."""
-    now, store = archive.context.clock.now(), archive.store
+    now = archive.context.clock.now()
+    store = archive.store
     stale = [stored.key for stored in store.list(archive.layout.claims) if now - stored.modified_at > KEPT_FOR]
     for key in stale:
         with suppress(StoreError):  # locked by the bucket's own retention: it goes later

@@ -201,7 +201,8 @@ class StoreStream:
 
     def __init__(self, archive: Archive, key: str, *, encoder: Encoder) -> None:
         self.may_be_visible = False
-        self._archive, self._context = archive, archive.context
+        self._archive = archive
+        self._context = archive.context
         self._key = key
         self._encoder = encoder
         self._upload = archive.store.begin_upload(key)
@@ -214,7 +215,8 @@ class StoreStream:
         clock = self._context.clock
         begun = clock.monotonic()
         self._upload_all(blocks)
-        digest, size_bytes = Digest.of_sha256(self._sha256.digest()), self._written.size_bytes
+        digest = Digest.of_sha256(self._sha256.digest())
+        size_bytes = self._written.size_bytes
         stored = clock.monotonic()
         answer = self._read_back(digest)
         storing = Phase("storing", stored - begun, size_bytes)
@@ -223,7 +225,8 @@ class StoreStream:
 
     def _read_back(self, digest: Digest) -> StoredAnswer:
         """As `read_back`: bytes that equal those that were written have their digest."""
-        written, found = self._written, _Gmac(self._secret)
+        written = self._written
+        found = _Gmac(self._secret)
         try:
             with self._archive.store.read(self._key) as chunks:
                 for chunk in self._context.follow(chunks, is_shown=False):
@@ -322,7 +325,8 @@ def decode_stored(
     """
     key = archive.layout.data(manifest.snapshot_id)
     url = archive.store.url(key)
-    sha256, plain_bytes = hashlib.sha256(), 0
+    sha256 = hashlib.sha256()
+    plain_bytes = 0
     broken: SnapshotDamaged | None = None
 
     def take(piece: bytes) -> None:

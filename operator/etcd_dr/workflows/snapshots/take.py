@@ -237,7 +237,8 @@ class _Run:
         tried = choice.candidates[: self.ports.limits.attempts]
         damaged = 0
         for candidate in tried:
-            begun, number = self.ports.context.clock.monotonic(), len(self.failed) + 1
+            begun = self.ports.context.clock.monotonic()
+            number = len(self.failed) + 1
             try:
                 received = self._attempt(candidate, live, number)
             except ForeignCluster:  # all members have the same data
@@ -253,7 +254,8 @@ class _Run:
         raise AssertionError("the last attempt must return or raise")
 
     def _attempt(self, candidate: RankedMember, live: LiveCluster, number: int) -> Received:
-        observed, context = candidate.observed, self.ports.context
+        observed = candidate.observed
+        context = self.ports.context
         self.ports.archive.emit(
             "snapshot.member_chosen",
             member=observed.label,
@@ -298,7 +300,8 @@ class _Run:
             except EtcdError:
                 members += stored.members
         self.misrecorded = stored.misrecorded(members)
-        version, commands = EtcdVersion.parse(source.status.version), platform_named(self.order.platform)
+        version = EtcdVersion.parse(source.status.version)
+        commands = platform_named(self.order.platform)
         for advice in advise(self.misrecorded, owner=source.observed.label, version=version, commands=commands):
             if not advice.is_note:
                 self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
@@ -320,7 +323,8 @@ class _Run:
         if received.status.downgrade_to is not None:
             from etcd_dr.domain.health.findings.member_files import describe_downgrade  # noqa: PLC0415 - all rules, for a rare case
 
-            version, commands = EtcdVersion.parse(received.source.status.version), platform_named(self.order.platform)
+            version = EtcdVersion.parse(received.source.status.version)
+            commands = platform_named(self.order.platform)
             found = describe_downgrade(received.status.downgrade_to, running=version, commands=commands)
             self.warnings.append(hint(f"{found.summary}.", found.next_step))
 
@@ -352,8 +356,10 @@ class _Run:
         )
 
     def _commit(self, received: Received, listed: MemberList | None) -> Snapshot:
-        ports, gathered = self.ports, self.gathered
-        begun, companions = ports.context.clock.monotonic(), None
+        ports = self.ports
+        gathered = self.gathered
+        begun = ports.context.clock.monotonic()
+        companions = None
         if gathered is not None:
             try:
                 companions = store_companions(ports.archive, received.snapshot_id, gathered, encoder=ports.encoder)
@@ -394,7 +400,9 @@ class _Run:
         return snapshot
 
     def _manifest(self, received: Received, listed: MemberList | None, companions: CompanionsFacts | None) -> Manifest:
-        order, status, observed = self.order, received.source.status, received.source.observed
+        order = self.order
+        status = received.source.status
+        observed = received.source.observed
         is_talos = platform_named(order.platform).has_machine_api
         return Manifest(
             id=str(received.snapshot_id),
@@ -451,7 +459,8 @@ class _Run:
 
     def _report(self, snapshot: Snapshot, member: str) -> None:
         """Emit the one canonical line of the run."""
-        manifest, level = snapshot.manifest, snapshot.level
+        manifest = snapshot.manifest
+        level = snapshot.level
         self.ports.archive.emit(
             "snapshot.committed",
             level="error" if snapshot.is_damaged else "info",

@@ -118,7 +118,9 @@ class _Verification:
             self._prove_stored(self._read_back())
         else:
             self._open_and_prove()
-        facts, companions, refusal = self.manifest.companions, None, None
+        facts = self.manifest.companions
+        companions = None
+        refusal = None
         if facts is not None:  # compared, and no proof: they say nothing about the database
             companions = check_companions(self.ports.archive, self.snapshot.id, facts)
         if record:
@@ -141,7 +143,8 @@ class _Verification:
 
     def _open_and_prove(self) -> None:
         """Decode the object to a scratch file and prove on it, or fall back to the bytes as they are stored."""
-        ports, manifest = self.ports, self.manifest
+        ports = self.ports
+        manifest = self.manifest
         with ports.scratch.create(expected_bytes=manifest.database.size_bytes) as scratch:
             try:
                 with ports.context.phase("reading", total_bytes=manifest.stored_size_bytes):
@@ -174,7 +177,8 @@ class _Verification:
 
         Each proof has it: of several, a catalogue reads the newest of a level alone.
         """
-        ports, known = self.ports, self.snapshot.expects
+        ports = self.ports
+        known = self.snapshot.expects
         found = find_expectations(
             plain, cluster=self.manifest.cluster, login=ports.login, context=ports.context, known=known
         )
@@ -182,8 +186,10 @@ class _Verification:
             self.proofs[-1] = self.proofs[-1].but(expects=found)
 
     def _read_back(self) -> StoredAnswer:
-        manifest, archive = self.manifest, self.ports.archive
-        key, size_bytes = archive.layout.data(self.snapshot.id), manifest.stored_size_bytes
+        manifest = self.manifest
+        archive = self.ports.archive
+        key = archive.layout.data(self.snapshot.id)
+        size_bytes = manifest.stored_size_bytes
         with archive.context.phase("reading", total_bytes=size_bytes):
             return read_back(archive, key, digest=manifest.stored_digest, size_bytes=size_bytes, is_shown=True)
 
@@ -205,25 +211,26 @@ class _Verification:
         return status if proof.passed else None
 
     def _prove_consistent(self, file: PlainFile, status: DatabaseStatus) -> None:
-        ports, source = self.ports, self.manifest.source
+        ports = self.ports
+        source = self.manifest.source
         if ports.etcd is None:
             self.not_made.append(NotMade(ProofLevel.CONSISTENT, "etcd.none", "no etcd endpoints were specified"))
             return
         with observe_members(ports.etcd, deadline=ports.limits.call_deadline) as live:
             cluster_id = parse_id_text(source.cluster_id)
             if cluster_id is None or cluster_id not in live.cluster_ids:
-                code, reason = (
-                    "etcd.foreign_cluster",
-                    (
-                        f"no member of cluster {source.cluster_id} responded"
-                        if source.cluster_id
-                        else "the snapshot's cluster ID is unknown"
-                    ),
+                code = "etcd.foreign_cluster"
+                reason = (
+                    f"no member of cluster {source.cluster_id} responded"
+                    if source.cluster_id
+                    else "the snapshot's cluster ID is unknown"
                 )
                 refused = next((m for m in live.members if m.failure is not None and m.failure.is_refusal), None)
                 if refused is not None and refused.failure is not None:
-                    does, why = refused.failure.what_it_does, refused.failure.message
-                    code, reason = refused.failure.code, f"{refused.label} {does}: {why}"
+                    does = refused.failure.what_it_does
+                    why = refused.failure.message
+                    code = refused.failure.code
+                    reason = f"{refused.label} {does}: {why}"
                 self.not_made.append(NotMade(ProofLevel.CONSISTENT, code, reason))
                 return
             proof = prove_consistent(
@@ -257,7 +264,8 @@ class _Verification:
 
 
 def _contradictions(status: DatabaseStatus, manifest: Manifest, plain_bytes: int) -> tuple[str, ...]:
-    found, written = database_facts(status, size_bytes=plain_bytes), manifest.database
+    found = database_facts(status, size_bytes=plain_bytes)
+    written = manifest.database
     return tuple(
         f"manifest.{name}: the file has {getattr(found, name)}, but the manifest has {getattr(written, name)}"
         for name in _SAME_IN_FILE_AND_MANIFEST

@@ -180,7 +180,8 @@ class Defragmenter:
     def _defragment(
         self, member: PlannedMember, begun: Defragmentation, *, listed: Collection[str]
     ) -> Defragmentation | Obstacle:
-        clock, may_go_on = self.ports.context.clock, False
+        clock = self.ports.context.clock
+        may_go_on = False
         since = clock.monotonic()
         done = begun.but(before_bytes=member.db_size_bytes, in_use_bytes=member.db_in_use_bytes)
         try:
@@ -204,7 +205,8 @@ class Defragmenter:
 
     def _look(self, own: Defragmentation | None = None) -> tuple[ClusterRound, UpkeepPlan]:
         """The store is asked last: what it says is the newer."""
-        seen, record = self.ports.look(), self._record()
+        seen = self.ports.look()
+        record = self._record()
         finished = [int(each.member_id, 16) for each in self.done]
         plan = plan_upkeep(seen, record, when_needed=self.when_needed, finished=finished)
         self.alarm = plan.alarm
@@ -213,7 +215,8 @@ class Defragmenter:
         return seen, replace(plan, obstacle=next(self._work_of_others(record, own), plan.obstacle))
 
     def _work_of_others(self, record: UpkeepRecord, own: Defragmentation | None) -> Iterator[Obstacle]:
-        archive, now = self.ports.archive, self.ports.context.clock.now()
+        archive = self.ports.archive
+        now = self.ports.context.clock.now()
         if archive is None:
             return
         if (lock := read_lock(archive)) is not None:

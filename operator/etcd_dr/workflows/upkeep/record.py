@@ -16,7 +16,8 @@ _LOOK_AGAIN_SECONDS = 1.0
 
 def read_upkeep(archive: Archive) -> UpkeepRecord:
     """Return the record; an empty one where there is none, or it does not parse. Raises StoreError, ManifestVersionUnknown."""
-    store, key = archive.store, archive.layout.upkeep
+    store = archive.store
+    key = archive.layout.upkeep
     try:
         return parse_record(UpkeepRecord, store.get(key, limit_bytes=_MAX_BYTES), subject=store.url(key))
     except ManifestVersionUnknown:

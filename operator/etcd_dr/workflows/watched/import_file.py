@@ -135,7 +135,8 @@ def import_object(key: str, order: ImportOrder, catalogue: Catalogue, *, ports: 
         _downloaded(stored, ports) as path,
         unwrap_file(path, name=ports.store.url(key), ports=ports, limit_bytes=order.limit_bytes) as plain,
     ):
-        name, words = key.rsplit("/", 1)[-1], f"--object {shlex.quote(key)}"
+        name = key.rsplit("/", 1)[-1]
+        words = f"--object {shlex.quote(key)}"
         return FileImport(name, words, stored.modified_at, plain, order, catalogue, ports).carry_out()
 
 
@@ -233,7 +234,8 @@ class FileImport:
 
     def _hash(self) -> _Digests:
         is_raw = self.plain.kind.format is FileFormat.DATABASE
-        database, whole = hashlib.sha256(), hashlib.sha256()
+        database = hashlib.sha256()
+        whole = hashlib.sha256()
         rest = self.plain.size_bytes - (0 if is_raw else TRAILER_BYTES)
         with self.ports.context.phase("hashing", total_bytes=self.plain.size_bytes):
             for chunk in self._chunks():
@@ -273,7 +275,8 @@ class FileImport:
         return self.ports.encoder.stages
 
     def _time(self, status: DatabaseStatus) -> ImportedTime:
-        now, option = self.ports.context.clock.now(), self.order.taken_at
+        now = self.ports.context.clock.now()
+        option = self.order.taken_at
         name = self.plain.name.by_clock(self.order.clock)
         is_told = option is not None or (name.taken_at is not None and not name.assumption)
         database = None if is_told else newest_time_in(self.plain.path, now=now)
@@ -363,7 +366,10 @@ class FileImport:
     def describe(
         self, snapshot_id: SnapshotId, time: ImportedTime, status: DatabaseStatus, copy: StoredCopy, *, seconds: float
     ) -> Manifest:
-        order, ports, digests, stored = self.order, self.ports, self.digests, status.stored_members()
+        order = self.order
+        ports = self.ports
+        digests = self.digests
+        stored = status.stored_members()
         platform = order.platform or self.plain.name.platform
         return Manifest(
             id=str(snapshot_id),

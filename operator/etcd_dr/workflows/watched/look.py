@@ -132,7 +132,8 @@ def read_newest_good(order: WatchOrder, files: WatchedFiles, *, ports: Toolset) 
     one_by_one = replace(order, at_once=1)
     while True:
         outcome = watch_files(one_by_one, files, ports=ports)
-        good, left = outcome.catalogue.newest_proven, outcome.survey.to_read
+        good = outcome.catalogue.newest_proven
+        left = outcome.survey.to_read
         if not outcome.is_behind or (good is not None and good.taken_at >= left[0].taken_at):
             return
 
@@ -150,7 +151,8 @@ class _Round:
     attempts: int = 0
 
     def carry_out(self) -> WatchOutcome:
-        archive, clock = self.ports.archive, self.ports.context.clock
+        archive = self.ports.archive
+        clock = self.ports.context.clock
         catalogue = read_catalogue(archive, with_expired=True)
         files = self.files.listed
         gone = {each.id: each for each in expired(catalogue.snapshots)}
@@ -392,7 +394,8 @@ class _Round:
     def _forget(self, gone: Iterable[Snapshot]) -> None:
         """Remove our records of files that the other tool has removed, each with a line that says so. Where our own
         store keeps them, by a lock or for want of rights, they do no harm."""
-        ports, cluster = self.ports, self.ports.archive.cluster
+        ports = self.ports
+        cluster = self.ports.archive.cluster
         for snapshot in gone:
             file = snapshot.manifest.watched.name if snapshot.manifest.watched is not None else ""
             reason = f"the backup tool removed the file {file}".rstrip()
@@ -467,7 +470,8 @@ class _Recording(FileImport):
         return self.plain.stages
 
     def store(self, _snapshot_id: SnapshotId) -> StoredCopy:
-        size_bytes, digest = self.watched.found.size_bytes, self.watched.digest
+        size_bytes = self.watched.found.size_bytes
+        digest = self.watched.digest
         answer = StoredAnswer(ProofResult.PASSED, f"read {size_bytes} bytes from the backup location", digest=digest)
         reading = Phase("reading", 0.0, size_bytes)
         return StoredCopy(digest, size_bytes, answer, (reading, reading))
@@ -481,7 +485,8 @@ class _Recording(FileImport):
             time = imported_time(clues, self.catalogue, now=now)
         except TimeUnknown as error:
             return ImportedTime(min(self.changed_at, now), "file", (error.message,))
-        name, listed = clues.name, self.watched.found.taken_at
+        name = clues.name
+        listed = self.watched.found.taken_at
         is_vague = time.origin in ("name", "present") and (name.is_rough or time.moment > self.changed_at)
         return replace(time, moment=listed, origin="file") if is_vague and listed <= now else time
 

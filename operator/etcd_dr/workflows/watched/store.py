@@ -119,11 +119,13 @@ class WatchedStore:
         """A listing of all snapshots asks the other store first, so that what it shows is of one moment."""
         if self._layout.snapshots.startswith(prefix):
             self.files.look()
-        folder, has_data = "", True
+        folder = ""
+        has_data = True
         for stored in self._own.list(prefix, on_omitted=on_omitted):
             own_folder, _, name = self._split(stored.key)
             if own_folder != folder:
-                folder, has_data = own_folder, not own_folder
+                folder = own_folder
+                has_data = not own_folder
             if not has_data and name >= DATA_NAME:
                 has_data = True
                 if name != DATA_NAME and (lent := self._lent(f"{folder}/{DATA_NAME}")) is not None:

@@ -83,7 +83,8 @@ def unwrap_file(
     broken, or larger than `limit_bytes`), IdentityMissing, DecryptionFailed, LocalStorageFull, Cancelled.
     """
     facts = read_file_name(name if "://" in name else os.path.abspath(name))  # noqa: PTH100 - a name, not a path
-    unwrapping, layers = _Unwrapping(name, ports, limit_bytes), list[str]()
+    unwrapping = _Unwrapping(name, ports, limit_bytes)
+    layers = list[str]()
     stages: list[StageFacts] = []
     is_streamable = True
     with ExitStack() as held:

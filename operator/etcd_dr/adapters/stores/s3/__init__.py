@@ -145,7 +145,8 @@ class S3ObjectStore(S3Bucket):
     ) -> None:
         """`prefix` is where the probe object is put; it matters where a policy allows one prefix only."""
         super().__init__(section, **more)
-        self._tokens, self._has_gaps = tokens, has_gaps
+        self._tokens = tokens
+        self._has_gaps = has_gaps
         self._folder = f"{prefix}/" if prefix else ""
         self._mutex = threading.Lock()
         self._seen: ConditionalWrites | None = None
@@ -154,7 +155,8 @@ class S3ObjectStore(S3Bucket):
         self._said_unseen = False
 
     def guarantees(self) -> StoreGuarantees:
-        seen, has_lock = self.conditional_writes(), self._has_object_lock()
+        seen = self.conditional_writes()
+        has_lock = self._has_object_lock()
         lock = "Object Lock is enabled on the bucket" if has_lock else "Object Lock was not detected on the bucket"
         return StoreGuarantees(
             put_if_absent=seen is ConditionalWrites.HONOURED,
@@ -372,7 +374,8 @@ class S3ObjectStore(S3Bucket):
             if not page.get("IsTruncated"):
                 return
             # S3 rejects an empty VersionIdMarker, and omits it from a page that ends with a common prefix.
-            before, place = place, {name: page[field] for name, field in following.items() if page.get(field)}
+            before = place
+            place = {name: page[field] for name, field in following.items() if page.get(field)}
             if place == before or not place:
                 raise StoreError(
                     "the object listing is truncated, but the store returned no new continuation token",
@@ -385,7 +388,8 @@ class S3ObjectStore(S3Bucket):
 
     def _say_that_uploads_are_unseen(self, error: StoreError) -> None:
         with self._mutex:
-            is_news, self._said_unseen = not self._said_unseen, True
+            is_news = not self._said_unseen
+            self._said_unseen = True
         if is_news:
             self.events.emit(
                 "store.uploads_unseen",

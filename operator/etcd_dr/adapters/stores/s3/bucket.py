@@ -154,7 +154,8 @@ class Checksums:
                 next_step="Set checksums to crc32c. If the store does not support CRC32C, set it to md5 "
                 "(checksums=md5 in a store URL).",
             )
-        self._section, self._events = section, events
+        self._section = section
+        self._events = events
         self._kinds: tuple[str, ...] = (section.checksums,)
         if "checksums" not in section.model_fields_set:
             self._kinds = KINDS[:-1] if section.locks_objects else KINDS
@@ -220,14 +221,16 @@ class S3Bucket:
             # botocore adds the MD5 of the key and encodes both (handlers.py, sse_md5).
             key = _read_key(section.sse_customer_key_file)
             self.access = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": key}
-        self._clock, self._cancellation = clock, cancellation or CancellationSwitch()
+        self._clock = clock
+        self._cancellation = cancellation or CancellationSwitch()
         self._pause = pause or CancellablePause(self._cancellation)
         self._may_be_wrong = is_awaited
         """Whether somebody waits, and nothing was ever met at the address."""
         self._is_known_to_exist = False
         self._is_given_up = False
         """Whether a request waited out an outage in vain, and the store has not answered since."""
-        self.for_calls, self.for_objects = RetryPolicy.for_calls(section), RetryPolicy.for_objects(section)
+        self.for_calls = RetryPolicy.for_calls(section)
+        self.for_objects = RetryPolicy.for_objects(section)
         self._try = threading.local()
         with self.translating("create_client"):
             self._session = open_session(section)
@@ -250,7 +253,8 @@ class S3Bucket:
 
         Cloudflare R2 and Garage know no region of AWS, and a pod of EKS always has one.
         """
-        before, self._borrows_region = self._client, False
+        before = self._client
+        self._borrows_region = False
         self._client = build_client(self._session, self.section, borrows_region=False)
         self._client.meta.events.register_first("before-call.s3", self._bound_silence)
         try:
@@ -452,7 +456,9 @@ class ObjectReader:
     """An open object; `close` may be called at any point, and twice. `is_large`: the bytes of a snapshot."""
 
     def __init__(self, bucket: S3Bucket, key: str, *, is_large: bool, version_id: str | None = None) -> None:
-        self._bucket, self._key, self._is_large = bucket, key, is_large
+        self._bucket = bucket
+        self._key = key
+        self._is_large = is_large
         self._access = bucket.access | ({"VersionId": version_id} if version_id else {})
         self._answer = self._get()
         self.size_bytes = int(self._answer["ContentLength"])

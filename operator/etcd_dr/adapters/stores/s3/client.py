@@ -345,7 +345,8 @@ def _read_contents(response_dict: dict[str, Any], customized_response_dict: dict
         ]
         if found:
             page[:] = [each for each in page if each.tag != contents]
-            response_dict["body"], customized_response_dict["Contents"] = ET.tostring(page), found
+            response_dict["body"] = ET.tostring(page)
+            customized_response_dict["Contents"] = found
 
 
 def region_is_borrowed(session: Any, section: S3Section) -> bool:

@@ -482,9 +482,11 @@ def _read_answer(
     error: ClientError, *, operation: str, is_about_bucket: bool, now: datetime
 ) -> tuple[Meaning, dict[str, str], Facts]:
     """Return what an answer of the store means, what it says for the placeholders, and its facts."""
-    details, meta = error.response.get("Error", {}), error.response.get("ResponseMetadata", {})
+    details = error.response.get("Error", {})
+    meta = error.response.get("ResponseMetadata", {})
     headers = {str(name).lower(): str(value) for name, value in (meta.get("HTTPHeaders") or {}).items()}
-    code, status = str(details.get("Code", "")), int(meta.get("HTTPStatusCode") or 0)
+    code = str(details.get("Code", ""))
+    status = int(meta.get("HTTPStatusCode") or 0)
     message = _one_line(details.get("Message") or "")
     reason = code if code and not code.isdigit() else f"HTTP status {status}"
     in_message = _REGION.search(message)  # AuthorizationHeaderMalformed names the region only there
@@ -518,7 +520,8 @@ def _read_exception(error: BaseException) -> tuple[Meaning, dict[str, str], Fact
     if isinstance(error, ProxyConnectionError):  # its text leaves out what the proxy said
         reason = _one_line(f"{error}, {error.kwargs['error']}")
     if isinstance(error, EndpointConnectionError):  # its text has the whole query, and not what the system said
-        url, system = urlsplit(error.kwargs["endpoint_url"]), getattr(error.kwargs.get("error"), "__cause__", None)
+        url = urlsplit(error.kwargs["endpoint_url"])
+        system = getattr(error.kwargs.get("error"), "__cause__", None)
         if why := getattr(system, "strerror", None):
             reason = f"{url.scheme}://{url.netloc}: {why}"
     meaning = meaning_of_class(type(error)) or MEANINGS[-1]

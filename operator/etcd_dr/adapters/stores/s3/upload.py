@@ -104,7 +104,8 @@ class S3Upload:
     """One object of unknown size, sent in parts while it is still being made. Belongs to one thread."""
 
     def __init__(self, store: S3ObjectStore, key: str) -> None:
-        self._store, self._key = store, key
+        self._store = store
+        self._key = key
         self._filling = bytearray()
         self._filled_bytes = 0
         self._number = 1
@@ -123,7 +124,8 @@ class S3Upload:
             start = self._filled_bytes
             if not start and self._sender is not None:
                 self._filling = self._sender.buffer(part_bytes)
-            piece, left = left[: part_bytes - start], left[part_bytes - start :]
+            piece = left[: part_bytes - start]
+            left = left[part_bytes - start :]
             self._filled_bytes += len(piece)
             if start < len(self._filling):
                 memoryview(self._filling)[start : self._filled_bytes] = piece  # a bytearray would copy it twice
@@ -170,7 +172,9 @@ class S3Upload:
                 "store URL).",
             )
         sender = self._sender or self._begin()
-        body, self._filling, self._filled_bytes = self._filling, bytearray(), 0
+        body = self._filling
+        self._filling = bytearray()
+        self._filled_bytes = 0
         self._size_bytes += len(body)
         sender.submit(self._number, body)
         self._number += 1

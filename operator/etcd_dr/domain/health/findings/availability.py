@@ -117,7 +117,8 @@ def unknown(seen: ClusterRound) -> Iterator[Found]:
     )
 )
 def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
-    quorum, add = seen.quorum, seen.commands.add_member()
+    quorum = seen.quorum
+    add = seen.commands.add_member()
     if quorum.verdict is not QuorumVerdict.HELD_WITHOUT_TOLERANCE:
         return
     summary = f"the cluster will lose quorum if one more voting member fails: {quorum.reason}"
@@ -149,7 +150,8 @@ def no_tolerance(seen: ClusterRound) -> Iterator[Found]:
     )
 )
 def view_partial(seen: ClusterRound) -> Iterator[Found]:
-    quorum, out_of_reach = seen.quorum, sum(row.is_out_of_reach for row in seen.view.listed)
+    quorum = seen.quorum
+    out_of_reach = sum(row.is_out_of_reach for row in seen.view.listed)
     if seen.view.members is None and any(endpoint.is_proxy for endpoint in seen.view.answering):
         return  # endpoint.proxy reports the cause
     if quorum.view_is_partial and (quorum.needed is None or quorum.answering + out_of_reach < quorum.needed):
@@ -293,7 +295,9 @@ def _changes_seen_by(seen: ClusterRound, endpoint: EndpointObservation) -> float
     found = seen.oldest_within(endpoint, _HOUR)
     if found is None:
         return 0
-    earlier, before, now = found[1], found[1].http.metrics.value, endpoint.http.metrics.value
+    earlier = found[1]
+    before = found[1].http.metrics.value
+    now = endpoint.http.metrics.value
     counted = increase(now.leader_changes, before.leader_changes) if now and before else None
     return float(status_of(endpoint).raft_term - status_of(earlier).raft_term) if counted is None else counted
 
@@ -330,10 +334,12 @@ def several_ids(seen: ClusterRound) -> Iterator[Found]:
     )
 )
 def unexpected_id(seen: ClusterRound) -> Iterator[Found]:
-    facts, cluster_id = seen.snapshots, seen.view.cluster_id
+    facts = seen.snapshots
+    cluster_id = seen.view.cluster_id
     if facts is None or cluster_id is None:
         return
-    known, newest = facts.marker_cluster_ids, facts.newest
+    known = facts.marker_cluster_ids
+    newest = facts.newest
     # On Talos its authority stands for the cluster's id. Where only that changed, the next snapshot notes it.
     is_ours = seen.commands.has_machine_api and newest is not None and seen.has_members_of(newest)
     if known and cluster_id not in known and not is_ours:
@@ -490,7 +496,8 @@ def alarms(seen: ClusterRound) -> Iterator[Found]:
             compare = etcdctl(endpoints[0], "endpoint", "hashkv", "--cluster", "-w", "table")
             summary, next_step = told(Cause.FALSE_CORRUPT, compare=compare)
         else:
-            summary, look = f"etcd raised the alarm {alarm.kind}", etcdctl(endpoints[0], "alarm", "list")
+            summary = f"etcd raised the alarm {alarm.kind}"
+            look = etcdctl(endpoints[0], "alarm", "list")
             next_step = hint(
                 "This version of etcd-dr does not recognize the alarm. See etcd's release notes. To list the "
                 "alarms, run:",
@@ -538,7 +545,8 @@ def diverged_by_revision(seen: ClusterRound) -> Iterator[Found]:
 
 
 def _differ(left: EndpointObservation, right: EndpointObservation) -> bool:
-    one, other = left.latest_status, right.latest_status
+    one = left.latest_status
+    other = right.latest_status
     is_at_rest = left.is_settled and right.is_settled
     if one and other and is_at_rest and one.raft_applied_index == other.raft_applied_index:
         return one.revision != other.revision
@@ -556,7 +564,8 @@ def _differed_before(seen: ClusterRound, pair: set[int]) -> bool:
 def diverged_by_hash(seen: ClusterRound) -> Iterator[Found]:
     if seen.snapshots is None:
         return
-    witnesses, newest = seen.snapshots.witnesses, seen.snapshots.newest
+    witnesses = seen.snapshots.witnesses
+    newest = seen.snapshots.newest
     for revision, compacted in sorted({(w.revision, w.compact_revision) for w in witnesses}):
         hashes = {w.member: w.live_hash for w in witnesses if (w.revision, w.compact_revision) == (revision, compacted)}
         (common, votes), *others = Counter(hashes.values()).most_common()

@@ -92,7 +92,8 @@ def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_Shown]:
 )
 def validity(seen: ClusterRound) -> Iterator[Found]:
     for certificate, member, is_in_use in _all_shown(seen.observation, seen.view):
-        left, (warning, critical) = certificate.remaining(seen.now), _limits(seen, certificate)
+        left = certificate.remaining(seen.now)
+        (warning, critical) = _limits(seen, certificate)
         cases = (  # the first that holds counts
             (certificate.not_before > seen.now, "not_yet_valid", "is not valid yet"),
             (left <= timedelta(0), "expired", f"expired {_span(-left)} ago"),
@@ -101,7 +102,8 @@ def validity(seen: ClusterRound) -> Iterator[Found]:
         fault, said = next(((fault, said) for holds, fault, said in cases if holds), ("", ""))
         if not fault:
             continue
-        is_severe, source = fault != "expiring" or left <= critical, certificate.source
+        is_severe = fault != "expiring" or left <= critical
+        source = certificate.source
         look = show_certificate(source) if "://" in source else seen.commands.show_file(source)
         if printed := printed_by(source):
             look = f"{printed} | openssl x509 -noout -subject -dates"
@@ -120,9 +122,11 @@ def validity(seen: ClusterRound) -> Iterator[Found]:
 
 def _limits(seen: ClusterRound, certificate: Certificate) -> tuple[timedelta, timedelta]:
     t = seen.thresholds
-    warning, critical = t.certificate_warning_days, t.certificate_critical_days
+    warning = t.certificate_warning_days
+    critical = t.certificate_critical_days
     if certificate.role is CertificateRole.CA:
-        warning, critical = t.ca_warning_days, t.ca_critical_days
+        warning = t.ca_warning_days
+        critical = t.ca_critical_days
     share = t.certificate_lifetime_share
     if seen.commands.has_machine_api and certificate.lifetime <= _IN_A_POD:
         share = min(share, _LEFT_IN_A_POD)
@@ -178,7 +182,8 @@ def unreadable(seen: ClusterRound) -> Iterator[Found]:
 )
 def dates_of_files(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     for certificate in node.certificates:
-        ends, left = f"{certificate.not_after:%Y-%m-%d %H:%M} UTC", certificate.not_after - seen.taken_at
+        ends = f"{certificate.not_after:%Y-%m-%d %H:%M} UTC"
+        left = certificate.not_after - seen.taken_at
         is_early = certificate.not_before > seen.taken_at
         if left > min(_SOON, (certificate.not_after - certificate.not_before) / 5) and not is_early:
             continue

@@ -72,7 +72,8 @@ def latency(
     if metrics is None:
         return Latency(Histogram())
     for taken_at, answer in seen.past.get(seen.view.member_id(endpoint), ()):
-        seconds, before = (seen.now - taken_at).total_seconds(), answer.http.metrics.value
+        seconds = (seen.now - taken_at).total_seconds()
+        before = answer.http.metrics.value
         if before is None or before.process_started_at != metrics.process_started_at:
             continue
         if seconds > seen.thresholds.disk_window_seconds:
@@ -105,7 +106,8 @@ def make_room(seen: ClusterRound) -> str:
     - kube-apiserver, which compacts every five minutes, cannot do it now: it begins with a write (k8s.io/apiserver,
       storage/etcd3/compact.go). Nothing was written since the alarm, so whoever watches has seen the newest revision.
     """
-    commands, statuses = seen.commands, seen.view.statuses
+    commands = seen.commands
+    statuses = seen.view.statuses
     members = sorted(statuses, key=lambda each: each[1].is_leader)
     first = next((endpoint for endpoint, status in members if not status.is_learner), members[0][0]).endpoint
     revision = max(status.revision for _, status in statuses)
@@ -156,7 +158,9 @@ def _defragment(seen: ClusterRound, endpoint: EndpointObservation) -> str:
 
 def _is_alive(endpoint: EndpointObservation, status: MemberStatus) -> bool:
     """Whether the history was compacted up to now, and most of the quota is in use all the same."""
-    quota, metrics, in_use = quota_bytes(endpoint), endpoint.http.metrics.value, status.db_in_use_bytes
+    quota = quota_bytes(endpoint)
+    metrics = endpoint.http.metrics.value
+    in_use = status.db_in_use_bytes
     compacted = (metrics.compact_revision if metrics is not None else None) or 0
     is_compacted = compacted >= 1 and status.revision - compacted <= _FEW_REVISIONS
     return bool(quota) and is_compacted and (in_use or 0) >= _ALIVE_SHARE * (quota or 0)
@@ -218,7 +222,8 @@ def growing(seen: ClusterRound, endpoint: EndpointObservation, status: MemberSta
     before = earlier[1].latest_status if earlier else None
     if earlier is None or before is None or not quota:
         return
-    seconds, grown = (seen.now - earlier[0]).total_seconds(), status.db_size_bytes - before.db_size_bytes
+    seconds = (seen.now - earlier[0]).total_seconds()
+    grown = status.db_size_bytes - before.db_size_bytes
     if seconds < seen.thresholds.growth_min_history_seconds or grown <= 0:
         return
     left_seconds = (quota - status.db_size_bytes) * seconds / grown
@@ -253,7 +258,8 @@ def needs_defragmentation(seen: ClusterRound, endpoint: EndpointObservation, sta
     )
 )
 def fragmented(seen: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
-    in_use, size = status.db_in_use_bytes, status.db_size_bytes
+    in_use = status.db_in_use_bytes
+    size = status.db_size_bytes
     if in_use is None or in_use >= seen.thresholds.fragmented_ratio * size:
         return  # if such a file needs defragmentation, db.near_quota reports it
     if needs_defragmentation(seen, endpoint, status):
@@ -317,8 +323,10 @@ def _latency(
     read: Callable[[MemberMetrics], Histogram],
 ) -> Iterator[Found]:
     least = seen.thresholds.disk_min_samples
-    found, (advice, warning, critical) = latency(seen, endpoint, read, min_samples=least), limits
-    count, p99 = found.observed.count, found.observed.quantile(0.99)
+    found = latency(seen, endpoint, read, min_samples=least)
+    (advice, warning, critical) = limits
+    count = found.observed.count
+    p99 = found.observed.quantile(0.99)
     are_few = count < least
     judged = found.observed.quantile(0.5 if are_few else 0.99)
     if p99 is None or judged is None or count < least * _SHARE_FOR_HALF or judged <= (warning if are_few else advice):
@@ -398,7 +406,9 @@ def data_missing(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.is_running:
         yield _deleted_under_etcd(node, data, said=said)
         return
-    moved, aside, first = listing(data.moved_by_people), listing(data.kept_by_recoveries), ""
+    moved = listing(data.moved_by_people)
+    aside = listing(data.kept_by_recoveries)
+    first = ""
     if moved:
         said += f"; member data was found in {moved}"
         first = hint(
@@ -451,7 +461,8 @@ def data_damaged(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
 def _deleted_under_etcd(node: NodeReport, data: DataState, *, said: str) -> Found:
     url = next(iter(node.etcd.urls("advertise-client-urls")), "URL") if node.etcd is not None else "URL"
     parts = f"{data.directory}/member/snap {data.directory}/member/wal"
-    make, copy = node.command(f"mkdir -p {parts}"), node.command(COPY_HELD_OPEN)
+    make = node.command(f"mkdir -p {parts}")
+    copy = node.command(COPY_HELD_OPEN)
     return Found(
         *told(Cause.FILES_GONE, directory=data.directory, said=said, make=make, copy=copy, url=url, node=node.name),
         evidence={"set_aside": listing(data.set_aside) or None},
@@ -514,12 +525,17 @@ def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 @rule.host(*FAULTS[Cause.DISK_FULL].codes)
 def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    disk, data = node.disk, node.data
+    disk = node.disk
+    data = node.data
     if disk is None or data is None:
         return
-    free, total, inodes, all_inodes = disk.free_bytes, disk.total_bytes, disk.free_inodes, disk.total_inodes
+    free = disk.free_bytes
+    total = disk.total_bytes
+    inodes = disk.free_inodes
+    all_inodes = disk.total_inodes
     database = data.database_bytes or 0
-    has_no_room, has_no_inode = is_full(free_bytes=free, free_inodes=None), is_full(free_bytes=None, free_inodes=inodes)
+    has_no_room = is_full(free_bytes=free, free_inodes=None)
+    has_no_inode = is_full(free_bytes=None, free_inodes=inodes)
     if total and (has_no_room or free < min(total * 0.05, 4 * max(256 << 20, 2 * database))):
         commands = (f"df -h {data.directory}", "du -xh --max-depth 2 /var | sort -h | tail")
         look = "\n".join(map(node.command, commands))
@@ -554,7 +570,8 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     )
 )
 def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    disk, data = node.disk, node.data
+    disk = node.disk
+    data = node.data
     if disk is not None and data is not None and disk.filesystem in (*_OVER_NETWORK, *_IN_MEMORY):
         is_lost = disk.filesystem in _IN_MEMORY
         yield Found(

@@ -45,16 +45,43 @@ from etcd_dr.errors import AccessDenied
 
 _FILES: Mapping[type, Sequence[ModuleType]] = {
     ClusterRound: (
-        availability, pods, membership, member_files, reachability, certificates, store, disk, machines,
+        availability,
+        pods,
+        membership,
+        member_files,
+        reachability,
+        certificates,
+        store,
+        disk,
+        machines,
     ),
     HostsObservation: (
-        pods, manifests, services, kubernetes, disk, availability, certificates, membership, member_files, reachability,
-        machines, store,
+        pods,
+        manifests,
+        services,
+        kubernetes,
+        disk,
+        availability,
+        certificates,
+        membership,
+        member_files,
+        reachability,
+        machines,
+        store,
     ),
     TalosObservation: (
-        reachability, certificates, availability, membership, manifests, services, disk, machines, kubernetes, store,
+        reachability,
+        certificates,
+        availability,
+        membership,
+        manifests,
+        services,
+        disk,
+        machines,
+        kubernetes,
+        store,
     ),
-}  # fmt: skip
+}
 
 
 def _rules_on(subject: type, files: Sequence[ModuleType]) -> list[Rule]:
@@ -171,7 +198,8 @@ def with_round(seen: TalosObservation, cluster: ClusterRound, findings: tuple[Fi
 def said_once(seen: TalosObservation, own: Sequence[Finding]) -> Iterable[Finding]:
     """Yield the findings of the health round that the doctor's `own` do not tell already."""
     for finding in seen.health:
-        better, told_of = _SAID_BETTER.get(finding.code, ()), {None, _node_of(seen, finding)}
+        better = _SAID_BETTER.get(finding.code, ())
+        told_of = {None, _node_of(seen, finding)}
         is_told = any(each.code in better and (finding.member is None or each.member in told_of) for each in own)
         # Where no node answers, that is what there is to say.
         if not is_told and (seen.answering or finding.code != "quorum.unknown"):

@@ -142,7 +142,8 @@ def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or not service.is_healthy:
         return  # Talos defines them once etcd is healthy
-    pods, containers = node.static_pods.value, talosctl(node.host, "containers", "-k")
+    pods = node.static_pods.value
+    containers = talosctl(node.host, "containers", "-k")
     missing = [pod for pod in _PODS if pods is not None and all(pod not in each.id for each in pods)]
     if missing:
         # The other two may be turned off, each by itself.
@@ -387,7 +388,8 @@ _NO_NETWORK = ("cni plugin not initialized", "NetworkPluginNotReady")
 _NO_SERVING_CERTIFICATE = ("remote error: tls: internal error", "no serving certificate available for the kubelet")
 # pkg/kubelet/config/http.go and common.go, tryDecodePodList
 _REFUSED = re.compile(r"Failed to read pods from URL.*(invalid pod|couldn't parse|static pods may not)")
-_SERVING, _CLIENT = "kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"
+_SERVING = "kubernetes.io/kubelet-serving"
+_CLIENT = "kubernetes.io/kube-apiserver-client-kubelet"
 
 
 @rule.talos_machine(
@@ -502,7 +504,8 @@ def refused_pods(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     The kubelet complains once, says a moment later that all is well, and keeps the pods that it has
     until it starts anew.
     """
-    defined, taken = node.static_pods.value, node.pod_statuses.value
+    defined = node.static_pods.value
+    taken = node.pod_statuses.value
     if defined is None or taken is None or len(taken) >= len(defined):
         return
     if refusals := [line for line in _log(seen, node, _running_since(node) or _EVER) if _REFUSED.search(line)]:
@@ -579,7 +582,8 @@ def _reason(seen: TalosObservation, node: TalosReport) -> str:
 )
 def missing(seen: TalosObservation) -> Iterator[Found]:
     """Of a node whose kubelet says so itself, `kubelet.not_registered` tells it."""
-    kubernetes, machines = seen.kubernetes.value, _machines(seen)
+    kubernetes = seen.kubernetes.value
+    machines = _machines(seen)
     if kubernetes is None or len(kubernetes.nodes) >= len(machines):
         return
     known = {node.name.partition(".")[0] for node in kubernetes.nodes}

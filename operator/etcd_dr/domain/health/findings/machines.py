@@ -26,12 +26,14 @@ from etcd_dr.hints import ShellCommand, hint
 )
 def clock_skew(seen: ClusterRound) -> Iterator[Found]:
     """Where all members agree with one another, it is our clock that is wrong."""
-    t, see = seen.thresholds, hint(ShellCommand("timedatectl"), ShellCommand("chronyc tracking"))
+    t = seen.thresholds
+    see = hint(ShellCommand("timedatectl"), ShellCommand("chronyc tracking"))
     readings = [(seen.view.label_of(e), c) for e in seen.observation.endpoints if (c := e.http.clock.value) is not None]
     off = [(label, c) for label, c in readings if c.certain_seconds >= t.clock_skew_warning_seconds]
     is_ours = len(readings) > 1 and len(off) == len(readings) and not certainly_apart([c for _, c in readings])
     for label, reading in [min(off, key=lambda each: each[1].certain_seconds)] if is_ours else off:
-        seconds, is_ahead = abs(reading.offset_seconds), reading.offset_seconds > 0
+        seconds = abs(reading.offset_seconds)
+        is_ahead = reading.offset_seconds > 0
         evidence: dict[str, EvidenceValue] = {
             "offset_seconds": round(reading.offset_seconds, 2),
             "resolution_seconds": round(reading.resolution_seconds, 2),
@@ -390,7 +392,8 @@ def talos_versions_differ(seen: TalosObservation) -> Iterator[Found]:
     )
 )
 def many_addresses(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    version, addresses = node.version.value, node.advertised_addresses
+    version = node.version.value
+    addresses = node.advertised_addresses
     if version is not None and not version.restores_with_many_addresses and len(addresses) > 1:
         yield Found(
             f"restores fail on Talos {version.tag} because etcd advertises {len(addresses)} addresses "

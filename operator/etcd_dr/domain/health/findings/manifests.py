@@ -80,7 +80,8 @@ def set_aside(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 def forced(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     if node.etcd is None or not node.etcd.forces_new_cluster:
         return
-    place, path = node.etcd.forces_new_cluster, node.etcd.force_flag_file
+    place = node.etcd.forces_new_cluster
+    path = node.etcd.force_flag_file
     show = node.command(f"grep -n -i force.new.cluster {path}" if path else seen.show_settings(node))
     yield Found(*told(Cause.FORCES_NEW_CLUSTER, place=place, show=show), evidence={"place": place})
 
@@ -352,7 +353,8 @@ def _mend_config(seen: HostsObservation, node: NodeReport, fault: ConfigFault) -
 )
 def flags(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
     show = node.command(seen.show_settings(node))
-    etcd, data = node.etcd, node.data
+    etcd = node.etcd
+    data = node.data
     is_fresh = data is not None and (data.is_empty or data.is_unused)
     hidden = etcd.hidden if etcd is not None else node.why_unknown
     if hidden and node.config_fault is None and not any(m.problem for m in node.manifests.value or ()):
@@ -400,7 +402,8 @@ def _contradiction(etcd: Launch) -> str:
         return ""
     if etcd.member_name not in members:
         return f"--name {etcd.member_name} is not in --initial-cluster ({listing(members)})"
-    own, said = members[etcd.member_name], etcd.urls("initial-advertise-peer-urls")
+    own = members[etcd.member_name]
+    said = etcd.urls("initial-advertise-peer-urls")
     if said and set(own) != set(said):
         return (
             f"--initial-cluster lists {listing(own)} for this member, but --initial-advertise-peer-urls is "

@@ -212,7 +212,8 @@ def misrecorded_on_nodes(seen: HostsObservation) -> Iterator[Found]:
         if node.records is None or running is None:
             continue
         live = seen.members if seen.members and running.minor_line < BELIEVES_ITS_DATABASE else None
-        wrong, commands = node.records.misrecorded(live), platform_named(seen.platform)
+        wrong = node.records.misrecorded(live)
+        commands = platform_named(seen.platform)
         for found in _misrecorded(wrong, owner=node.name, running=running, commands=commands):
             if found.code not in told:
                 told.add(found.code)

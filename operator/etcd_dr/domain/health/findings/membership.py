@@ -60,10 +60,12 @@ def forces_new_cluster(seen: ClusterRound, endpoint: EndpointObservation, _: Mem
     )
 )
 def lists_differ(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    reference, shown = seen.view.shown, endpoint.members.value
+    reference = seen.view.shown
+    shown = endpoint.members.value
     if reference is None or shown is None:
         return
-    here, there = _rows(shown), _rows(reference)
+    here = _rows(shown)
+    there = _rows(reference)
     if here.keys() != there.keys():
         yield Found(
             "this member reports a different member list than the most up-to-date member",
@@ -219,10 +221,8 @@ def learner(seen: ClusterRound) -> Iterator[Found]:
 def never_votes(seen: ClusterRound) -> Iterator[Found]:
     for each in seen.view.disputed:
         if each.never_votes:
-            member_id, way_out = (
-                id_text(each.member.id),
-                hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr recover assess")),
-            )
+            member_id = id_text(each.member.id)
+            way_out = hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr recover assess"))
             if seen.quorum.verdict.is_held:
                 by_hand = hint(ShellCommand(seen.commands.remove_member(member_id)), seen.commands.join_anew())
                 way_out = hint(
@@ -521,7 +521,8 @@ def host_readdressed(seen: HostsObservation, node: NodeReport) -> Iterator[Found
 @rule.talos_node(*FAULTS[Cause.ADDRESS_CHANGED].codes)
 def readdressed(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     """Peer URLs cannot be changed without quorum (siderolabs/talos#12720, #9075)."""
-    status, addresses = node.status.value, set(node.advertised_addresses)
+    status = node.status.value
+    addresses = set(node.advertised_addresses)
     member = next((m for m in seen.membership if status and m.id == status.member_id), None)
     if addresses and member is not None and not addresses & {urlsplit(url).hostname for url in member.peer_urls}:
         yield Found(

@@ -166,7 +166,8 @@ def in_words_of_pods(
         named = (found.member or "").rpartition("//")[2].partition(".")[0]  # a silent one is known by its URL
         pod = named if named in report.members else running
         node = next((each for each in nodes if each.name == pod), NodeReport(pod))
-        summary, text = found.summary, _NEXT_STEPS.get(found.code)
+        summary = found.summary
+        text = _NEXT_STEPS.get(found.code)
         if found.code in ("data.missing", "data.damaged") and node.is_running and (data := node.data) is not None:
             if data.is_unused:  # a set starts etcd on a new claim at once, and nothing was deleted under it
                 summary = (
@@ -179,9 +180,12 @@ def in_words_of_pods(
 
 
 def _commands(report: StatefulSetReport, node: NodeReport, found: Finding) -> dict[str, str]:
-    kubectl, pod, statefulset = report.kubectl, node.name, report.statefulset
+    kubectl = report.kubectl
+    pod = node.name
+    statefulset = report.statefulset
     container = statefulset.container["name"] if statefulset else "etcd"
-    settings, describe = node.etcd.settings if node.etcd else {}, kubectl("describe", "pod", pod)
+    settings = node.etcd.settings if node.etcd else {}
+    describe = kubectl("describe", "pod", pod)
     claim = statefulset.claim_of(node.etcd.data_dir, pod) if statefulset and node.etcd else None
     twice = f"{2 * math.ceil(node.disk.total_bytes / (1 << 30))}Gi" if node.disk else "SIZE"
     larger = json.dumps({"spec": {"resources": {"requests": {"storage": twice}}}}, separators=(",", ":"))

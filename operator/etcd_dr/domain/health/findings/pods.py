@@ -162,7 +162,8 @@ def began_anew(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
 )
 def released_volumes(seen: PodsSeen, _: StatefulSet) -> Iterator[Found]:
     for volume in _released(seen.report):
-        name, claim = volume["metadata"]["name"], volume["spec"]["claimRef"]["name"]
+        name = volume["metadata"]["name"]
+        claim = volume["spec"]["claimRef"]["name"]
         successor = seen.report.claims.get(claim)
         yield Found(
             f"volume {name} is Released and contains the data of the deleted PVC {claim}",
@@ -300,7 +301,8 @@ def pod_states(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
 
 def _trouble_of(report: StatefulSetReport, name: str, *, now: datetime) -> Found | None:
     """Return why a pod does not run etcd; None where it does, or the API shows no reason."""
-    pod, describe = report.pods.get(name), report.kubectl("describe", "pod", name)
+    pod = report.pods.get(name)
+    describe = report.kubectl("describe", "pod", name)
     if pod is None:
         is_ordered = report.statefulset is not None and report.statefulset.is_ordered and name != report.members[0]
         return Found(
@@ -387,7 +389,8 @@ def _ends_again(container: Document) -> bool:
 
 def _on_silent_node(report: StatefulSetReport, pod: Document, *, now: datetime) -> Found | None:
     """`deletionTimestamp` is when the grace period ends. Of a silent node's pods the node controller sets Ready alone to False."""
-    name, node = pod["metadata"]["name"], pod["spec"].get("nodeName")
+    name = pod["metadata"]["name"]
+    node = pod["spec"].get("nodeName")
     conditions = {each["type"]: each["status"] for each in pod.get("status", {}).get("conditions") or ()}
     is_ending = "deletionTimestamp" in pod["metadata"]
     is_marked = (conditions.get("Ready"), conditions.get("ContainersReady")) == ("False", "True")
@@ -440,7 +443,8 @@ def _on_silent_node(report: StatefulSetReport, pod: Document, *, now: datetime) 
 )
 def no_volume(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     command = found.command(found.pod_name(0), seen.report.values)
-    flags, variables = parse_flags(command.arguments), command.environment
+    flags = parse_flags(command.arguments)
+    variables = command.environment
     named = (
         flags.get(flag) or variables.get(f"ETCD_{flag.upper().replace('-', '_')}", "")
         for flag in ("data-dir", "wal-dir")
@@ -526,7 +530,8 @@ def deletes_claims(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
 def ordered_probe(seen: PodsSeen, found: StatefulSet) -> Iterator[Found]:
     probes = [kind for kind in ("readinessProbe", "startupProbe") if _wants_quorum(found.container.get(kind) or {})]
     if found.is_ordered and found.replicas > 1 and probes:
-        kubectl, file = seen.report.kubectl, f"{found.name}-parallel.yaml"
+        kubectl = seen.report.kubectl
+        file = f"{found.name}-parallel.yaml"
         parallel = _spec(podManagementPolicy="Parallel")
         # Claims that belong to the set are orphaned with the pods; with Retain its controller cannot take them back meanwhile.
         owns_claims = (found.spec.get("persistentVolumeClaimRetentionPolicy") or {}).get("whenDeleted") == "Delete"

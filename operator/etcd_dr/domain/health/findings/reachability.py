@@ -85,7 +85,8 @@ def _silent(
     seen: ClusterRound, endpoint: EndpointObservation, *, code: str, label: str, member_id: int | None
 ) -> Found:
     failure = endpoint.status.failure or Failure("etcd", "the endpoint was not queried")
-    certificate, health = endpoint.http.certificate.value, endpoint.http.health.value
+    certificate = endpoint.http.certificate.value
+    health = endpoint.http.health.value
     readings = [(other, other.http.metrics.value) for other in seen.view.answering]
     peers = [seen.view.label_of(e) for e, metrics in readings if metrics and metrics.active_peers.get(member_id or 0)]
     told = {
@@ -186,7 +187,8 @@ def slow(seen: ClusterRound) -> Iterator[Found]:
     limit = seen.thresholds.slow_round_trip_seconds
     waits = {seen.view.label_of(e): max(_seconds(e.quorum_read), default=0.0) for e in seen.view.answering}
     for endpoint in _slow_ones(seen, limit):
-        label, own = seen.view.label_of(endpoint), min(_seconds(endpoint.status, endpoint.status_again), default=0.0)
+        label = seen.view.label_of(endpoint)
+        own = min(_seconds(endpoint.status, endpoint.status_again), default=0.0)
         needed = max(own, waits[label])
         others = listing(other for other, seconds in waits.items() if seconds >= limit and other != label)
         yield Found(
@@ -238,7 +240,8 @@ def _seconds(*answers: Answer[Any]) -> list[float]:
 )
 def not_ready(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     """Only where quorum is held: without it no member is ready, and quorum.* says so once for all."""
-    health, ready = endpoint.http.health.value, endpoint.http.ready.value
+    health = endpoint.http.health.value
+    ready = endpoint.http.ready.value
     failed = ready.failed if ready and not ready.is_passed else ()
     is_unhealthy = health is not None and not health.is_healthy and "ALARM" not in health.reason
     if seen.quorum.verdict.is_held and (is_unhealthy or set(failed) - {"non_learner"}):
@@ -288,7 +291,8 @@ def metrics_unread(seen: ClusterRound) -> Iterator[Found]:
     --listen-metrics-urls)."""
     without = [e for e, _ in seen.view.statuses if e.http.metrics.failure]
     if without:
-        url, tells_quota = without[0].endpoint, all(status.db_quota_bytes for _, status in seen.view.statuses)
+        url = without[0].endpoint
+        tells_quota = all(status.db_quota_bytes for _, status in seen.view.statuses)
         page = f"http://{urlsplit(url).hostname}:2381"
         yield Found(
             f"skipped the {'' if tells_quota else 'quota, '}disk and peer network checks, because /metrics is not "
@@ -394,12 +398,14 @@ class _SlowWay(NamedTuple):
 
 def _slow_ways(seen: ClusterRound, endpoint: EndpointObservation) -> Iterator[_SlowWay]:
     """A member measures each way twice a minute: of its first ones a single slow one is the 99th percentile."""
-    metrics, limits = endpoint.http.metrics.value, seen.thresholds
+    metrics = endpoint.http.metrics.value
+    limits = seen.thresholds
     for peer in sorted(metrics.peer_round_trip if metrics else ()):
         found = latency(seen, endpoint, partial(_round_trips, peer), min_samples=_PEER_MIN_SAMPLES)
         count = found.observed.count
         are_few = found.window_seconds is None and count < limits.disk_min_samples
-        p99, judged = found.observed.quantile(0.99), found.observed.quantile(0.5 if are_few else 0.99)
+        p99 = found.observed.quantile(0.99)
+        judged = found.observed.quantile(0.5 if are_few else 0.99)
         if p99 and judged and count >= _PEER_MIN_SAMPLES and judged > limits.peer_round_trip_seconds:
             yield _SlowWay((seen.view.label_of(endpoint), seen.view.label(peer)), p99, count, found.is_since_start)
 
@@ -486,7 +492,8 @@ def revision_lag(seen: ClusterRound) -> Iterator[Found]:
 def proposals_failing(seen: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
     window = seen.thresholds.failed_proposals_window_seconds
     earlier = seen.oldest_within(endpoint, window)
-    metrics, before = endpoint.http.metrics.value, earlier[1].http.metrics.value if earlier else None
+    metrics = endpoint.http.metrics.value
+    before = earlier[1].http.metrics.value if earlier else None
     if metrics is None or before is None:
         return
     failed = increase(metrics.proposals_failed, before.proposals_failed) or 0.0

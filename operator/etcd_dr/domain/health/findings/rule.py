@@ -65,7 +65,8 @@ class Rule:
         for label, *part in self.parts(seen):
             for found in self.judge(*part):
                 code = next(code for code in self.codes if found.code in ("", code.name))
-                severity, member = found.severity or code.severities[0], found.member if label is None else label
+                severity = found.severity or code.severities[0]
+                member = found.member if label is None else label
                 yield Finding(code.name, severity, found.summary, found.next_step, member, found.evidence, found.about)
 
 

@@ -264,7 +264,8 @@ def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         )
     if node.is_running is None or not is_meant_to_run:
         return
-    attempts, last = node.attempts, end_of_last_start(node.log_tail) or _last_line(node.log_tail)
+    attempts = node.attempts
+    last = end_of_last_start(node.log_tail) or _last_line(node.log_tail)
     if node.is_running is False and attempts < _MANY_ATTEMPTS:
         yield Found(
             "etcd is not running" + (f"; last log message: {last}" if last else ""),
@@ -419,7 +420,8 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or service.newest is None or service.state != "Failed":
         return
-    message, has_data = service.newest.message, bool(node.has_data)
+    message = service.newest.message
+    has_data = bool(node.has_data)
     if "recovering from the snapshot" in message or "verifying snapshot" in message:
         yield Found(
             f"the restore failed: {message.partition('pre stage: ')[2] or message}",
@@ -483,7 +485,8 @@ def unhealthy(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     service = node.service("etcd")
     if service is None or service.is_healthy:
         return
-    log, crashes = (node.etcd_log.value or "").splitlines(), service.crashes
+    log = (node.etcd_log.value or "").splitlines()
+    crashes = service.crashes
     read_at = by_clock(node.clock.value, seen.taken_at)
     if len(crashes) > 1 and (_REMOVED.lines_of(log, read_at=read_at) or _REMOVED.names(crashes[-1])):
         yield Found(
@@ -595,7 +598,8 @@ def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 )
 def preparing_long(seen: TalosObservation, node: TalosReport) -> Iterator[Found]:
     """The history of the service begins anew with a bootstrap, so what it was before is not known."""
-    service, (stage, line) = node.service("etcd"), _stage(seen, node)
+    service = node.service("etcd")
+    (stage, line) = _stage(seen, node)
     since = service.newest.at if service is not None and service.newest is not None else None
     if service is None or since is None or service.state != "Preparing" or stage is _Stage.WAITS:
         return

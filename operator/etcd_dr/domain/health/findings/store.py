@@ -165,7 +165,8 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
     )
 )
 def never(seen: ClusterRound) -> Iterator[Found]:
-    facts, judged = seen.snapshots, _nothing_proven(seen.snapshots, seen.now)
+    facts = seen.snapshots
+    judged = _nothing_proven(seen.snapshots, seen.now)
     if facts is not None and judged is not None:
         evidence = {"store": facts.store, "snapshots": len(facts.catalogue.everything)}
         evidence |= chosen_document(facts, "interval_seconds=interval since=watching_since")
@@ -214,7 +215,8 @@ def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     )
 )
 def stale(seen: ClusterRound) -> Iterator[Found]:
-    facts, judged = seen.snapshots, _too_old(seen.snapshots, seen.now)
+    facts = seen.snapshots
+    judged = _too_old(seen.snapshots, seen.now)
     if facts is not None and judged is not None and judged.age is not None:
         evidence = chosen_document(facts, "store snapshot_id=catalogue.newest_proven.id")
         evidence |= {"age_seconds": round(judged.age.total_seconds())}
@@ -294,7 +296,8 @@ def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
     if facts.failure is not None:
         return
-    stored, max_age = facts.catalogue, facts.drill_max_age
+    stored = facts.catalogue
+    max_age = facts.drill_max_age
     judged = judge_drills(stored, now=now, max_age=max_age, watching_since=facts.watching_since)
     if stored.failed_drill is not None:
         about = str(stored.failed_drill[0].id)
@@ -335,17 +338,22 @@ def store_unreachable(seen: ClusterRound) -> Iterator[Found]:
 )
 def older_than_snapshot(seen: ClusterRound) -> Iterator[Found]:
     """Without a quorum a silent member may have the rest. Talos tells no revision, which is 0 then."""
-    facts, statuses = seen.snapshots, [status for _, status in seen.view.statuses]
+    facts = seen.snapshots
+    statuses = [status for _, status in seen.view.statuses]
     if facts is None or not statuses or not all(s.revision for s in statuses) or not seen.quorum.verdict.is_held:
         return
     leading = max(statuses, key=lambda status: (status.revision, status.raft_applied_index))
-    at, cluster_id, entries = leading.revision, leading.cluster_id, leading.raft_applied_index
-    good, begun = facts.good, facts.catalogue.new_beginning
+    at = leading.revision
+    cluster_id = leading.cluster_id
+    entries = leading.raft_applied_index
+    good = facts.good
+    begun = facts.catalogue.new_beginning
     began_anew = lacks_its_data(good, begun, cluster_id=cluster_id, revision=at, entries=entries)
     stored = good.manifest if began_anew and good else facts.highest.get(id_text(cluster_id))
     if stored is None:
         return
-    before, age = stored.database.revision, time_since(stored.taken_at, now=seen.now)
+    before = stored.database.revision
+    age = time_since(stored.taken_at, now=seen.now)
     # What was saved meanwhile is ahead of what members said. No lag is half of all that was ever written.
     may_lag = at <= before <= 2 * at and stored.source.cluster_id == id_text(cluster_id)
     if may_lag and age is not None and age < _SETTLED:
@@ -460,7 +468,8 @@ def keys_uncounted(seen: ClusterRound) -> Iterator[Found]:
     ),
 )
 def backup(seen: ControlPlaneObservation) -> Iterator[Found]:
-    facts, now = seen.snapshots, seen.taken_at
+    facts = seen.snapshots
+    now = seen.taken_at
     if facts is None:
         return
     if facts.failure is not None:

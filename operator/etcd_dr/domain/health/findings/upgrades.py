@@ -83,7 +83,8 @@ def under_way(seen: UpgradeSurvey) -> Iterator[Found]:
 def cluster_unwell(seen: UpgradeSurvey) -> Iterator[Found]:
     if seen.cluster is None:
         return
-    quorum, view = seen.cluster.quorum, seen.cluster.view
+    quorum = seen.cluster.quorum
+    view = seen.cluster.view
     alarms = {alarm.kind for each in view.answering for alarm in each.alarms.value or ()}
     silent = [row.label for row in view.listed if row.seen is None and row.member.id not in seen.removed_ids]
     proxies = [endpoint.endpoint for endpoint in view.answering if endpoint.is_proxy]
@@ -186,7 +187,8 @@ def patch(seen: UpgradeSurvey) -> Iterator[Found]:
 
 def _older_than_asked(seen: UpgradeSurvey, asked_for: EtcdVersion, repaired: EtcdVersion) -> Found:
     """Where a distribution has no release with what the guide asks for, the one with the repairs is the way."""
-    line, commands = minor_text(asked_for.minor_line), seen.commands
+    line = minor_text(asked_for.minor_line)
+    commands = seen.commands
     is_to_be_had = commands.takes_any_etcd or that_bring(asked_for, commands.distribution)
     wanted = asked_for if is_to_be_had else repaired
     what = (
