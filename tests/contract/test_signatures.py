@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.signatures import SshSignatures, armored, from_armor
+from etcd_dr.adapters.signatures import SshSignatures
+from etcd_dr.adapters.sshsig import armored, from_armor
 from etcd_dr.config.model import TrustSection
 from etcd_dr.domain.signatures import NAMESPACE, SignedRecord, Signer, Standing
 from etcd_dr.errors import ToolFailed

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from etcd_dr.adapters.signatures import SshSignature, armored, from_armor, public_half, sign
+from etcd_dr.adapters.sshsig import SshSignature, armored, from_armor, public_half, sign
 from etcd_dr.domain.signatures import SignedRecord
 
 MUTANTS = 4000

@@ -5,7 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 from datetime import timedelta
-from importlib import import_module
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
@@ -59,7 +58,7 @@ def test_store_is_of_the_configured_kind(tmp_path: Path) -> None:
     bucket = StoreSection.model_validate({"name": "b", "s3": {"bucket": "backups", "region": "eu-1"}})
     below = bucket.model_copy(update={"prefix": "etcd/prod"})
 
-    assert all(import_module(f"etcd_dr.adapters.stores.{kind}").STORE for kind in StoreSection.kinds())
+    assert {directory.kind, bucket.kind} == set(StoreSection.kinds())
     assert isinstance(open_store(directory, fake_context(), None), DirectoryObjectStore)
     assert isinstance(open_store(bucket, fake_context(), None), S3ObjectStore)
     assert open_store(below, fake_context(), None)._folder == "etcd/prod/"  # type: ignore[attr-defined]  # a bucket's

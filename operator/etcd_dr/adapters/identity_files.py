@@ -84,7 +84,7 @@ def _recipients(path: Path) -> Iterator[str]:
 
 def _ssh_recipient(text: str) -> str:
     """Return the public half of an SSH key, which OpenSSH writes in clear before the private one (PROTOCOL.key)."""
-    from etcd_dr.adapters.signatures import key_text, public_half  # noqa: PLC0415 - most keys are age's own
+    from etcd_dr.adapters.sshsig import key_text, public_half  # noqa: PLC0415 - most keys are age's own
 
     if "BEGIN OPENSSH" not in text:
         return _recipient_of_pem(text)

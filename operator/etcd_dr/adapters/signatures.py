@@ -1,9 +1,5 @@
 """Who signs the records in a store and whose signatures count, as `trust` of the configuration says it.
 
-Signatures are in OpenSSH's form (SSHSIG: PROTOCOL.sshsig), so that `ssh-keygen -Y verify` checks them without us. What
-is signed is never the message but its digest, with the namespace it was signed for. Keys in hardware sign a digest of
-that again, with a flag that somebody touched them and a counter (PROTOCOL.u2f).
-
 - Whoever is trusted is known when the store is opened: a file of signers that is missing or wrong is told then.
 - The own key is trusted without being listed. What reads it is loaded when it is needed: a list of
   snapshots seldom does.
@@ -13,24 +9,18 @@ that again, with a flag that somebody touched them and a counter (PROTOCOL.u2f).
 
 from __future__ import annotations
 
-import base64
-import hashlib
 import re
 import shlex
-import textwrap
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from threading import Lock
 from typing import TYPE_CHECKING
 
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
-
 from etcd_dr.adapters.context import NoEvents
 from etcd_dr.adapters.local_files import read_named
+from etcd_dr.adapters.sshsig import SshSignature, armored, from_armor
 from etcd_dr.domain.signatures import (
     KEY_TYPES,
     NAMESPACE,
@@ -52,147 +42,11 @@ if TYPE_CHECKING:
     from etcd_dr.config.model import TrustSection
     from etcd_dr.ports.context import EventSink
 
+__all__ = ["SshSignature", "from_armor"]  # for tools/release.py
 
-_MAGIC = b"SSHSIG"
-_VERSION = 1
-_PRIVATE_MAGIC = b"openssh-key-v1\0"
-_DIGESTS = {b"sha256": hashlib.sha256, b"sha512": hashlib.sha512}
-_ARMOR = re.compile(rb"-----BEGIN SSH SIGNATURE-----\s+([A-Za-z0-9+/=\s]+?)\s*-----END SSH SIGNATURE-----")
-_TOUCHED = 0x01
 _ALLOWED = re.compile(
     rf"(?P<names>\S+)\s+(?:(?P<options>.*\S)\s+)?(?P<key>(?:{'|'.join(map(re.escape, KEY_TYPES))})\s+\S+)"
 )
-
-
-@dataclass(frozen=True, slots=True)
-class SshSignature:
-    """A signature taken apart; nothing in it is checked yet. `key` is the public key in the form of SSH."""
-
-    key: bytes
-    namespace: bytes
-    digest: bytes
-    signature: bytes
-
-    @classmethod
-    def parse(cls, blob: bytes) -> SshSignature:
-        """Raises ValueError for what is none."""
-        if blob[:10] != _MAGIC + _VERSION.to_bytes(4, "big"):
-            raise ValueError("not a version 1 SSH signature")
-        key, rest = _take(blob[10:])
-        namespace, rest = _take(rest)
-        _, rest = _take(rest)
-        digest, rest = _take(rest)
-        signature, rest = _take(rest)
-        if rest or digest not in _DIGESTS:
-            raise ValueError("unsupported SSH signature format")
-        return cls(key, namespace, digest, signature)
-
-    @property
-    def key_text(self) -> str:
-        """The public key as a `.pub` file has it, without its comment. Raises ValueError."""
-        return key_text(self.key)
-
-    def is_of(self, message: bytes, *, namespace: str) -> bool:
-        """Whether its key signed this message for this namespace."""
-        if self.namespace != namespace.encode():
-            return False
-        try:
-            _verify(self.key, self.signature, _signed(message, self.namespace, self.digest))
-        except (InvalidSignature, ValueError):
-            return False
-        return True
-
-
-def sign(message: bytes, key: Ed25519PrivateKey, *, namespace: str) -> bytes:
-    """Return the signature in its binary form."""
-    public = _string(b"ssh-ed25519") + _string(key.public_key().public_bytes_raw())
-    signature = _string(b"ssh-ed25519") + _string(key.sign(_signed(message, namespace.encode(), b"sha512")))
-    parts = (public, namespace.encode(), b"", b"sha512", signature)
-    return _MAGIC + _VERSION.to_bytes(4, "big") + b"".join(map(_string, parts))
-
-
-def armored(blob: bytes) -> str:
-    """Return a signature as `ssh-keygen -Y sign` writes it into a file."""
-    lines = textwrap.fill(base64.b64encode(blob).decode(), 70)
-    return f"-----BEGIN SSH SIGNATURE-----\n{lines}\n-----END SSH SIGNATURE-----\n"
-
-
-def from_armor(text: bytes) -> bytes:
-    """Return the binary form. Raises ValueError for what is no signature."""
-    found = _ARMOR.search(text)
-    if found is None:
-        raise ValueError("not an SSH signature")
-    return base64.b64decode(found[1])
-
-
-def key_text(blob: bytes) -> str:
-    """Return a public key as a `.pub` file has it, without its comment. Raises ValueError."""
-    return f"{_take(blob)[0].decode('ascii')} {base64.b64encode(blob).decode()}"
-
-
-def public_half(body: bytes) -> tuple[bytes, bytes]:
-    """Return the cipher and the public key of a private one in OpenSSH's form, where both stand in
-    clear (PROTOCOL.key).
-
-    Raises ValueError for what is none.
-    """
-    if not body.startswith(_PRIVATE_MAGIC):
-        raise ValueError("not an OpenSSH private key")
-    cipher, rest = _take(body[len(_PRIVATE_MAGIC) :])
-    _kdf, rest = _take(rest)
-    _options, rest = _take(rest)
-    return cipher, _take(rest[4:])[0]  # behind the number of keys, which is 1
-
-
-def _signed(message: bytes, namespace: bytes, digest: bytes) -> bytes:
-    return _MAGIC + b"".join(map(_string, (namespace, b"", digest, _DIGESTS[digest](message).digest())))
-
-
-def _verify(key: bytes, signature: bytes, signed: bytes) -> None:
-    """Raises InvalidSignature, and ValueError for keys and signatures that are not whole or of an unknown kind."""
-    kind, key = _take(key)
-    signed_as, rest = _take(signature)
-    if signed_as != kind:
-        raise ValueError("the signature type does not match the key type")
-    raw, rest = _take(rest)
-    if kind.startswith((b"ecdsa-", b"sk-ecdsa-")):
-        _curve, key = _take(key)
-    point, application = _take(key)
-    if kind.startswith(b"sk-"):
-        if len(rest) != 5 or not rest[0] & _TOUCHED:
-            raise ValueError("the hardware key signature is missing the user presence (touch) flag")
-        signed = hashlib.sha256(_take(application)[0]).digest() + rest + hashlib.sha256(signed).digest()
-    elif rest:
-        raise ValueError("unexpected data after the signature")
-    if kind in (b"ssh-ed25519", b"sk-ssh-ed25519@openssh.com"):
-        Ed25519PublicKey.from_public_bytes(point).verify(raw, signed)
-    elif kind in (b"ecdsa-sha2-nistp256", b"sk-ecdsa-sha2-nistp256@openssh.com"):
-        _verify_ecdsa(point, raw, signed)
-    else:
-        raise ValueError("unsupported key type")
-
-
-def _verify_ecdsa(point: bytes, signature: bytes, signed: bytes) -> None:
-    # A list of snapshots waits for what it needs, and most keys are Ed25519.
-    from cryptography.hazmat.primitives.asymmetric import ec, utils  # noqa: PLC0415
-    from cryptography.hazmat.primitives.hashes import SHA256  # noqa: PLC0415
-
-    r, rest = _take(signature)
-    s, _ = _take(rest)
-    numbers = utils.encode_dss_signature(int.from_bytes(r, "big"), int.from_bytes(s, "big"))
-    ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point).verify(numbers, signed, ec.ECDSA(SHA256()))
-
-
-def _string(value: bytes) -> bytes:
-    return len(value).to_bytes(4, "big") + value
-
-
-def _take(data: bytes) -> tuple[bytes, bytes]:
-    """Return the string at the beginning, and what follows it."""
-    end = 4 + int.from_bytes(data[:4], "big")
-    if len(data) < max(4, end):
-        raise ValueError("the data is truncated")
-    return data[4:end], data[end:]
 
 
 class SshSignatures:

@@ -40,7 +40,7 @@ from cryptography.hazmat.primitives.serialization import (
 
 from etcd_dr.adapters.local_files import in_memory, read_named
 from etcd_dr.adapters.programs import DeadlinePassed, talk_through, tell_person
-from etcd_dr.adapters.signatures import SshSignature, from_armor, key_text, public_half, sign
+from etcd_dr.adapters.sshsig import SshSignature, from_armor, key_text, public_half, sign
 from etcd_dr.domain.signatures import KEY_TYPES, Signer
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import FileUnreadable, ToolFailed, ToolMissing

@@ -4,7 +4,7 @@
   snapshots of a directory needs neither gRPC nor boto3.
 - Here is what is reached beside etcd and its nodes: the store, the API of Kubernetes, and receivers of notifications.
   No call is made yet by what is returned, but for a person's login.
-- A store is opened by the module in `adapters/stores` that has the name of its kind; the contract suite
+- `open_store` has one branch for each store type. The contract suite
   (tests/contract/test_object_store.py) says whether a new one is a store.
 - The operator shares leases and requests in Kubernetes with its own rights. Single objects are read and brought back
   with a person's own kubeconfig, never with the operator's rights.
@@ -13,7 +13,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -42,16 +41,28 @@ def open_store(
 
     Raises ConfigError for files that cannot be used (CA bundle, credentials, SSE-C key, trusted signers). The module
     is imported now: listing a directory does not wait for boto3, which takes a quarter of a second and 40 MB."""
-    store: ObjectStore = import_module(f"etcd_dr.adapters.stores.{section.kind}").STORE(
-        section.settings,
-        prefix=section.prefix,
-        clock=context.clock,
-        tokens=context.tokens,
-        events=context.events,
-        cancellation=context.cancellation,
-        is_awaited=context.is_awaited,
-        has_gaps=has_gaps,
-    )
+    store: ObjectStore
+    if section.directory is not None:
+        from etcd_dr.adapters.stores.directory import DirectoryObjectStore
+
+        store = DirectoryObjectStore(
+            section.directory, prefix=section.prefix, clock=context.clock, tokens=context.tokens
+        )
+    elif section.s3 is not None:
+        from etcd_dr.adapters.stores.s3 import S3ObjectStore  # loads boto3
+
+        store = S3ObjectStore(
+            section.s3,
+            prefix=section.prefix,
+            clock=context.clock,
+            tokens=context.tokens,
+            events=context.events,
+            cancellation=context.cancellation,
+            is_awaited=context.is_awaited,
+            has_gaps=has_gaps,
+        )
+    else:
+        raise AssertionError(f"no adapter for store type {section.kind}")
     store.signatures = make_signatures(trust, context.events)
     return store
 

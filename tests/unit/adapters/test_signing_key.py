@@ -16,8 +16,9 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from etcd_dr.adapters.signatures import SshSignature, SshSignatures
+from etcd_dr.adapters.signatures import SshSignatures
 from etcd_dr.adapters.signing_key import SshKeygen, read_signing_key
+from etcd_dr.adapters.sshsig import SshSignature
 from etcd_dr.config.model import TrustSection
 from etcd_dr.errors import ConfigError, EtcdDrError, FileUnreadable, ToolFailed
 from fakes.events import RecordingEvents

@@ -1,7 +1,7 @@
 """Where snapshots are kept, one module for each kind of store; and which keys all of them accept and list.
 
-The stores know nothing of each other. The module of a kind has the name of its section (`config/stores`), and its class
-as `STORE`. One rule for keys, so that a copy from one
+The stores know nothing of each other. `wiring.open_store` constructs them.
+One rule for keys, so that a copy from one
 store to another never fails on a name, and so that a name that comes back from a bucket can be joined to a path or
 printed on a terminal without a second thought:
 

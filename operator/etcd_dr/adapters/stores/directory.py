@@ -314,7 +314,6 @@ class DirectoryObjectStore(FileTree):
         clock: Clock,
         tokens: TokenSource,
         prefix: str = "",
-        **_rest: object,  # every kind of store is opened alike, and a directory never has to be waited for
     ) -> None:
         super().__init__(section if isinstance(section, Path) else section.path)
         self._clock = clock
@@ -606,7 +605,3 @@ def _parse_hidden_path(path: str) -> UnfinishedUpload | None:
         return UnfinishedUpload(key=match["key"], token=match["token"], begun_at=parse_time_text(match["begun_at"]))
     except ValueError:
         return None
-
-
-STORE = DirectoryObjectStore
-"""What `wiring` opens for a `directory` section."""

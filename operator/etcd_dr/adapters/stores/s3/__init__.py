@@ -9,13 +9,6 @@
     retention, also where these credentials may not see it, and space is freed when retention has ended.
   - In a bucket with versions and no lock a plain delete leaves a marker: versions are there to be able to go back, and
     a lifecycle rule (NoncurrentVersionExpiration) decides for how long.
-- Whether the store honours If-None-Match is asked of the store itself, because some accept the header and ignore it:
-  one object is put twice below `.etcd-dr-probe/` with `If-None-Match: *`, and exactly a 412 to the second put means yes
-  (docs/decisions.md, 2). Without the right to probe nothing is known: then the header is sent all the same,
-  because it can only help, and whether a key is taken is looked up beforehand as well.
-- An answer can be lost after the store has acted, and botocore then asks again: the second request meets the first
-  one's object. So every object carries a random mark, and before a refusal is believed the object is asked whose mark
-  it has.
 - Nothing outside this package imports boto3, and what leaves the package is an error of ours.
 """
 
@@ -24,35 +17,26 @@ from __future__ import annotations
 import contextlib
 import json
 import shlex
-import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import UTC
-from email.utils import parsedate_to_datetime
-from enum import Enum
 from typing import Any
 
-from etcd_dr.adapters.stores import checked_folder, checked_key, checked_prefix, is_key, is_segment
+from etcd_dr.adapters.stores import checked_folder, checked_prefix, is_key, is_segment
 from etcd_dr.adapters.stores.s3.bucket import (
     STATUSES_OF_REFUSAL,
-    WRITE_MARK,
     BucketAnswer,
     ObjectReader,
-    Parameters,
-    S3Bucket,
-    checksum,
     stored_object,
 )
 from etcd_dr.adapters.stores.s3.lifecycle import parse_rule
 from etcd_dr.adapters.stores.s3.upload import S3Upload
 from etcd_dr.adapters.stores.s3.versions import parse_hidden_objects
 from etcd_dr.adapters.stores.s3.write_check import check_writable
-from etcd_dr.config.stores import S3Section
+from etcd_dr.adapters.stores.s3.writes import ConditionalWrites, S3BucketWriter
 from etcd_dr.domain.documents import exact_time_document
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.snapshots.lifecycle import LifecycleAction
 from etcd_dr.errors import (
-    ObjectExists,
     ObjectLocked,
     ObjectMissing,
     StoreDenied,
@@ -61,7 +45,6 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.context import TokenSource
 from etcd_dr.ports.object_store import (
     NO_SIGNATURES,
     OnOmitted,
@@ -75,7 +58,6 @@ _MOST_VERSIONS = 1000
 _OBJECTS = {"ContinuationToken": "NextContinuationToken"}
 _VERSIONS = {"KeyMarker": "NextKeyMarker", "VersionIdMarker": "NextVersionIdMarker"}
 _CODES_OF_A_MISSING_RIGHT = {"AccessDenied", "Forbidden", "403"}
-PROBE_FOLDER = ".etcd-dr-probe"
 
 
 def _lacks_list(error: StoreError) -> bool:
@@ -112,47 +94,14 @@ def _folder_names(pages: Iterator[BucketAnswer], prefix: str) -> Iterator[str]:
                 yield name
 
 
-class ConditionalWrites(Enum):
-    """What the probe showed. The value is a sentence for people."""
-
-    HONOURED = "conditional writes are supported (a second write to the same key was rejected with HTTP 412)"
-    IGNORED = (
-        "the store ignores If-None-Match, so concurrent writers can overwrite each other's objects. etcd-dr checks "
-        "for an existing object before each write, but the check is not atomic"
-    )
-    REFUSED = (
-        "the store rejects If-None-Match, so concurrent writers can overwrite each other's objects. etcd-dr checks "
-        "for an existing object before each write, but the check is not atomic"
-    )
-    LOCKED = (
-        "If-None-Match support is unknown because a bucket lock rejected the test write. etcd-dr sends "
-        "If-None-Match and also checks for an existing object before each write"
-    )
-    UNKNOWN = (
-        "If-None-Match support is unknown because these credentials are not allowed to write the test object. "
-        "etcd-dr sends If-None-Match and also checks for an existing object before each write"
-    )
-
-
-class S3ObjectStore(S3Bucket):
+class S3ObjectStore(S3BucketWriter):
     """Keys are keys of the bucket. Opening it reads the files that the section names (ConfigError) and connects to
     nothing; the store is met at the first call."""
 
     signatures: Signatures = NO_SIGNATURES
-
-    def __init__(
-        self, section: S3Section, *, tokens: TokenSource, prefix: str = "", has_gaps: bool = False, **more: Any
-    ) -> None:
-        """`prefix` is where the probe object is put; it matters where a policy allows one prefix only."""
-        super().__init__(section, **more)
-        self._tokens = tokens
-        self._has_gaps = has_gaps
-        self._folder = f"{prefix}/" if prefix else ""
-        self._mutex = threading.Lock()
-        self._seen: ConditionalWrites | None = None
-        self._has_lock: bool | None = None
-        self._is_known_versioned = False
-        self._said_unseen = False
+    _has_lock: bool | None = None
+    _is_known_versioned = False
+    _said_unseen = False
 
     def guarantees(self) -> StoreGuarantees:
         seen = self.conditional_writes()
@@ -360,9 +309,6 @@ class S3ObjectStore(S3Bucket):
             if error.context.get("code") != "NoSuchUpload":
                 raise
 
-    def _checked(self, key: str) -> str:
-        return checked_key(key, store=self.url(), has_gaps=self._has_gaps)
-
     def _pages(
         self, request: str, prefix: str, following: Mapping[str, str], **parameters: Any
     ) -> Iterator[BucketAnswer]:
@@ -455,124 +401,3 @@ class S3ObjectStore(S3Bucket):
                 "s3:GetObjectRetention and s3:GetObjectLegalHold to these credentials.",
                 context=refusal.context,
             ) from refusal
-
-    def conditional_writes(self) -> ConditionalWrites:
-        """Return what the probe showed. It is made once, at the first need; one that failed by accident is repeated.
-
-        Raises the port's errors when the store cannot be asked at all.
-        """
-        with self._mutex:
-            if self._seen is None:
-                self._seen = self._probe()
-            return self._seen
-
-    def condition(self, key: str, *, in_parts: bool = False) -> Parameters:
-        """Return what a put-if-absent of `key` must send. Raises ObjectExists where a look is needed and finds it."""
-        seen = self.conditional_writes()
-        if in_parts or seen is not ConditionalWrites.HONOURED:
-            try:
-                self.need_absent(key)
-            except StoreDenied:  # credentials that may only write rely on the store
-                if seen is not ConditionalWrites.HONOURED:
-                    raise
-        return {} if seen in {ConditionalWrites.IGNORED, ConditionalWrites.REFUSED} else {"IfNoneMatch": "*"}
-
-    def need_absent(self, key: str) -> None:
-        """Look whether the key is free. Raises ObjectExists."""
-        try:
-            self.facts(key, retry_policy=self.for_objects)
-        except ObjectMissing:
-            return
-        raise self.exists(key)
-
-    def exists(self, key: str) -> ObjectExists:
-        return ObjectExists(
-            "the object already exists and was not overwritten",
-            subject=self.url(key),
-            next_step="etcd-dr generates unique object keys, so this conflict is unexpected. Identify the client "
-            "that wrote the object before you continue.",
-        )
-
-    def new_object(self) -> tuple[str, Parameters]:
-        """Return the mark of a new object, and what it is made with."""
-        mark = self._tokens.token()
-        return mark, self.for_creation(mark=mark)
-
-    def put(self, key: str, body: bytes | bytearray, *, if_absent: bool) -> StoreEntry:
-        """Write a whole object in one request. Raises ObjectExists with `if_absent` when the key is taken, else
-        ObjectLocked when what is there must not be replaced."""
-        self._checked(key)
-        condition = self.condition(key) if if_absent else {}
-        mark, creation = self.new_object()
-        try:
-            answer = self.checksums.sending(
-                lambda kind: self.call(
-                    "put_object", key=key, Body=body, **creation, **checksum(body, kind), **condition
-                )
-            )
-        except (ObjectExists, ObjectLocked) as refusal:
-            with contextlib.suppress(StoreError):
-                found = self.facts(key, retry_policy=self.for_objects)
-                if found.get("Metadata", {}).get(WRITE_MARK) == mark:
-                    return stored_object(key, found)
-            if if_absent and isinstance(refusal, ObjectLocked):  # a lock lets new objects pass, and keeps what is there
-                raise self.exists(key) from refusal
-            raise
-        try:  # PutObject tells the store's time only in the Date of its answer
-            stored_at = parsedate_to_datetime(answer["ResponseMetadata"]["HTTPHeaders"].get("date", "")).astimezone(UTC)
-        except ValueError:
-            stored_at = self.now()
-        return StoreEntry(key, len(body), stored_at, creation.get("ObjectLockRetainUntilDate"))
-
-    def _probe(self) -> ConditionalWrites:
-        key = f"{self._folder.removesuffix('/')}/{PROBE_FOLDER}/{self._tokens.token()}".lstrip("/")
-        versions: list[str | None] = []
-        try:
-            versions.append(self._put_probe(key, IfNoneMatch="*"))
-            versions.append(self._put_probe(key, IfNoneMatch="*"))
-        except ObjectExists:
-            # Even at the first put: no other writer has this name, so it is our own put whose answer was lost.
-            versions = versions or [None]
-            return ConditionalWrites.HONOURED
-        except ObjectLocked:  # Cloudflare R2 with a lock rule
-            return ConditionalWrites.LOCKED
-        except StoreDenied as error:
-            if error.context.get("code") != "AccessDenied":
-                raise
-            return ConditionalWrites.UNKNOWN
-        except StoreMisconfigured as error:
-            if error.context.get("status") not in STATUSES_OF_REFUSAL:
-                raise
-            versions.append(self._put_probe(key))  # if this fails as well, the header was not the reason
-            return ConditionalWrites.REFUSED
-        finally:
-            self._remove_probe(key, versions)
-        return ConditionalWrites.IGNORED
-
-    def _remove_probe(self, key: str, versions: Sequence[str | None]) -> None:
-        """Default retention and missing rights are no reason to fail. Without the one to delete
-        versions a marker hides it."""
-        for version in versions:
-            which: Parameters = {"VersionId": version} if version else {}
-            try:
-                self.call("delete_object", key=key, **which)
-            except StoreDenied:
-                if version:
-                    with contextlib.suppress(StoreError):
-                        self.call("delete_object", key=key)
-                return
-            except StoreError:
-                continue
-
-    def _put_probe(self, key: str, **condition: Any) -> str | None:
-        """Put without lock, class or tags, but encrypted: a bucket policy may insist on that."""
-        body = b"etcd-dr asks whether this store honours If-None-Match\n"
-        encryption = self.encryption()
-        answer = self.checksums.sending(
-            lambda kind: self.call("put_object", key=key, Body=body, **encryption, **checksum(body, kind), **condition)
-        )
-        return answer.get("VersionId") or None
-
-
-STORE = S3ObjectStore
-"""What `wiring` opens for a `s3` section."""

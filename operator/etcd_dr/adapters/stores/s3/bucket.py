@@ -47,7 +47,8 @@ import crc32c
 
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, NoEvents
 from etcd_dr.adapters.local_files import read_named
-from etcd_dr.adapters.stores.s3.client import build_client, open_session, region_is_borrowed, uses_files
+from etcd_dr.adapters.stores.s3.client import build_client, open_session, region_is_borrowed
+from etcd_dr.adapters.stores.s3.credentials import uses_files
 from etcd_dr.adapters.stores.s3.failures import LIBRARY_ERRORS, NOTHING_MET, translated
 from etcd_dr.config.stores import S3Section
 from etcd_dr.domain.text import as_utf8

@@ -19,9 +19,10 @@ import hashlib
 from collections.abc import Callable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from etcd_dr.adapters.stores.s3.bucket import WRITE_MARK, BucketAnswer, Parameters, checksum, stored_object
+from etcd_dr.adapters.stores.s3.writes import S3BucketWriter
 from etcd_dr.errors import (
     ObjectExists,
     ObjectLocked,
@@ -31,9 +32,6 @@ from etcd_dr.errors import (
     StoreUnreachable,
 )
 from etcd_dr.ports.object_store import StoreEntry
-
-if TYPE_CHECKING:
-    from etcd_dr.adapters.stores.s3 import S3ObjectStore
 
 LARGEST_PART_BYTES = 5 * 1024**3
 MAX_PARTS = 10_000
@@ -103,7 +101,7 @@ class PartSender:
 class S3Upload:
     """One object of unknown size, sent in parts while it is still being made. Belongs to one thread."""
 
-    def __init__(self, store: S3ObjectStore, key: str) -> None:
+    def __init__(self, store: S3BucketWriter, key: str) -> None:
         self._store = store
         self._key = key
         self._filling = bytearray()

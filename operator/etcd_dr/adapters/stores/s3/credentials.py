@@ -1,0 +1,170 @@
+"""S3 credentials that are read from files and reloaded when the files change.
+
+The files are checked with stat(2) before each request is signed, so a rotated Secret requires no restart. Kubernetes
+updates all files of a Secret at once by replacing one symbolic link. If that happens during a read, the files are read
+again to avoid mixing old and new values.
+
+A missing or invalid file raises ConfigError at startup. After startup, the last valid credentials remain in use.
+"""
+
+from __future__ import annotations
+
+import configparser
+import os
+import re
+import shlex
+import threading
+from pathlib import Path
+
+from botocore.credentials import Credentials, ReadOnlyCredentials
+
+from etcd_dr.config.stores import S3Section
+from etcd_dr.domain.text import as_utf8
+from etcd_dr.errors import ConfigError
+from etcd_dr.hints import ShellCommand, hint
+
+_ACCESS_NAMES = ("aws_access_key_id", "access_key_id", "accesskey", "access_key")
+_SECRET_NAMES = ("aws_secret_access_key", "secret_access_key", "secretkey", "secret_key")
+_TOKEN_NAMES = ("aws_session_token", "session_token", "aws_security_token")
+_QUOTED_VALUE = re.compile(r"""(["'])(.*?)\1\s*(?:[#;].*)?""")
+_COMMENT = re.compile(r"\s[#;].*|^[#;](?:\s.*)?$")
+_READS_UNTIL_QUIET = 3
+_Stamp = list[tuple[int, ...]]
+_Keys = tuple[str, str, str | None]
+"""One consistent set of access key, secret key and token; never printed."""
+
+
+class FileCredentials(Credentials):  # type: ignore[misc]  # botocore carries no types
+    """Credentials for botocore's signer, which asks `get_frozen_credentials` once per request.
+
+    It is also the only provider in botocore's chain: a file that was named must never lose against the environment.
+    """
+
+    METHOD = CANONICAL_NAME = "etcd-dr-files"
+
+    def __init__(self, section: S3Section) -> None:
+        self._section = section
+        self._mutex = threading.Lock()
+        self._stamp, keys = _read_when_quiet(section)
+        super().__init__(*keys, method=self.METHOD)
+
+    def load(self) -> FileCredentials:
+        return self
+
+    def get_frozen_credentials(self) -> ReadOnlyCredentials:
+        with self._mutex:
+            self._follow_files()
+            return super().get_frozen_credentials()
+
+    def _follow_files(self) -> None:
+        try:
+            if _stamp(self._section) == self._stamp:
+                return
+            self._stamp, keys = _read_when_quiet(self._section)
+        except (OSError, ConfigError):
+            return
+        self.access_key, self.secret_key, self.token = keys
+
+
+def _stamp(section: S3Section) -> _Stamp:
+    facts = [path.stat() for path in section.credential_paths]
+    return [(f.st_dev, f.st_ino, f.st_mtime_ns, f.st_size) for f in facts]
+
+
+def _read_when_quiet(section: S3Section) -> tuple[_Stamp, _Keys]:
+    try:
+        for _ in range(_READS_UNTIL_QUIET):
+            before = _stamp(section)
+            keys = _read(section)
+            if _stamp(section) == before:
+                break
+    except (OSError, UnicodeDecodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else "the file is not UTF-8 text"
+        paths = [str(path) for path in section.credential_paths]
+        raise ConfigError(
+            f"cannot read the S3 credentials: {reason}",
+            subject=", ".join(paths),
+            next_step=hint(
+                "Check that the Secret is mounted and readable:",
+                ShellCommand(f"ls -lL {shlex.join(paths)}"),
+                "If you are running outside the pod, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead.",
+            ),
+        ) from error
+    return before, keys
+
+
+def _read(section: S3Section) -> _Keys:
+    path = section.credentials_file
+    if path is None:
+        access, secret, *token = [_one_value(file) for file in section.credential_paths]
+        return access, secret, token[0] if token else None
+    profile = section.profile or "default"
+    values = _values(path, profile)
+    found = [
+        next((values[name] for name in names if values.get(name)), None)
+        for names in (_ACCESS_NAMES, _SECRET_NAMES, _TOKEN_NAMES)
+    ]
+    if not found[0] or not found[1]:
+        raise ConfigError(
+            f"the credentials file has no access key or no secret key for profile {profile!r}",
+            subject=str(path),
+            next_step="Add the lines `aws_access_key_id = …` and `aws_secret_access_key = …`, either under "
+            f"[{profile}] or outside any section.",
+        )
+    if re.search(r"[\s#;]", found[0]):
+        raise ConfigError(
+            f"the access key in profile {profile!r} contains whitespace or a comment character",
+            subject=str(path),
+            next_step="Put only the access key after the equals sign, and move any comment to a separate line.",
+        )
+    return found[0], found[1], found[2]
+
+
+def _one_value(path: Path) -> str:
+    value = as_utf8(path.read_bytes()).decode().strip().strip("\"'")
+    if not value or any(character.isspace() for character in value):
+        raise ConfigError(
+            "the credential file must contain a single value without whitespace"
+            if value
+            else "the credential file is empty",
+            subject=str(path),
+            next_step=hint(
+                "The file must contain exactly one value. To check the file size without printing the secret, run:",
+                ShellCommand(f"wc -c {shlex.quote(str(path))}"),
+            ),
+        )
+    return value
+
+
+def _values(path: Path, profile: str) -> dict[str, str]:
+    """Return the assignments of the profile, or of the part before any section when there is none of that name."""
+    parser = configparser.RawConfigParser(default_section="\0", strict=False)
+    # configparser would append an indented line to the previous value.
+    lines = [re.sub(r"^\s*(export\s+)?", "", line) for line in as_utf8(path.read_bytes()).decode().splitlines()]
+    try:
+        parser.read_string("\n".join(["[\1]", *lines]))
+    except configparser.Error as error:
+        raise ConfigError(
+            "invalid credentials file: expected the format of ~/.aws/credentials, or KEY=value lines",
+            subject=str(path),
+            next_step="Write the lines `aws_access_key_id = …` and `aws_secret_access_key = …` to the file.",
+        ) from error
+    chosen = profile if parser.has_section(profile) else "\1"
+    return {name: _unquote(value) for name, value in parser.items(chosen)}
+
+
+def _unquote(value: str) -> str:
+    """Return a value without its quotes and trailing comment. As in a shell, a `#` inside a word is part of the word."""
+    if quoted := _QUOTED_VALUE.fullmatch(value):
+        return quoted[2]
+    return _COMMENT.sub("", value).strip()
+
+
+def uses_files(section: S3Section) -> bool:
+    """Tell whether the keys are those of the files that the section names.
+
+    A file that is there always counts. On another machine than the pod that they are mounted in there are none, and the
+    keys of the environment are meant, where they are set.
+    """
+    is_there = any(path.exists() for path in section.credential_paths)
+    return bool(section.credential_paths) and (is_there or "AWS_ACCESS_KEY_ID" not in os.environ)

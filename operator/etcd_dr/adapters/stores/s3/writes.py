@@ -1,0 +1,215 @@
+"""Conditional (put-if-absent) writes to an S3 bucket.
+
+Some stores accept If-None-Match but ignore it, so support is tested with a probe. The probe writes one object under
+`.etcd-dr-probe/` twice with `If-None-Match: *`, and expects HTTP 412 for the second write (docs/decisions.md, 2). If the
+credentials do not allow the probe, each write checks for an existing object first and still sends the header.
+
+If the response to a successful write is lost, the retry conflicts with the object that the first attempt created. Each
+object therefore has a random write ID in its metadata, which distinguishes this case from a real conflict.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Sequence
+from datetime import UTC
+from email.utils import parsedate_to_datetime
+from enum import Enum
+from typing import Any
+
+from etcd_dr.adapters.stores import checked_key
+from etcd_dr.adapters.stores.s3.bucket import (
+    STATUSES_OF_REFUSAL,
+    WRITE_MARK,
+    Parameters,
+    S3Bucket,
+    checksum,
+    stored_object,
+)
+from etcd_dr.config.stores import S3Section
+from etcd_dr.errors import (
+    ObjectExists,
+    ObjectLocked,
+    ObjectMissing,
+    StoreDenied,
+    StoreError,
+    StoreMisconfigured,
+)
+from etcd_dr.ports.context import Cancellation, Clock, EventSink, Pause, TokenSource
+from etcd_dr.ports.object_store import (
+    StoreEntry,
+)
+
+PROBE_FOLDER = ".etcd-dr-probe"
+
+
+class ConditionalWrites(Enum):
+    """What the probe showed. The value is a sentence for people."""
+
+    HONOURED = "conditional writes are supported (a second write to the same key was rejected with HTTP 412)"
+    IGNORED = (
+        "the store ignores If-None-Match, so concurrent writers can overwrite each other's objects. etcd-dr checks "
+        "for an existing object before each write, but the check is not atomic"
+    )
+    REFUSED = (
+        "the store rejects If-None-Match, so concurrent writers can overwrite each other's objects. etcd-dr checks "
+        "for an existing object before each write, but the check is not atomic"
+    )
+    LOCKED = (
+        "If-None-Match support is unknown because a bucket lock rejected the test write. etcd-dr sends "
+        "If-None-Match and also checks for an existing object before each write"
+    )
+    UNKNOWN = (
+        "If-None-Match support is unknown because these credentials are not allowed to write the test object. "
+        "etcd-dr sends If-None-Match and also checks for an existing object before each write"
+    )
+
+
+class S3BucketWriter(S3Bucket):
+    """A bucket client that can create objects without overwriting existing ones.
+
+    The probe object is written under `prefix`, because a bucket policy may restrict access to that prefix.
+    """
+
+    def __init__(
+        self,
+        section: S3Section,
+        *,
+        clock: Clock,
+        tokens: TokenSource,
+        prefix: str = "",
+        has_gaps: bool = False,
+        events: EventSink | None = None,
+        cancellation: Cancellation | None = None,
+        is_awaited: bool = False,
+        pause: Pause | None = None,
+    ) -> None:
+        super().__init__(
+            section, clock=clock, events=events, cancellation=cancellation, is_awaited=is_awaited, pause=pause
+        )
+        self._tokens = tokens
+        self._has_gaps = has_gaps
+        self._folder = f"{prefix}/" if prefix else ""
+        self._mutex = threading.Lock()
+        self._seen: ConditionalWrites | None = None
+
+    def _checked(self, key: str) -> str:
+        return checked_key(key, store=self.url(), has_gaps=self._has_gaps)
+
+    def conditional_writes(self) -> ConditionalWrites:
+        """Return what the probe showed. It is made once, at the first need; one that failed by accident is repeated.
+
+        Raises the port's errors when the store cannot be asked at all.
+        """
+        with self._mutex:
+            if self._seen is None:
+                self._seen = self._probe()
+            return self._seen
+
+    def condition(self, key: str, *, in_parts: bool = False) -> Parameters:
+        """Return what a put-if-absent of `key` must send. Raises ObjectExists where a look is needed and finds it."""
+        seen = self.conditional_writes()
+        if in_parts or seen is not ConditionalWrites.HONOURED:
+            try:
+                self.need_absent(key)
+            except StoreDenied:  # credentials that may only write rely on the store
+                if seen is not ConditionalWrites.HONOURED:
+                    raise
+        return {} if seen in {ConditionalWrites.IGNORED, ConditionalWrites.REFUSED} else {"IfNoneMatch": "*"}
+
+    def need_absent(self, key: str) -> None:
+        """Look whether the key is free. Raises ObjectExists."""
+        try:
+            self.facts(key, retry_policy=self.for_objects)
+        except ObjectMissing:
+            return
+        raise self.exists(key)
+
+    def exists(self, key: str) -> ObjectExists:
+        return ObjectExists(
+            "the object already exists and was not overwritten",
+            subject=self.url(key),
+            next_step="etcd-dr generates unique object keys, so this conflict is unexpected. Identify the client "
+            "that wrote the object before you continue.",
+        )
+
+    def new_object(self) -> tuple[str, Parameters]:
+        """Return the mark of a new object, and what it is made with."""
+        mark = self._tokens.token()
+        return mark, self.for_creation(mark=mark)
+
+    def put(self, key: str, body: bytes | bytearray, *, if_absent: bool) -> StoreEntry:
+        """Write a whole object in one request. Raises ObjectExists with `if_absent` when the key is taken, else
+        ObjectLocked when what is there must not be replaced."""
+        self._checked(key)
+        condition = self.condition(key) if if_absent else {}
+        mark, creation = self.new_object()
+        try:
+            answer = self.checksums.sending(
+                lambda kind: self.call(
+                    "put_object", key=key, Body=body, **creation, **checksum(body, kind), **condition
+                )
+            )
+        except (ObjectExists, ObjectLocked) as refusal:
+            with contextlib.suppress(StoreError):
+                found = self.facts(key, retry_policy=self.for_objects)
+                if found.get("Metadata", {}).get(WRITE_MARK) == mark:
+                    return stored_object(key, found)
+            if if_absent and isinstance(refusal, ObjectLocked):  # a lock lets new objects pass, and keeps what is there
+                raise self.exists(key) from refusal
+            raise
+        try:  # PutObject tells the store's time only in the Date of its answer
+            stored_at = parsedate_to_datetime(answer["ResponseMetadata"]["HTTPHeaders"].get("date", "")).astimezone(UTC)
+        except ValueError:
+            stored_at = self.now()
+        return StoreEntry(key, len(body), stored_at, creation.get("ObjectLockRetainUntilDate"))
+
+    def _probe(self) -> ConditionalWrites:
+        key = f"{self._folder.removesuffix('/')}/{PROBE_FOLDER}/{self._tokens.token()}".lstrip("/")
+        versions: list[str | None] = []
+        try:
+            versions.append(self._put_probe(key, IfNoneMatch="*"))
+            versions.append(self._put_probe(key, IfNoneMatch="*"))
+        except ObjectExists:
+            # Even at the first put: no other writer has this name, so it is our own put whose answer was lost.
+            versions = versions or [None]
+            return ConditionalWrites.HONOURED
+        except ObjectLocked:  # Cloudflare R2 with a lock rule
+            return ConditionalWrites.LOCKED
+        except StoreDenied as error:
+            if error.context.get("code") != "AccessDenied":
+                raise
+            return ConditionalWrites.UNKNOWN
+        except StoreMisconfigured as error:
+            if error.context.get("status") not in STATUSES_OF_REFUSAL:
+                raise
+            versions.append(self._put_probe(key))  # if this fails as well, the header was not the reason
+            return ConditionalWrites.REFUSED
+        finally:
+            self._remove_probe(key, versions)
+        return ConditionalWrites.IGNORED
+
+    def _remove_probe(self, key: str, versions: Sequence[str | None]) -> None:
+        """Default retention and missing rights are no reason to fail. Without the one to delete
+        versions a marker hides it."""
+        for version in versions:
+            which: Parameters = {"VersionId": version} if version else {}
+            try:
+                self.call("delete_object", key=key, **which)
+            except StoreDenied:
+                if version:
+                    with contextlib.suppress(StoreError):
+                        self.call("delete_object", key=key)
+                return
+            except StoreError:
+                continue
+
+    def _put_probe(self, key: str, **condition: Any) -> str | None:
+        """Put without lock, class or tags, but encrypted: a bucket policy may insist on that."""
+        body = b"etcd-dr asks whether this store honours If-None-Match\n"
+        encryption = self.encryption()
+        answer = self.checksums.sending(
+            lambda kind: self.call("put_object", key=key, Body=body, **encryption, **checksum(body, kind), **condition)
+        )
+        return answer.get("VersionId") or None
